@@ -16,12 +16,15 @@ use crate::raft::invariants::{
     Call, Invariant, Verdict, Violation, Vitals, check_step, ensure, leader_stability, log_matching_at,
     term_monotonic, vote_stability,
 };
-use crate::raft::progress::Flow;
+use crate::raft::progress::{Flow, Progress};
+use crate::raft::ready::Stage;
 use crate::raft::{
     Command, Committed, Configuration, Durable, Entry, EntryId, Envelope, HardState, Index, Leadership,
-    Message, Node, NodeId, Payload, RequestId, Role, Rules, Term, Timer, TimerSet,
+    Message, MessageKind, Node, NodeId, Payload, RequestId, Role, Rules, Term, Timer, TimerSet,
 };
-use crate::replica::{self, Answer, Effects, Failure, Forward, Input, Packet, Replica, Request};
+use crate::replica::{
+    self, Answer, Effects, Failure, Forward, Input, Packet, Replica, Request, SnapshotPolicy,
+};
 
 pub use self::step::Before;
 

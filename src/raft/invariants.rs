@@ -117,8 +117,16 @@ pub type Verdict = Result<(), Violation>;
 ///
 /// # Errors
 /// The violation.
+#[inline]
 pub fn ensure(holds: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> Verdict {
-    if holds { Ok(()) } else { Err(Violation { invariant, detail: detail() }) }
+    if holds { Ok(()) } else { Err(violation(invariant, detail)) }
+}
+
+/// Apart from the checks, which run at every step: their wording is most of their code.
+#[cold]
+#[inline(never)]
+fn violation(invariant: Invariant, detail: impl FnOnce() -> String) -> Violation {
+    Violation { invariant, detail: detail() }
 }
 
 // --- over a pair of nodes --------------------------------------------------------------------------
@@ -216,6 +224,7 @@ impl Vitals {
 ///
 /// # Errors
 /// The violation.
+#[inline]
 pub fn term_monotonic(id: NodeId, before: HardState, after: HardState) -> Verdict {
     ensure(after.term >= before.term, Invariant::TermMonotonic, || {
         format!("{id} fell from term {} to {}", before.term, after.term)
@@ -226,6 +235,7 @@ pub fn term_monotonic(id: NodeId, before: HardState, after: HardState) -> Verdic
 ///
 /// # Errors
 /// The violation.
+#[inline]
 pub fn vote_stability(id: NodeId, before: HardState, after: HardState) -> Verdict {
     let kept = after.term != before.term || before.voted_for.is_none() || after.voted_for == before.voted_for;
     ensure(kept, Invariant::VoteStability, || {

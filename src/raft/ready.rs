@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 use core::fmt;
+use core::ops::{BitAnd, BitOr, Sub};
 
 use super::durable::Write;
 use super::message::Envelope;
@@ -65,6 +66,36 @@ impl TimerSet {
 
     pub(super) fn remove(&mut self, timer: Timer) {
         self.0 &= !(1 << timer as u8);
+    }
+}
+
+impl From<Option<Timer>> for TimerSet {
+    fn from(timer: Option<Timer>) -> TimerSet {
+        TimerSet(timer.map_or(0, |timer| 1 << timer as u8))
+    }
+}
+
+/// The union.
+impl BitOr for TimerSet {
+    type Output = TimerSet;
+    fn bitor(self, other: TimerSet) -> TimerSet {
+        TimerSet(self.0 | other.0)
+    }
+}
+
+/// The intersection.
+impl BitAnd for TimerSet {
+    type Output = TimerSet;
+    fn bitand(self, other: TimerSet) -> TimerSet {
+        TimerSet(self.0 & other.0)
+    }
+}
+
+/// The difference.
+impl Sub for TimerSet {
+    type Output = TimerSet;
+    fn sub(self, other: TimerSet) -> TimerSet {
+        TimerSet(self.0 & !other.0)
     }
 }
 

@@ -4,8 +4,10 @@ use super::{Replica, Rules, SnapshotPolicy};
 use crate::raft::progress::Flow;
 use crate::raft::{Command, Entry, Index, Payload};
 
-/// A snapshot waits for transfers until so many times as much is applied as makes it due.
-const OVERDUE_FACTOR: u64 = 4;
+impl SnapshotPolicy {
+    /// A snapshot waits for transfers until so many times as much is applied as makes it due.
+    pub const OVERDUE_FACTOR: u64 = 4;
+}
 
 /// How large what was applied since the latest snapshot is, counted as it is applied: a log may hold millions of entries, and
 /// nobody is to wait until they are added up.
@@ -19,6 +21,24 @@ pub(super) struct Growth {
 }
 
 impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
+    /// When it takes snapshots by itself.
+    #[must_use]
+    pub fn snapshot_policy(&self) -> SnapshotPolicy {
+        self.policy
+    }
+
+    /// Whether an operator has asked for a snapshot that has to wait.
+    #[must_use]
+    pub fn is_asked_for_snapshot(&self) -> bool {
+        self.compact
+    }
+
+    /// Whether it has asked for a snapshot of its state machine that is not written yet. It asks for no other meanwhile.
+    #[must_use]
+    pub fn is_taking_snapshot(&self) -> bool {
+        self.taking_snapshot
+    }
+
     /// Whether a snapshot is to be taken now, after a step before which entries were applied up to `before`.
     pub(super) fn wants_snapshot(&mut self, before: Index) -> bool {
         if self.policy.by_size || self.policy.log_bytes > 0 {
@@ -46,9 +66,9 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
         });
         // A transfer is worth waiting for, but not for ever: a follower may never finish.
         let overdue = are_many
-            && behind >= every.saturating_mul(OVERDUE_FACTOR)
-            && (!self.policy.by_size || self.has_grown(OVERDUE_FACTOR))
-            || self.are_large(OVERDUE_FACTOR);
+            && behind >= every.saturating_mul(SnapshotPolicy::OVERDUE_FACTOR)
+            && (!self.policy.by_size || self.has_grown(SnapshotPolicy::OVERDUE_FACTOR))
+            || self.are_large(SnapshotPolicy::OVERDUE_FACTOR);
         if !overdue && (sending || self.node.incoming_snapshot().is_some()) {
             return false;
         }

@@ -223,12 +223,6 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
         self.asking.iter().filter(|request| !self.node.holds_read(**request)).count()
     }
 
-    /// Whether it has asked for a snapshot of its state machine that is not written yet. It asks for no other meanwhile.
-    #[must_use]
-    pub fn is_taking_snapshot(&self) -> bool {
-        self.taking_snapshot
-    }
-
     /// Whether nobody has said yet up to where this read must wait.
     #[must_use]
     pub fn is_asking(&self, request: RequestId) -> bool {

@@ -1,0 +1,268 @@
+//! What a leader owes its followers, and what it may take, keep and send.
+//!
+//! `leader_stability`: a leader that looks and has heard no quorum leads no more (dissertation §6.2), and an answer from an earlier term
+//! says nothing of this one. It sends each follower heartbeats, keeps it until it is committed that it leaves, tells it so, and stays
+//! that long itself (§4.2.2). It asks only those to take over who have all of its log, one at a time, and takes no proposals meanwhile,
+//! which would keep its successor from having all of it (§3.10).
+//!
+//! `commit_monotonic`, of what the commit index rests on: what a leader knows a follower to have never becomes less (Figure 2).
+//!
+//! `limits_hold`, while others lag. Of a snapshot one chunk is on its way at a time: another one leaves when the follower asks for it,
+//! and the same one again with a heartbeat, but not with each round of reads.
+//!
+//! `election_safety`: a leader is announced once it has applied an entry of its term, and when it leads no more.
+
+use super::*;
+
+/// What a leader knew of its followers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Leading {
+    /// How many it keeps.
+    followers: usize,
+    /// How many it has heard since it last looked, with one that the input may be from.
+    heard: usize,
+    /// It looks who has answered since it last did, and that is no quorum.
+    is_unheard: bool,
+    /// To whom it hands over.
+    transferee: Option<NodeId>,
+    /// That member has all of its log.
+    is_heir_ready: bool,
+    /// The follower that the input is from.
+    sender: Option<Sender>,
+    /// Who acknowledges an append or a snapshot in this term, and was let go.
+    leaver: Option<NodeId>,
+    chunks: Vec<Chunk>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sender {
+    id: NodeId,
+    matched: Index,
+    /// It sent the input in an earlier term, and was not heard in this one since the leader last looked.
+    is_silent: bool,
+}
+
+/// A chunk of a snapshot that is on its way.
+#[derive(Clone, Copy, Debug)]
+struct Chunk {
+    to: NodeId,
+    last: EntryId,
+    /// The offset of the one that the input asks for.
+    asked: Option<u64>,
+}
+
+fn progress_of<C: Command, R: Rules>(node: &Node<C, R>, follower: NodeId) -> Option<&Progress> {
+    node.progress()?.get(&follower)
+}
+
+/// Whether a node leads, and knows a follower to have all of its log.
+fn has_all<C: Command, R: Rules>(node: &Node<C, R>, follower: NodeId) -> bool {
+    progress_of(node, follower).is_some_and(|progress| progress.match_index == node.log().last().index)
+}
+
+/// Whether a message of this kind leaves for a member, now or once the disk has caught up.
+fn is_told<C: Command, R: Rules>(
+    node: &Node<C, R>,
+    sent: &[Envelope<C>],
+    to: NodeId,
+    kind: MessageKind,
+) -> bool {
+    sent.iter()
+        .chain(node.held_messages())
+        .any(|envelope| envelope.to == to && envelope.message.kind() == kind)
+}
+
+impl Leading {
+    pub(super) fn of<C: Command, A, R: Rules>(node: &Node<C, R>, input: &Input<C, A>) -> Leading {
+        let came = envelope_of(input);
+        let mut before = Leading { heard: usize::from(came.is_some()), ..Leading::default() };
+        let Some(followers) = node.progress() else { return before };
+        before.followers = followers.len();
+        before.transferee = node.transferee();
+        before.is_heir_ready = node.transferee().is_some_and(|heir| has_all(node, heir));
+        for (&id, progress) in followers {
+            before.heard += usize::from(progress.heard);
+            let came = came.filter(|envelope| envelope.from == id);
+            if let Some(envelope) = came {
+                let is_silent = envelope.term < node.term() && !progress.heard;
+                before.sender = Some(Sender { id, matched: progress.match_index, is_silent });
+            }
+            if let Flow::Snapshot { last, offset } = progress.flow {
+                let asked = came.and_then(|envelope| match envelope.message {
+                    Message::InstallSnapshotResponse { last: of, next_offset, .. } => {
+                        (of == last && next_offset != offset).then_some(next_offset)
+                    }
+                    Message::HeartbeatResponse { round } => (round <= progress.round_acked).then_some(offset),
+                    _ => None,
+                });
+                before.chunks.push(Chunk { to: id, last, asked });
+            }
+        }
+        if let Input::Timeout(Timer::CheckQuorum) = input {
+            let is_heard = |id| id == node.id() || followers.get(&id).is_some_and(|progress| progress.heard);
+            before.is_unheard = !is_quorum(node.configuration(), is_heard);
+        }
+        if before.sender.is_none()
+            && let Some(Envelope { from, term, message, .. }) = came
+            && let Message::AppendAccepted { .. } | Message::InstallSnapshotResponse { installed: true, .. } =
+                message
+        {
+            before.leaver = (*term == node.term()).then_some(*from);
+        }
+        before
+    }
+
+    fn judge_followers<C: Command, R: Rules>(&self, node: &Node<C, R>) -> Verdict {
+        let (id, limits) = (node.id(), node.limits());
+        let Some(followers) = node.progress() else { return Ok(()) };
+        ensure(!self.is_unheard, Invariant::LeaderStability, || {
+            format!("{id} leads on, and hears no quorum")
+        })?;
+        let mut heard = 0;
+        for (to, progress) in followers {
+            heard += usize::from(progress.heard);
+            if let Some(sender) = self.sender.filter(|sender| sender.id == *to) {
+                ensure(!(sender.is_silent && progress.heard), Invariant::LeaderStability, || {
+                    format!("{id} takes a message of an earlier term for an answer in this one")
+                })?;
+                ensure(progress.match_index >= sender.matched, Invariant::CommitMonotonic, || {
+                    format!("{id} knew more of the log of {to} before it answered: up to {}", sender.matched)
+                })?;
+            }
+            let Flow::Replicate { inflight, inflight_bytes } = &progress.flow else { continue };
+            let before_last = inflight_bytes - inflight.back().map_or(0, |(_, bytes)| *bytes);
+            let fits = inflight.len() <= limits.inflight_appends_max as usize
+                && before_last < limits.inflight_bytes_max;
+            ensure(fits, Invariant::LimitsHold, || {
+                format!("{id} has {} appends of {inflight_bytes} bytes on their way to {to}", inflight.len())
+            })?;
+        }
+        ensure(heard <= self.heard, Invariant::LeaderStability, || {
+            format!("{id} takes a follower for heard that has sent nothing")
+        })
+    }
+
+    fn judge_transfer<C: Command, R: Rules>(&self, node: &Node<C, R>, sent: &[Envelope<C>]) -> Verdict {
+        let (id, Some(heir)) = (node.id(), node.transferee()) else { return Ok(()) };
+        ensure(self.transferee.is_none_or(|before| before == heir), Invariant::LeaderStability, || {
+            format!("{id} hands over to another before it is known what became of the first")
+        })?;
+        let is_due = has_all(node, heir) && !self.is_heir_ready;
+        ensure(
+            !is_due || is_told(node, sent, heir, MessageKind::TimeoutNow),
+            Invariant::LeaderStability,
+            || format!("{id} does not ask a member to take over that has all of its log"),
+        )
+    }
+
+    fn judge_sent<C: Command, R: Rules>(&self, node: &Node<C, R>, envelope: &Envelope<C>) -> Verdict {
+        let (id, to, limits) = (node.id(), envelope.to, node.limits());
+        match &envelope.message {
+            Message::TimeoutNow => ensure(has_all(node, to), Invariant::LeaderStability, || {
+                format!("{id} hands over to a member that lacks some of its log")
+            }),
+            Message::AppendEntries { entries, .. } if entries.len() > 1 => {
+                let (count, bytes) = (entries.len(), entries.iter().map(Entry::size_bytes).sum::<usize>());
+                let fits =
+                    count <= limits.append_entries_max as usize && bytes as u64 <= limits.append_bytes_max;
+                ensure(fits, Invariant::LimitsHold, || {
+                    format!("{id} sends {count} entries of {bytes} bytes in one append")
+                })
+            }
+            Message::InstallSnapshot { snapshot, offset, length } => {
+                ensure(*length <= limits.chunk_bytes_max, Invariant::LimitsHold, || {
+                    format!("{id} sends {length} bytes of a snapshot at once")
+                })?;
+                let ahead = self.chunks.iter().find(|chunk| chunk.to == to && chunk.last == snapshot.last);
+                ensure(ahead.is_none_or(|chunk| chunk.asked == Some(*offset)), Invariant::LimitsHold, || {
+                    format!("{id} sends {to} the chunk at {offset} unasked, while one is on its way")
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Before {
+    pub(super) fn judge_leading<C: Command, R: Rules>(
+        &self,
+        node: &Node<C, R>,
+        sent: &[Envelope<C>],
+    ) -> Verdict {
+        if self.vitals.leads.is_some() || node.is_leader() {
+            self.leading.judge_followers(node)?;
+            self.leading.judge_transfer(node, sent)?;
+            self.judge_duties(node, sent)?;
+            self.judge_taken(node)?;
+        }
+        sent.iter().try_for_each(|envelope| self.leading.judge_sent(node, envelope))
+    }
+
+    /// What a leader tells its followers, and until when it keeps them and leads.
+    fn judge_duties<C: Command, R: Rules>(&self, node: &Node<C, R>, sent: &[Envelope<C>]) -> Verdict {
+        let (id, is_told) = (node.id(), |to: &NodeId| is_told(node, sent, *to, MessageKind::Heartbeat));
+        if let (Some(Timer::Heartbeat), Some(followers)) = (self.fired, node.progress()) {
+            ensure(followers.keys().all(is_told), Invariant::LeaderStability, || {
+                format!("{id} sends some of its followers no heartbeat")
+            })?;
+        }
+        if let Some(leaver) = &self.leading.leaver {
+            ensure(is_told(leaver), Invariant::LeaderStability, || {
+                format!("{id} does not tell {leaver} that it has left")
+            })?;
+        }
+        let (since, members) = node.log().configuration();
+        let is_committed = since <= node.commit_index();
+        let lets_go = node.progress().is_some_and(|progress| progress.len() < self.leading.followers);
+        ensure(!lets_go || is_committed && !members.is_joint(), Invariant::LeaderStability, || {
+            format!("{id} lets followers go before it is committed that they leave")
+        })?;
+        let abdicates = self.vitals.leads == Some(node.term())
+            && !node.is_leader()
+            && self.fired != Some(Timer::CheckQuorum);
+        ensure(!abdicates || is_committed && !members.is_voter(id), Invariant::LeaderStability, || {
+            format!("{id} leads no more, before it is committed that it has left")
+        })
+    }
+
+    /// The proposals and reads that a leader takes.
+    fn judge_taken<C: Command, R: Rules>(&self, node: &Node<C, R>) -> Verdict {
+        let (id, limits, last) = (node.id(), node.limits(), node.log().last());
+        let is_proposal = |entry: &Entry<C>| matches!(entry.payload, Payload::Command(_));
+        if last.index > self.vitals.last.index
+            && self.vitals.leads == Some(last.term)
+            && node.log().entries().next_back().is_some_and(is_proposal)
+        {
+            ensure(self.leading.transferee.is_none(), Invariant::LeaderStability, || {
+                format!("{id} takes a proposal while it hands over")
+            })?;
+            let unapplied = last.index.0 - self.applied.0;
+            ensure(unapplied <= limits.unapplied_entries_max, Invariant::LimitsHold, || {
+                format!("{id} takes a proposal with {unapplied} entries to apply")
+            })?;
+        }
+        let reads = node.waiting_reads().count();
+        ensure(reads <= limits.waiting_reads_max as usize, Invariant::LimitsHold, || {
+            format!("{reads} reads wait at {id}")
+        })
+    }
+
+    pub(super) fn judge_announcement<C: Command, R: Rules>(
+        &self,
+        node: &Node<C, R>,
+        announced: Option<Leadership>,
+    ) -> Verdict {
+        let (log, term, applied) = (node.log(), node.term(), node.applied_index());
+        let expected = if node.is_leader() {
+            let began = applied > self.applied
+                && log.term_at(applied) == Some(term)
+                && log.term_at(self.applied).is_some_and(|before| before < term);
+            began.then_some(Leadership::Began { term })
+        } else {
+            self.vitals.leads.map(|_| Leadership::Ended)
+        };
+        ensure(announced == expected, Invariant::ElectionSafety, || {
+            format!("{} announces {announced:?} where {expected:?} is true", node.id())
+        })
+    }
+}

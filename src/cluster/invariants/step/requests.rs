@@ -1,0 +1,177 @@
+//! `exactly_once`, of answers: a replica answers each request that it took once, and forgets nobody.
+//!
+//! So those who wait after a step and those who were answered in it are as many as waited before and came with it, and nobody is both.
+//! So it is with the reads that others ask for: who leads keeps each until it is answered, and who does not refuses it. A leader forgets
+//! no read of its clients, also when it leads no more: nobody else knows of it. What a replica asks a leader for a client is asked,
+//! however long that waits for its disk.
+
+use super::*;
+
+/// Who waited at a replica, and who comes or goes with the input.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Requests {
+    /// How many wait, and came with the input.
+    waiting: usize,
+    /// A request of another replica that has come before, or may have: then nobody more waits.
+    may_be_copy: bool,
+    /// While it leads: [how many reads](Replica::reads_elsewhere) it does not answer itself.
+    reads_elsewhere: usize,
+    /// With a read that the input asks for.
+    owed: Owed,
+    /// The client's request that is given up.
+    given_up: Option<RequestId>,
+    /// The client's request that a leader refuses, and why.
+    refused: Option<(RequestId, Failure)>,
+}
+
+/// What a node has yet to send.
+#[derive(Clone, Copy, Debug, Default)]
+struct Owed {
+    /// Messages of one term that wait for its disk.
+    of_term: usize,
+    /// Of all terms, those that ask a leader for a read.
+    questions: usize,
+    /// Answers to such questions, which wait for its disk or for a round.
+    answers: usize,
+}
+
+impl Owed {
+    #[inline]
+    fn of<C: Command, R: Rules>(node: &Node<C, R>, term: Term) -> Owed {
+        let mut owed = Owed::default();
+        if node.is_leader() {
+            owed.answers = node.waiting_reads().filter(|(from, _)| *from != node.id()).count();
+        }
+        if node.outstanding_writes() > 0 {
+            node.held_messages().for_each(|held| owed.count(&held.message, held.term == term));
+        }
+        owed
+    }
+
+    fn count<C>(&mut self, message: &Message<C>, is_of_term: bool) {
+        self.of_term += usize::from(is_of_term);
+        self.questions += usize::from(matches!(message, Message::ReadIndex { .. }));
+        self.answers += usize::from(matches!(message, Message::ReadIndexResponse { .. }));
+    }
+}
+
+impl Requests {
+    pub(super) fn of<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
+        replica: &Replica<C, A, R>,
+        input: &Input<C, A>,
+    ) -> Requests {
+        let node = replica.node();
+        let mut before = Requests {
+            waiting: replica.waiting_requests(),
+            reads_elsewhere: if node.is_leader() { replica.reads_elsewhere() } else { 0 },
+            owed: Owed::of(node, node.term()),
+            ..Requests::default()
+        };
+        match input {
+            Input::Request(Request::Propose(commands)) => before.waiting += commands.len(),
+            Input::Request(_) => before.waiting += 1,
+            Input::Cancel(request) => before.given_up = Some(*request),
+            Input::Packet(Packet::Raft { envelope, .. }) => {
+                before.owed.answers += usize::from(matches!(envelope.message, Message::ReadIndex { .. }));
+            }
+            Input::Packet(Packet::Forward { from, forward, .. }) => match forward {
+                Forward::Propose { request, term, .. } => {
+                    before.waiting += 1;
+                    // Only who leads the term in which it was sent remembers whom it has answered.
+                    before.may_be_copy = node.is_leader() && node.term() == *term
+                        || replica.waiting().any(|waiting| waiting == (*from, *request));
+                }
+                Forward::Answer { request, outcome } => {
+                    before.refused = outcome.as_ref().err().map(|failure| (*request, *failure));
+                }
+            },
+            _ => {}
+        }
+        before
+    }
+
+    fn judge_answers<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
+        &self,
+        replica: &Replica<C, A, R>,
+        effects: &Effects<C, A>,
+    ) -> Verdict {
+        let id = replica.node().id();
+        let is_silent = effects.answers.is_empty() && effects.forwards.is_empty();
+        let answered = if is_silent { 0 } else { answered_once(replica, effects)? };
+        if let Some(request) = self.given_up {
+            ensure(
+                replica.waiting().all(|waiting| waiting != (id, request)),
+                Invariant::ExactlyOnce,
+                || format!("{id} is to answer {request:?}, which its client has given up"),
+            )?;
+        }
+        if let Some((request, failure)) = self.refused {
+            let is_true = |answer: &Answer<A>| answer.request != request || answer.outcome == Err(failure);
+            ensure(effects.answers.iter().all(is_true), Invariant::ExactlyOnce, || {
+                format!("{id} does not tell its client what a leader says of {request:?}")
+            })?;
+        }
+        let remembered = replica.remembered_forwards();
+        let most = replica.node().limits().remembered_forwards_max as usize;
+        ensure(remembered <= most, Invariant::LimitsHold, || {
+            format!("{id} remembers {remembered} requests of another member")
+        })?;
+        let (waited, waiting) = (self.waiting, replica.waiting_requests());
+        let is_copy = self.may_be_copy && waiting + answered + 1 == waited;
+        ensure(is_copy || waiting + answered == waited, Invariant::ExactlyOnce, || {
+            format!("{waited} requests wait at {id}, {answered} are answered, and {waiting} wait then")
+        })
+    }
+}
+
+/// How many requests a step answers, of clients and of other replicas, if it answers each once and for good.
+#[inline(never)] // most steps answer nobody
+fn answered_once<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
+    replica: &Replica<C, A, R>,
+    effects: &Effects<C, A>,
+) -> Result<usize, Violation> {
+    let id = replica.node().id();
+    let of_others = effects.forwards.iter().filter_map(|(origin, forward)| match forward {
+        Forward::Answer { request, .. } => Some((*origin, *request)),
+        Forward::Propose { .. } => None,
+    });
+    let mut once = BTreeSet::new();
+    for answered in effects.answers.iter().map(|answer| (id, answer.request)).chain(of_others) {
+        let is_over = once.insert(answered) && !replica.waiting().any(|waiting| waiting == answered);
+        ensure(is_over, Invariant::ExactlyOnce, || {
+            let (origin, request) = answered;
+            format!("{id} answers {request:?} of {origin} twice, or while it waits")
+        })?;
+    }
+    Ok(once.len())
+}
+
+impl Before {
+    pub(super) fn judge_requests<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
+        &self,
+        replica: &Replica<C, A, R>,
+        effects: &Effects<C, A>,
+    ) -> Verdict {
+        let (node, Requests { reads_elsewhere, owed, .. }) = (replica.node(), &self.requests);
+        let (id, term) = (node.id(), self.vitals.hard_state.term);
+        self.requests.judge_answers(replica, effects)?;
+        let forgets = self.vitals.leads.is_some() && replica.reads_elsewhere() > *reads_elsewhere;
+        ensure(!forgets, Invariant::ExactlyOnce, || format!("{id} led, and forgets a read of its client"))?;
+        // What has left counts as what is still owed.
+        let mut kept = Owed::of(node, term);
+        effects.messages.iter().for_each(|sent| kept.count(&sent.message, true));
+        ensure(kept.answers == owed.answers, Invariant::ExactlyOnce, || {
+            let (asked, kept) = (owed.answers, kept.answers);
+            format!("reads that others asked {id} for: {asked}, of which {kept} are kept or answered")
+        })?;
+        ensure(kept.questions >= owed.questions, Invariant::ExactlyOnce, || {
+            format!("{id} was to ask a leader for a read, and never does")
+        })?;
+        ensure(node.term() > term || kept.of_term >= owed.of_term, Invariant::ExactlyOnce, || {
+            let (held, kept) = (owed.of_term, kept.of_term);
+            format!("{held} messages of {id} waited for its disk, and {kept} do or have left")
+        })?;
+        let is_late = node.is_leader() && node.is_round_confirmed();
+        ensure(!is_late, Invariant::ExactlyOnce, || format!("{id} may answer its reads, and does not"))
+    }
+}

@@ -1,0 +1,93 @@
+//! When a snapshot is taken, and what becomes of one that arrives (§7).
+//!
+//! `state_machine_safety`: bytes are staged as the part of the snapshot that they came as. Otherwise only a checksum stands between
+//! a mixture of two and the state machine.
+//!
+//! `limits_hold`: what has arrived is kept until it is installed or rejected, another snapshot comes, or the log has caught up; a transfer
+//! that begins anew for nothing may never end. And a log does not grow for ever: a snapshot that is due waits for nothing but a
+//! transfer, and for that only until it is overdue.
+//!
+//! `exactly_once`: an operator's request for a snapshot is kept until there is one.
+//!
+//! Left out: snapshots that are due by size, which would take a second count of all bytes.
+
+use super::*;
+
+/// The snapshots that a replica was about.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Snapshots {
+    /// The input is a chunk: of which snapshot, and from which offset.
+    chunk: Option<(EntryId, u64)>,
+    /// The one that is arriving, unless the input may end that, and how many of its bytes are staged.
+    arriving: Option<(EntryId, u64)>,
+    /// An operator has asked for one, or does.
+    is_asked: bool,
+    /// It takes an input, and does not only start.
+    steps: bool,
+}
+
+impl Snapshots {
+    pub(super) fn of<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
+        replica: &Replica<C, A, R>,
+        input: &Input<C, A>,
+    ) -> Snapshots {
+        let chunk = envelope_of(input).and_then(|envelope| match &envelope.message {
+            Message::InstallSnapshot { snapshot, offset, .. } => Some((snapshot, *offset)),
+            _ => None,
+        });
+        let arriving = replica.node().incoming_snapshot().filter(|(arriving, _)| match input {
+            Input::SnapshotInstalled(last) | Input::SnapshotRejected(last) => *last != arriving.last,
+            _ => chunk.is_none_or(|(snapshot, _)| snapshot == *arriving),
+        });
+        Snapshots {
+            chunk: chunk.map(|(snapshot, offset)| (snapshot.last, offset)),
+            arriving: arriving.map(|(snapshot, staged)| (snapshot.last, staged)),
+            is_asked: replica.is_asked_for_snapshot() || matches!(input, Input::Compact),
+            steps: true,
+        }
+    }
+}
+
+impl Before {
+    pub(super) fn judge_snapshots<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
+        &self,
+        replica: &Replica<C, A, R>,
+        effects: &Effects<C, A>,
+    ) -> Verdict {
+        let (node, Snapshots { chunk, arriving, is_asked, steps }) = (replica.node(), &self.snapshots);
+        let id = node.id();
+        if let Some((Stage { snapshot, offset, .. }, _)) = &effects.stage {
+            ensure(*chunk == Some((snapshot.last, *offset)), Invariant::StateMachineSafety, || {
+                format!("{id} stages other bytes as those of snapshot {} at {offset}", snapshot.last)
+            })?;
+        }
+        if let Some((last, staged)) = *arriving {
+            let is_kept =
+                node.incoming_snapshot().is_some_and(|(now, bytes)| now.last == last && bytes >= staged);
+            ensure(is_kept || last.index <= node.commit_index(), Invariant::LimitsHold, || {
+                format!("{id} drops what has arrived of snapshot {last}, which it needs")
+            })?;
+        }
+        let behind = node.applied_index().0.saturating_sub(node.log().snapshot().last.index.0);
+        let forgets = *is_asked && behind > 0 && !effects.take_snapshot && !replica.is_asked_for_snapshot();
+        ensure(!forgets, Invariant::ExactlyOnce, || {
+            format!("{id} forgets that it was asked for a snapshot")
+        })?;
+        let SnapshotPolicy { every_entries, by_size, .. } = replica.snapshot_policy();
+        let is_behind =
+            |times| every_entries > 0 && !by_size && behind >= every_entries.saturating_mul(times);
+        let is_due = is_behind(1) || *is_asked && behind > 0;
+        if !is_due || !steps || replica.is_taking_snapshot() {
+            return Ok(());
+        }
+        let mut followers = node.progress().into_iter().flat_map(BTreeMap::values);
+        let transfers = node.incoming_snapshot().is_some()
+            || followers.any(|progress| matches!(progress.flow, Flow::Snapshot { .. }));
+        // Who has just joined could not say in a snapshot who the members are.
+        let knows_nobody = node.log().configuration_at(node.applied_index()).voters.is_empty();
+        let may_wait = knows_nobody || transfers && !is_behind(SnapshotPolicy::OVERDUE_FACTOR);
+        ensure(may_wait, Invariant::LimitsHold, || {
+            format!("{id} takes no snapshot, {behind} entries after its last")
+        })
+    }
+}
