@@ -29,11 +29,9 @@ use dkv::raft::EntryId;
 use dkv::replica::StateMachine;
 
 use crate::bugs::Injected;
-use crate::configurations::DiskSync;
-use crate::local::Event;
-use crate::memo::Memo;
-use crate::properties::Broken;
-use crate::state::State;
+use crate::configurations::{Configuration, DiskSync};
+use crate::local::{self, Event, Outcome};
+use crate::state::Member;
 
 /// What the models' clients ask for.
 pub type Command = u8;
@@ -153,16 +151,16 @@ pub trait Subject: Policies<Rules: Send + Sync> + Send + Sync + Sized + 'static 
     /// The rules of the store.
     type Store: kv::Rules + Send + Sync;
 
-    /// `Memo::step`. Whoever explores runs all of consensus by it, and would compile all of it again if it were generic: so
+    /// [`local::run`]. Whoever explores runs all of consensus by it, and would compile all of it again if it were generic: so
     /// each subject has it compiled, in this crate.
     #[doc(hidden)]
-    fn step(
-        memo: &mut Memo<Self>,
+    fn run(
+        world: &Configuration,
         sync: DiskSync,
-        state: &mut State<Self>,
-        id: usize,
+        member: &mut Member<Self>,
         event: &Event,
-    ) -> Result<bool, Broken>;
+        outcome: &mut Outcome<Self>,
+    );
 }
 
 /// A subject, by the rules of its store.
@@ -171,14 +169,14 @@ macro_rules! subject {
         impl Subject for $subject {
             type Store = $store;
 
-            fn step(
-                memo: &mut Memo<Self>,
+            fn run(
+                world: &Configuration,
                 sync: DiskSync,
-                state: &mut State<Self>,
-                id: usize,
+                member: &mut Member<Self>,
                 event: &Event,
-            ) -> Result<bool, Broken> {
-                memo.step_here(sync, state, id, event)
+                outcome: &mut Outcome<Self>,
+            ) {
+                local::run(world, sync, member, event, outcome);
             }
         }
     };

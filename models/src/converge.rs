@@ -262,9 +262,10 @@ fn settle_once<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<b
             }
         }
     }
-    let loaded: Vec<_> = state.directions().filter(|(from, to)| state.queue(*from, *to).is_some()).collect();
-    for (from, to) in &loaded {
-        let way = Way { from: *from, to: *to, kind: Kind::Answer, position: 0 };
+    let loaded = state.parts.busy();
+    for link in loaded.iter() {
+        let (from, to) = state.direction(link);
+        let way = Way { from, to, kind: Kind::Answer, position: 0 };
         act(memo, DiskSync::Instant, state, Action::Deliver(way))?;
     }
     Ok(!loaded.is_empty())

@@ -4,11 +4,12 @@
 //! Left out: how a member steps ([`local`](crate::local)), how that is remembered
 //! ([`memo`](crate::memo)), and time: a timer that is set may fire at any moment.
 
+use std::ops::BitOr;
 use std::sync::Arc;
 
 use dkv::cluster::Worker;
 use dkv::cluster::disk::Disk;
-use dkv::raft::{Configuration as Members, Durable, RequestId, Timer};
+use dkv::raft::{Configuration as Members, Durable, RequestId, Timer, TimerSet};
 
 use crate::actions::{Action, Asked, Way};
 use crate::budgets::{Budget, Left};
@@ -16,6 +17,7 @@ use crate::bugs::with_bug;
 use crate::commands::{Subject, sequence_of};
 use crate::configurations::{Configuration, DiskSync, Network};
 use crate::converge;
+use crate::links::LinkSet;
 use crate::local::Event;
 use crate::memo::Memo;
 use crate::properties::{self, BEGINS, Broken, NO_PANIC};
@@ -94,7 +96,7 @@ pub(crate) fn enabled<P: Subject>(state: &State<P>, actions: &mut Vec<Action>) {
         return;
     }
     let outlook = Outlook::of(state);
-    on_links(state, outlook, actions);
+    state.parts.busy().iter().for_each(|link| on_link(state, outlook, link, actions));
     (0..state.count()).for_each(|id| at_member(state, outlook, id, actions));
     between_members(state, outlook, actions);
 }
@@ -103,7 +105,9 @@ pub(crate) fn enabled<P: Subject>(state: &State<P>, actions: &mut Vec<Action>) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Outlook {
     left: Left,
-    cut: u32,
+    /// Those that may still fire.
+    timers: TimerSet,
+    cut: LinkSet,
     /// How many proposals, reads and changes clients have asked for.
     asked: [u8; 3],
 }
@@ -112,7 +116,9 @@ impl Outlook {
     pub(crate) fn of<P: Subject>(state: &State<P>) -> Outlook {
         let State { spent, cut, .. } = state;
         let asked = [Budget::Proposals, Budget::Reads, Budget::Changes].map(|budget| spent.get(budget));
-        Outlook { left: spent.left_of(&state.configuration.budgets), cut: *cut, asked }
+        let left = spent.left_of(&state.configuration.budgets);
+        let timers = Timer::ALL.map(|timer| left.has(Budget::of_timer(timer)).then_some(timer).into());
+        Outlook { left, timers: timers.into_iter().fold(TimerSet::default(), BitOr::bitor), cut: *cut, asked }
     }
 
     fn may(self, budget: Budget) -> bool {
@@ -127,27 +133,33 @@ impl Outlook {
     }
 }
 
-/// What may become of the packets on their way.
-pub(crate) fn on_links<P: Subject>(state: &State<P>, outlook: Outlook, actions: &mut Vec<Action>) {
-    for ((from, to), queue) in state.busy() {
-        let mut push = |kind, position| {
-            let way = Way { from, to, kind, position };
-            actions.push(Action::Deliver(way));
-            if outlook.may(Budget::Duplicates) {
-                actions.push(Action::Duplicate(way));
-            }
-            if outlook.may(Budget::Drops) {
-                actions.push(Action::Drop(way));
-            }
-        };
-        match state.configuration.network {
-            Network::Fifo => push(queue.kind, 0),
-            Network::Unordered => queue.positions().for_each(|(position, kind)| push(kind, position)),
+/// What may become of the packets on a link. It depends on nothing but these and the outlook.
+#[inline]
+pub(crate) fn on_link<P: Subject>(
+    state: &State<P>,
+    outlook: Outlook,
+    link: usize,
+    actions: &mut Vec<Action>,
+) {
+    let ((from, to), Some(queue)) = (state.direction(link), state.parts.queue(link)) else { return };
+    let mut push = |kind, position| {
+        let way = Way { from, to, kind, position };
+        actions.push(Action::Deliver(way));
+        if outlook.may(Budget::Duplicates) {
+            actions.push(Action::Duplicate(way));
         }
+        if outlook.may(Budget::Drops) {
+            actions.push(Action::Drop(way));
+        }
+    };
+    match state.configuration.network {
+        Network::Fifo => queue.kind.into_iter().for_each(|kind| push(kind, 0)),
+        Network::Unordered => queue.positions().for_each(|(position, kind)| push(kind, position)),
     }
 }
 
 /// What may happen at a member. It depends on nothing but the member and the outlook.
+#[inline]
 pub(crate) fn at_member<P: Subject>(
     state: &State<P>,
     outlook: Outlook,
@@ -160,7 +172,9 @@ pub(crate) fn at_member<P: Subject>(
     let Some(node) = member.node() else {
         return actions.push(Action::Restart { id });
     };
-    actions.extend((1..=pending).map(|count| Action::Sync { id, count: counted(count) }));
+    for before in 0..counted(pending) {
+        actions.push(Action::Sync { id, count: before + 1 });
+    }
     if configuration.late_work {
         let busy = Worker::ALL.into_iter().filter(|worker| member.executor.has_work(*worker));
         actions.extend(busy.map(|worker| Action::Work { id, worker }));
@@ -187,7 +201,7 @@ pub(crate) fn at_member<P: Subject>(
         let waiting = outlook.asked().filter(|of| member.is_waiting(request_of(*of)));
         actions.extend(waiting.map(|of| Action::GiveUp { at: id, of }));
     }
-    for timer in node.timers().iter().filter(|timer| may(Budget::of_timer(*timer))) {
+    for timer in (node.timers() & outlook.timers).iter() {
         actions.push(Action::Fire { id, timer });
     }
     if may(Budget::Compactions) {
@@ -205,7 +219,7 @@ pub(crate) fn at_member<P: Subject>(
         actions.extend(successors.map(|to| Action::Transfer { from: id, to }));
     }
     if may(Budget::Crashes) {
-        actions.extend((0..=pending).map(|keep| Action::Crash { id, keep }));
+        actions.extend((0..pending + 1).map(|keep| Action::Crash { id, keep }));
     }
     if may(Budget::Partitions) && !state.is_isolated(id) {
         actions.push(Action::Partition { id });
@@ -218,7 +232,7 @@ pub(crate) fn between_members<P: Subject>(state: &State<P>, outlook: Outlook, ac
         let connected = state.directions().filter(|(from, to)| !state.is_cut(*from, *to));
         actions.extend(connected.map(|(from, to)| Action::Cut { from, to }));
     }
-    if state.cut != 0 {
+    if !state.cut.is_empty() {
         actions.push(Action::Heal);
     }
 }
@@ -243,6 +257,7 @@ pub(crate) fn step<P: Subject>(memo: &mut Memo<P>, state: &State<P>, action: Act
 }
 
 /// [`step`] in place of another state.
+#[inline]
 pub(crate) fn step_into<P: Subject>(
     memo: &mut Memo<P>,
     state: &State<P>,
@@ -272,95 +287,100 @@ pub(crate) fn act<P: Subject>(
     state: &mut State<P>,
     action: Action,
 ) -> Result<(), Broken> {
-    let configuration = state.configuration;
-    let mut give = |state: &mut State<P>, id, event| memo.step(sync, state, id, &event);
+    let Some((id, event)) = bring_about(memo, state, action) else { return Ok(()) };
+    let makes_difference = memo.step(sync, state, id, &event)?;
+    // What changes nothing costs nothing.
     match action {
+        Action::Fire { timer, .. } if makes_difference => _ = state.spent.spend(Budget::of_timer(timer)),
+        Action::Compact { .. } if makes_difference => _ = state.spent.spend(Budget::Compactions),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Does what an action does around the members. Returns what happens to one of them, if anything does.
+#[inline(always)]
+fn bring_about<P: Subject>(
+    memo: &mut Memo<P>,
+    state: &mut State<P>,
+    action: Action,
+) -> Option<(usize, Event)> {
+    let configuration = state.configuration;
+    Some(match action {
         Action::Deliver(Way { from, to, position, .. }) => {
-            let packet = memo.take(state, from, to, position);
-            memo.step(sync, state, to, &Event::Packet(packet))?;
+            (to, Event::Packet(memo.take(state, from, to, position)))
         }
         Action::Duplicate(Way { from, to, position, .. }) => {
             state.spent.spend(Budget::Duplicates);
             let queue = state.queue(from, to).expect("only what is on a link arrives");
             let packet = queue.packets[usize::from(position)].clone();
-            give(state, to, Event::Packet(packet))?;
+            (to, Event::Packet(packet))
         }
         Action::Drop(Way { from, to, position, .. }) => {
             state.spent.spend(Budget::Drops);
             memo.take(state, from, to, position);
+            return None;
         }
-        Action::Sync { id, count } => {
-            give(state, id, Event::Persisted(count))?;
-        }
-        Action::Work { id, worker } => {
-            give(state, id, Event::Work(worker))?;
-        }
+        Action::Sync { id, count } => (id, Event::Persisted(count)),
+        Action::Work { id, worker } => (id, Event::Work(worker)),
         Action::Propose { at } => {
             let number = state.spent.spend(Budget::Proposals);
             let left = configuration.budgets.get(Budget::Proposals).saturating_sub(number);
             let count = configuration.together.min(left + 1);
             (1..count).for_each(|_| _ = state.spent.spend(Budget::Proposals));
-            give(state, at, Event::ProposeTogether(number, count))?;
+            (at, Event::ProposeTogether(number, count))
         }
         Action::Retry { at, of } => {
             let attempt = state.spent.spend(Budget::Retries);
             state.promises.retry(usize::from(of));
-            give(state, at, Event::Propose(requests::proposal(of, attempt), configuration.command(of)))?;
+            (at, Event::Propose(requests::proposal(of, attempt), configuration.command(of)))
         }
         Action::Read { at } => {
             let number = state.spent.spend(Budget::Reads) - 1;
             assert!(usize::from(number) < READS_MAX, "a state has room for {READS_MAX} reads");
             let committed = u8::try_from(state.ledger().last().index.0).expect("logs are short");
             state.promises.floors[usize::from(number)] = committed + 1;
-            give(state, at, Event::Read(requests::read(number)))?;
+            (at, Event::Read(requests::read(number)))
         }
         Action::GiveUp { at, of } => {
             state.spent.spend(Budget::GiveUps);
-            give(state, at, Event::Cancel(request_of(of)))?;
+            (at, Event::Cancel(request_of(of)))
         }
-        Action::Fire { id, timer } => {
-            if give(state, id, Event::Timeout(timer))? {
-                state.spent.spend(Budget::of_timer(timer));
-            }
-        }
+        Action::Fire { id, timer } => (id, Event::Timeout(timer)),
         Action::Crash { id, keep } => {
             state.spent.spend(Budget::Crashes);
-            give(state, id, Event::Crash(keep))?;
+            (id, Event::Crash(keep))
         }
-        Action::Restart { id } => {
-            give(state, id, Event::Restart(id_of(id)))?;
-        }
-        Action::Compact { id } => {
-            if give(state, id, Event::Compact)? {
-                state.spent.spend(Budget::Compactions);
-            }
-        }
+        Action::Restart { id } => (id, Event::Restart(id_of(id))),
+        Action::Compact { id } => (id, Event::Compact),
         Action::Damage { id } => {
             state.spent.spend(Budget::Damages);
-            give(state, id, Event::Damage)?;
+            (id, Event::Damage)
         }
         Action::Change { at } => {
             let number = state.spent.spend(Budget::Changes) - 1;
             let list = configuration.change(usize::from(number));
-            give(state, at, Event::Change(requests::change(number), list))?;
+            (at, Event::Change(requests::change(number), list))
         }
         Action::Transfer { from, to } => {
             let number = state.spent.spend(Budget::Transfers) - 1;
-            give(state, from, Event::Transfer(requests::transfer(number, id_of(to)), id_of(to)))?;
+            (from, Event::Transfer(requests::transfer(number, id_of(to)), id_of(to)))
         }
         Action::Partition { id } => {
             state.spent.spend(Budget::Partitions);
-            for (from, to) in state.directions().filter(|(from, to)| *from == id || *to == id) {
-                state.cut(from, to);
-            }
+            state.isolate(id);
+            return None;
         }
         Action::Cut { from, to } => {
             state.spent.spend(Budget::Cuts);
             state.cut(from, to);
+            return None;
         }
-        Action::Heal => state.cut = 0,
-    }
-    Ok(())
+        Action::Heal => {
+            state.cut = LinkSet::NONE;
+            return None;
+        }
+    })
 }
 
 /// Fires a timer, if a member is up and has set it.

@@ -30,10 +30,10 @@ pub struct Interned<T: 'static>(&'static Known<T>);
 struct Known<T> {
     /// Of the content.
     hash: u64,
+    value: T,
     /// The hashes of its images under all renamings, where [`symmetry`](crate::symmetry) asks for them. They
     /// follow from the value and are no part of it.
     orbit: OnceLock<Orbit>,
-    value: T,
 }
 
 struct Orbit {
@@ -47,6 +47,13 @@ impl<T> Interned<T> {
     #[inline]
     pub fn content_hash(self) -> u64 {
         self.0.hash
+    }
+
+    /// The hash of the content, or 0 of nothing. It takes no branch, where nobody could guess which.
+    #[inline]
+    pub(crate) fn hash_or_zero(value: Option<Interned<T>>) -> u64 {
+        let hash = value.map(|value| &value.0.hash);
+        *std::hint::select_unpredictable(hash.is_some(), hash, Some(&0)).unwrap_or(&0)
     }
 
     /// The value, for as long as the process lives.
@@ -132,6 +139,7 @@ pub enum Shared<T: 'static> {
 impl<T: Hash> Shared<T> {
     /// The hash of the content.
     #[must_use]
+    #[inline]
     pub fn content_hash(&self) -> u64 {
         match self {
             Shared::Interned(value) => value.content_hash(),
@@ -288,13 +296,12 @@ pub(crate) fn row_hash<const WORDS: usize>(words: &[u64; WORDS]) -> u64 {
     Folding::fold(low ^ 0xa076_1d64_78bd_642f, high ^ 0xe703_7ed1_a0b4_28db)
 }
 
-/// What the hash of a part adds to that of a whole which has it at this place. Sums of these differ as hashes do, and one part
-/// can be exchanged without a look at the others.
+/// What the hash of a part adds to that of a whole which has it at this place. Hashes have no pattern, so neither have
+/// sums of odd multiples of them; and a part is exchanged by the multiple of a difference.
 #[must_use]
 #[inline]
 pub(crate) fn placed_hash(place: usize, hash: u64) -> u64 {
-    let [one, other] = ROW_KEYS[place / 2];
-    Folding::fold(hash ^ if place.is_multiple_of(2) { one } else { other }, 0xa076_1d64_78bd_642f)
+    hash.wrapping_mul(ROW_KEYS.as_flattened()[place] | 1)
 }
 
 /// The most words of a row, and the most places of a whole.

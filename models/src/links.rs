@@ -10,13 +10,50 @@ use crate::configurations::Network;
 use crate::interned::{Interned, Shared};
 use crate::state::Packet;
 
-/// What is on one link: at least one packet.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// Some of the links of a cluster, each known by its [position](crate::state::State::link).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct LinkSet(pub(crate) u32);
+
+impl LinkSet {
+    /// No link.
+    pub const NONE: LinkSet = LinkSet(0);
+
+    /// Whether it has none.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    pub(crate) fn len(self) -> u32 {
+        self.0.count_ones()
+    }
+
+    pub(crate) fn contains(self, link: usize) -> bool {
+        self.0 >> link & 1 != 0
+    }
+
+    pub(crate) fn set(&mut self, link: usize, is_in: bool) {
+        self.0 = self.0 & !(1 << link) | u32::from(is_in) << link;
+    }
+
+    /// The positions, in order.
+    #[inline]
+    pub(crate) fn iter(mut self) -> impl Iterator<Item = usize> {
+        std::iter::from_fn(move || {
+            let link = (!self.is_empty()).then(|| self.0.trailing_zeros() as usize)?;
+            self.0 &= self.0 - 1;
+            Some(link)
+        })
+    }
+}
+
+/// What is on one link.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Queue {
     /// Oldest first; in the order of their hashes where links keep no order.
     pub packets: Vec<Shared<Packet>>,
-    /// The kind of the oldest.
-    pub kind: Kind,
+    /// The kind of the first.
+    pub kind: Option<Kind>,
     /// What is left without the oldest, where links are in order and what is on them is remembered.
     pub rest: Link,
 }
@@ -24,17 +61,9 @@ pub struct Queue {
 impl Queue {
     /// A queue of these packets, the oldest first; `rest` is it without that.
     pub(crate) fn of(network: Network, packets: Vec<Shared<Packet>>, rest: Link) -> Queue {
-        let mut queue = Queue { kind: kind_of(&packets[0]), packets, rest };
-        queue.arrange(network);
+        let mut queue = Queue { packets: Vec::with_capacity(packets.len()), kind: None, rest };
+        packets.into_iter().for_each(|packet| queue.push(network, packet));
         queue
-    }
-
-    /// Puts packets in their order, after one has come or gone.
-    fn arrange(&mut self, network: Network) {
-        if network == Network::Unordered {
-            self.packets.sort_by_cached_key(Shared::content_hash);
-        }
-        self.kind = kind_of(&self.packets[0]);
     }
 
     /// The positions of packets that differ.
@@ -44,29 +73,32 @@ impl Queue {
         distinct.map(|at| (u8::try_from(at).expect("few packets wait"), kind_of(&self.packets[at])))
     }
 
-    /// One more packet is on a link, and nobody remembers what is left without the oldest.
-    pub(crate) fn push(link: &mut Option<Queue>, network: Network, packet: Packet) {
-        match link {
-            None => *link = Some(Queue::of(network, vec![packet.into()], Link::default())),
-            Some(queue) => {
-                queue.packets.push(packet.into());
-                queue.arrange(network);
-            }
-        }
+    /// How many packets differ.
+    pub(crate) fn distinct(&self) -> u32 {
+        self.packets.chunk_by(Shared::eq).fold(0, |count, _| count + 1)
     }
 
-    /// Takes the packet at a position off a link, where [`Queue::push`] put it.
+    /// One more packet is on the link.
+    #[inline]
+    pub(crate) fn push(&mut self, network: Network, packet: Shared<Packet>) {
+        let mut at = self.packets.len();
+        if network == Network::Unordered && at > 0 {
+            let hash = packet.content_hash();
+            at = self.packets.partition_point(|other| other.content_hash() <= hash);
+        }
+        if at == 0 {
+            self.kind = Some(kind_of(&packet));
+        }
+        self.packets.insert(at, packet);
+    }
+
+    /// Takes the packet at a position off the link.
     ///
     /// # Panics
     /// There is none.
-    pub(crate) fn take(link: &mut Option<Queue>, network: Network, position: u8) -> Shared<Packet> {
-        let queue = link.as_mut().expect("only what is on a link is taken");
-        let packet = queue.packets.remove(usize::from(position));
-        if queue.packets.is_empty() {
-            *link = None;
-        } else {
-            queue.arrange(network);
-        }
+    pub(crate) fn take(&mut self, position: u8) -> Shared<Packet> {
+        let packet = self.packets.remove(usize::from(position));
+        self.kind = self.packets.first().map(|first| kind_of(first));
         packet
     }
 }
@@ -86,7 +118,7 @@ impl Link {
     #[must_use]
     #[inline]
     pub fn content_hash(self) -> u64 {
-        self.0.map_or(0, Interned::content_hash)
+        Interned::hash_or_zero(self.0)
     }
 }
 

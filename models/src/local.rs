@@ -28,7 +28,7 @@ use crate::guard::guarded;
 use crate::interned::Shared;
 use crate::properties::{Broken, NO_PANIC};
 use crate::requests;
-use crate::state::{Executor, Member, Packet};
+use crate::state::{Executor, Member, Packet, Standing};
 use crate::witnesses::{self, Noted, Past};
 
 /// What a replica is given.
@@ -70,7 +70,8 @@ pub enum Event {
 }
 
 impl Event {
-    /// Words that are different for different events.
+    /// Words that are different for different events. The last is a small number.
+    #[inline]
     pub fn key(&self) -> (u8, u64, u64) {
         match self {
             Event::Packet(packet) => (0, packet.content_hash(), 0),
@@ -100,21 +101,37 @@ pub struct Told {
     pub view: Option<(EntryId, View)>,
 }
 
-/// What a member said, and what is to be said of its step.
+/// What a member said, and what is to be said of its step. One is used for step after step, so that its lists keep their room.
 pub struct Outcome<P: Subject> {
-    /// Whether others see a difference.
-    pub has_moved: bool,
+    /// Its standing before, if that is another now: then others see a difference.
+    pub before: Option<Shared<Standing<P>>>,
     /// The member in the middle, when it had committed something that it then compacted: afterwards nobody can see
     /// what that was.
     pub midway: Option<Box<Member<P>>>,
     /// What it sent, in order.
-    pub sent: Vec<Packet>,
+    pub sent: Vec<Shared<Packet>>,
     /// What it told clients.
     pub told: Vec<Told>,
     /// What this step shows.
     pub noted: Noted,
     /// What it broke by itself.
     pub verdict: Result<(), Broken>,
+    /// What its executor has reported and its replica not taken yet.
+    inputs: VecDeque<Input>,
+}
+
+impl<P: Subject> Default for Outcome<P> {
+    fn default() -> Outcome<P> {
+        Outcome {
+            before: None,
+            midway: None,
+            sent: Vec::new(),
+            told: Vec::new(),
+            noted: Noted::default(),
+            verdict: Ok(()),
+            inputs: VecDeque::new(),
+        }
+    }
 }
 
 /// One input of a step, for whoever observes it: what the replica made of it, before anything of that is done.
@@ -129,14 +146,15 @@ pub struct Seen<'a, P: Subject> {
 
 type Observer<'a, P> = &'a mut dyn FnMut(&Seen<'_, P>);
 
-/// Gives a member an event, which changes it. A panic is a verdict, and what it leaves of the member is no member.
+/// Gives a member an event, which changes it, and overwrites `outcome`. A panic is a verdict, and what it leaves of the member is no member.
 pub fn run<P: Subject>(
     configuration: &Configuration,
     sync: DiskSync,
     member: &mut Member<P>,
     event: &Event,
-) -> Outcome<P> {
-    run_observed(configuration, sync, member, event, None)
+    outcome: &mut Outcome<P>,
+) {
+    run_observed(configuration, sync, member, event, outcome, None);
 }
 
 /// [`run`], while somebody sees every input.
@@ -150,7 +168,9 @@ pub fn observe<P: Subject>(
     event: &Event,
     observer: Observer<'_, P>,
 ) -> Result<(), Broken> {
-    run_observed(configuration, sync, member, event, Some(observer)).verdict
+    let mut outcome = Outcome::default();
+    run_observed(configuration, sync, member, event, &mut outcome, Some(observer));
+    outcome.verdict
 }
 
 fn run_observed<P: Subject>(
@@ -158,46 +178,30 @@ fn run_observed<P: Subject>(
     sync: DiskSync,
     member: &mut Member<P>,
     event: &Event,
+    outcome: &mut Outcome<P>,
     observer: Option<Observer<'_, P>>,
-) -> Outcome<P> {
+) {
+    (outcome.midway, outcome.verdict) = (None, Ok(()));
+    outcome.sent.clear();
+    outcome.told.clear();
     let run = || {
-        let before = Past::of(member);
-        let mut run = Running {
-            sync,
-            commit_before: member.node().map(|node| node.commit_index()),
-            executor: &mut member.executor,
-            sent: Vec::new(),
-            told: Vec::new(),
-            inputs: VecDeque::new(),
-            midway: None,
-            verdict: Ok(()),
-            observer,
-        };
-        run.take(configuration, event);
-        let Running { sent, told, midway, verdict, .. } = run;
-        let has_moved = member.stand();
-        let noted = witnesses::noted(&before, member, event, &sent, &told);
-        Outcome { has_moved, midway, sent, told, noted, verdict }
+        let (before, commit_before) = (Past::of(member), member.node().map(|node| node.commit_index()));
+        Running { sync, commit_before, executor: &mut member.executor, outcome, observer }
+            .take(configuration, event);
+        outcome.before = member.stand();
+        let standing = outcome.before.as_ref().unwrap_or(&member.standing);
+        outcome.noted = witnesses::noted(standing, &before, member, event, &outcome.sent, &outcome.told);
     };
-    guarded(run).unwrap_or_else(|detail| Outcome {
-        has_moved: true,
-        midway: None,
-        sent: Vec::new(),
-        told: Vec::new(),
-        noted: Noted::default(),
-        verdict: Err(Broken { property: NO_PANIC, detail }),
-    })
+    if let Err(detail) = guarded(run) {
+        *outcome = Outcome { verdict: Err(Broken { property: NO_PANIC, detail }), ..Outcome::default() };
+    }
 }
 
 struct Running<'a, 'o, P: Subject> {
     sync: DiskSync,
-    executor: &'a mut Executor<P>,
-    sent: Vec<Packet>,
-    told: Vec<Told>,
-    inputs: VecDeque<Input>,
     commit_before: Option<Index>,
-    midway: Option<Box<Member<P>>>,
-    verdict: Result<(), Broken>,
+    executor: &'a mut Executor<P>,
+    outcome: &'a mut Outcome<P>,
     observer: Option<Observer<'o, P>>,
 }
 
@@ -212,18 +216,18 @@ impl<P: Subject> Running<'_, '_, P> {
             Event::Damage => return self.executor.lose_staged(),
             Event::Restart(id) => {
                 match self.executor.restart(*id, *limits, *snapshots) {
-                    Ok(effects) => {
+                    Ok(mut effects) => {
                         let before = Before::started(self.executor.replica().expect("it has just started"));
-                        self.carry_out(&before, None, effects);
+                        self.carry_out(&before, None, &mut effects);
                     }
                     Err(fault) => self.stopped(&fault),
                 }
-                return self.drain(None);
+                return self.drain();
             }
             Event::Work(worker) => {
-                self.executor.work(*worker, &mut self.inputs);
+                self.executor.work(*worker, &mut self.outcome.inputs);
                 self.look_for_fault();
-                return self.drain(None);
+                return self.drain();
             }
             Event::Persisted(count) => {
                 self.executor.sync(*count as usize);
@@ -249,56 +253,64 @@ impl<P: Subject> Running<'_, '_, P> {
             Event::Transfer(request, to) => Input::Request(Request::TransferLeadership(known(request), *to)),
             Event::Compact => Input::Compact,
         };
-        self.drain(Some(input));
+        self.give(input);
+        self.drain();
     }
 
     /// What is done at once is reported at once.
-    fn drain(&mut self, mut first: Option<Input>) {
-        while let Some(input) = first.take().or_else(|| self.inputs.pop_front()) {
-            let Some(replica) = self.executor.replica() else { return };
-            let before = Before::of(replica, &input);
-            let has_committed = self.commit_before.is_some_and(|commit| before.vitals.commit > commit);
-            if has_committed && matches!(input, Input::SnapshotWritten { .. }) {
-                self.midway = Some(Box::new(Member::new(self.executor.clone())));
-            }
-            let seen = self.observer.is_some().then(|| input.clone());
-            let Some(effects) = self.executor.step(input) else { return };
-            self.carry_out(&before, seen.as_ref(), effects);
+    fn drain(&mut self) {
+        while let Some(input) = self.outcome.inputs.pop_front() {
+            self.give(input);
         }
     }
 
-    fn carry_out(&mut self, before: &Before, input: Option<&Input>, mut effects: Effects) {
+    fn give(&mut self, input: Input) {
+        let Some(replica) = self.executor.replica() else { return };
+        let before = Before::of(replica, &input);
+        if matches!(input, Input::SnapshotWritten { .. })
+            && self.commit_before.is_some_and(|commit| before.vitals.commit > commit)
+        {
+            self.outcome.midway = Some(Box::new(Member::new(self.executor.clone())));
+        }
+        let seen = self.observer.is_some().then(|| Box::new(input.clone()));
+        if let Some(effects) = &mut self.executor.step(input) {
+            self.carry_out(&before, seen.as_deref(), effects);
+        }
+    }
+
+    fn carry_out(&mut self, before: &Before, input: Option<&Input>, effects: &mut Effects) {
         if let Some(observer) = &mut self.observer {
-            observer(&Seen { input, effects: &effects, executor: self.executor });
+            observer(&Seen { input, effects, executor: self.executor });
         }
         let id = before.vitals.id;
         let judge = || -> Verdict {
             let replica = self.executor.replica().expect("it has just stepped");
             let disk = self.executor.disk().synced();
             check_step(&before.vitals, replica.node())?;
-            before.judge(replica, &effects)?;
+            before.judge(replica, effects)?;
             effects.messages.iter().try_for_each(|left| leaves_only_durable(left, disk))?;
             applies_only_durable(id, replica.node().term(), effects.apply, disk)
         };
         if let Err(violation) = judge()
-            && self.verdict.is_ok()
+            && self.outcome.verdict.is_ok()
         {
-            self.verdict = Err(Broken::from(violation));
+            self.outcome.verdict = Err(Broken::from(violation));
         }
         let is_persisted = effects.write.is_some() && self.sync == DiskSync::Instant;
         if is_persisted {
-            self.inputs.push_back(Input::Persisted(1));
+            self.outcome.inputs.push_back(Input::Persisted(1));
         }
-        self.executor.execute(id, &mut effects, &mut self.inputs, |packet| self.sent.push(packet));
+        self.executor
+            .execute(id, effects, &mut self.outcome.inputs, |packet| self.outcome.sent.push(packet.into()));
         if is_persisted {
             self.executor.sync(1);
         }
         let machine = self.executor.machine();
-        for answer in effects.answers {
+        for answer in std::mem::take(&mut effects.answers) {
             let answer = Answer { request: requests::known_as(id, answer.request), ..answer };
             let is_read = matches!(answer.outcome, Ok(Reply::Read { .. }));
             let view = is_read.then(|| (machine.applied(), machine.query(&())));
-            self.told.push(Told { answer, view });
+            self.outcome.told.push(Told { answer, view });
         }
         self.look_for_fault();
     }
@@ -311,8 +323,8 @@ impl<P: Subject> Running<'_, '_, P> {
 
     /// A replica that stops by itself is as bad as one that panics.
     fn stopped(&mut self, fault: &str) {
-        if self.verdict.is_ok() {
-            self.verdict = Err(Broken { property: NO_PANIC, detail: format!("it stopped: {fault}") });
+        if self.outcome.verdict.is_ok() {
+            self.outcome.verdict = Err(Broken { property: NO_PANIC, detail: format!("it stopped: {fault}") });
         }
     }
 }

@@ -10,46 +10,52 @@
 use dkv::cluster::invariants::Ledger;
 
 use crate::commands::{Command, Subject};
-use crate::interned::{Interned, Shared, content_hash, placed_hash, row_hash};
-use crate::links::{Link, Queue};
+use crate::interned::{Interned, Shared, content_hash, placed_hash};
+use crate::links::{Link, LinkSet, Queue};
 use crate::state::{LINKS_MAX, MEMBERS_MAX, Member};
-
-/// Nearly every exhausted model has no more members. Room for a fifth one and its links would make all states larger.
-const FEW: usize = 4;
-/// The directions between that many members.
-const FEW_LINKS: usize = FEW * (FEW - 1);
 
 /// The parts of a state. Those of two kinds are never equal.
 #[derive(PartialEq, Eq)]
+#[allow(clippy::large_enum_variant)] // the large one is what searches copy, and must cost no allocation
 pub(crate) enum Parts<P: Subject> {
-    Few(Row<P, FEW, FEW_LINKS>),
-    Many(Box<Row<P, MEMBERS_MAX, LINKS_MAX>>),
+    Interned(Row<P>),
     Owned(Box<Owned<P>>),
 }
 
 /// Parts that are interned. What there are fewer of is missing at the end.
 #[derive(PartialEq, Eq)]
-pub(crate) struct Row<P: Subject, const MEMBERS: usize, const LINKS: usize> {
+pub(crate) struct Row<P: Subject> {
     /// The hashes of all parts where they are, added up: whoever replaces a part exchanges what it adds (Zobrist, 1970).
     sum: u64,
-    members: [Option<Interned<Member<P>>>; MEMBERS],
-    links: [Link; LINKS],
-    ledger: Interned<Ledger<Command>>,
+    busy: LinkSet,
+    scene: Scene,
+    members: [Option<Interned<Member<P>>>; MEMBERS_MAX],
+    links: [Link; LINKS_MAX],
+}
+
+/// All that a step is judged against: the ledger, and the [standings](crate::state::Standing) of all members.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Scene {
+    /// Stands for both, as the hash of an interned value does.
+    pub(crate) hash: u64,
+    pub(crate) ledger: Interned<Ledger<Command>>,
 }
 
 /// Parts that nobody else has.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Owned<P: Subject> {
     pub(crate) members: Vec<Member<P>>,
-    pub(crate) links: Vec<Option<Queue>>,
     pub(crate) ledger: Ledger<Command>,
+    busy: LinkSet,
+    /// Those of idle links are empty, and keep their room.
+    queues: [Queue; LINKS_MAX],
 }
 
-impl<P: Subject, const MEMBERS: usize, const LINKS: usize> Copy for Row<P, MEMBERS, LINKS> {}
+impl<P: Subject> Copy for Row<P> {}
 
-impl<P: Subject, const MEMBERS: usize, const LINKS: usize> Clone for Row<P, MEMBERS, LINKS> {
+impl<P: Subject> Clone for Row<P> {
     #[inline]
-    fn clone(&self) -> Row<P, MEMBERS, LINKS> {
+    fn clone(&self) -> Row<P> {
         *self
     }
 }
@@ -58,8 +64,7 @@ impl<P: Subject> Clone for Parts<P> {
     #[inline]
     fn clone(&self) -> Parts<P> {
         match self {
-            Parts::Few(row) => Parts::Few(*row),
-            Parts::Many(row) => Parts::Many(row.clone()),
+            Parts::Interned(row) => Parts::Interned(*row),
             Parts::Owned(parts) => Parts::Owned(parts.clone()),
         }
     }
@@ -68,17 +73,22 @@ impl<P: Subject> Clone for Parts<P> {
     #[inline]
     fn clone_from(&mut self, source: &Parts<P>) {
         match (self, source) {
-            (Parts::Few(row), Parts::Few(source)) => *row = *source,
-            (Parts::Many(row), Parts::Many(source)) => **row = **source,
+            (Parts::Interned(row), Parts::Interned(source)) => *row = *source,
             (parts, source) => *parts = source.clone(),
         }
     }
 }
 
-impl<P: Subject, const MEMBERS: usize, const LINKS: usize> Row<P, MEMBERS, LINKS> {
-    fn new(members: &[Interned<Member<P>>], ledger: Interned<Ledger<Command>>) -> Row<P, MEMBERS, LINKS> {
-        let mut row = Row { sum: 0, members: [None; MEMBERS], links: [Link::default(); LINKS], ledger };
-        row.sum = placed_hash(LEDGER, ledger.content_hash());
+/// The places in a sum.
+const SCENE: usize = 0;
+const FIRST_MEMBER: usize = SCENE + 1;
+const FIRST_LINK: usize = FIRST_MEMBER + MEMBERS_MAX;
+
+impl<P: Subject> Row<P> {
+    /// Members without anything on their way.
+    pub(crate) fn new(members: &[Interned<Member<P>>], scene: Scene) -> Row<P> {
+        let (sum, links) = (placed_hash(SCENE, scene.hash), [Link::default(); LINKS_MAX]);
+        let mut row = Row { sum, busy: LinkSet::NONE, scene, members: [None; MEMBERS_MAX], links };
         members.iter().enumerate().for_each(|(id, member)| row.place(id, *member));
         row
     }
@@ -86,37 +96,75 @@ impl<P: Subject, const MEMBERS: usize, const LINKS: usize> Row<P, MEMBERS, LINKS
     /// What a place adds to the sum is another hash from now on.
     #[inline]
     fn exchange(&mut self, place: usize, old: u64, new: u64) {
-        self.sum = self.sum.wrapping_sub(placed_hash(place, old)).wrapping_add(placed_hash(place, new));
+        self.sum = self.sum.wrapping_add(placed_hash(place, new.wrapping_sub(old)));
+    }
+
+    /// The members, in the order of their ids.
+    pub(crate) fn members(&self) -> impl Iterator<Item = Interned<Member<P>>> {
+        self.members.iter().flatten().copied()
     }
 
     #[inline]
-    fn place(&mut self, id: usize, member: Interned<Member<P>>) {
+    pub(crate) fn member(&self, id: usize) -> Interned<Member<P>> {
+        self.members[id].expect("members are numbered from 0")
+    }
+
+    /// Another member takes a place. If its standing is another, the row has yet to [enter](Row::enter) the new scene.
+    #[inline]
+    pub(crate) fn place(&mut self, id: usize, member: Interned<Member<P>>) {
         let old = self.members[id].replace(member).map_or(0, Interned::content_hash);
         self.exchange(FIRST_MEMBER + id, old, member.content_hash());
     }
 
     #[inline]
-    fn put(&mut self, at: usize, link: Link) {
+    pub(crate) fn link(&self, at: usize) -> Link {
+        self.links[at]
+    }
+
+    /// Something else is on a link.
+    #[inline]
+    pub(crate) fn put(&mut self, at: usize, link: Link) {
         let old = std::mem::replace(&mut self.links[at], link).content_hash();
         self.exchange(FIRST_LINK + at, old, link.content_hash());
+        self.busy.set(at, link.0.is_some());
     }
 
     #[inline]
-    fn learn(&mut self, ledger: Interned<Ledger<Command>>) {
-        let old = std::mem::replace(&mut self.ledger, ledger).content_hash();
-        self.exchange(LEDGER, old, ledger.content_hash());
+    pub(crate) fn scene(&self) -> Scene {
+        self.scene
+    }
+
+    /// A step was judged, and the next one is judged against this.
+    #[inline]
+    pub(crate) fn enter(&mut self, scene: Scene) {
+        let old = std::mem::replace(&mut self.scene, scene);
+        self.exchange(SCENE, old.hash, scene.hash);
+    }
+
+    /// Copies of all parts.
+    #[cold]
+    fn owned(&self) -> Box<Owned<P>> {
+        Box::new(Owned {
+            members: self.members().map(|member| Member::clone(&member)).collect(),
+            ledger: Ledger::clone(&self.scene.ledger),
+            busy: self.busy,
+            queues: self.links.map(|link| link.queue().cloned().unwrap_or_default()),
+        })
     }
 }
-
-/// The places in a sum.
-const LEDGER: usize = 0;
-const FIRST_MEMBER: usize = LEDGER + 1;
-const FIRST_LINK: usize = FIRST_MEMBER + MEMBERS_MAX;
 
 impl<P: Subject> Owned<P> {
     /// Members without anything on their way.
     pub(crate) fn new(members: Vec<Member<P>>, ledger: Ledger<Command>) -> Owned<P> {
-        Owned { links: vec![None; members.len() * members.len().saturating_sub(1)], members, ledger }
+        Owned { members, ledger, busy: LinkSet::NONE, queues: Default::default() }
+    }
+
+    /// Changes what is on a link.
+    #[inline]
+    pub(crate) fn on_link<T>(&mut self, at: usize, change: impl FnOnce(&mut Queue) -> T) -> T {
+        let result = change(&mut self.queues[at]);
+        self.busy.set(at, !self.queues[at].packets.is_empty());
+        result
     }
 }
 
@@ -124,24 +172,12 @@ impl<P: Subject> Owned<P> {
 const REMEMBERED: &str = "only what is interned is remembered";
 
 impl<P: Subject> Parts<P> {
-    /// Members without anything on their way.
-    pub(crate) fn interned(members: &[Interned<Member<P>>], ledger: Interned<Ledger<Command>>) -> Parts<P> {
-        if members.len() <= FEW {
-            Parts::Few(Row::new(members, ledger))
-        } else {
-            Parts::Many(Box::new(Row::new(members, ledger)))
-        }
-    }
-
-    /// The hash of all of them, and of what else the state is known by.
+    /// The hash of all of them.
     #[inline]
-    pub(crate) fn hash_with(&self, others: [u64; 5]) -> u64 {
-        let [o0, o1, o2, o3, o4] = others;
-        let sum = |sum| row_hash(&[sum, o0, o1, o2, o3, o4]);
+    pub(crate) fn content_hash(&self) -> u64 {
         match self {
-            Parts::Few(row) => sum(row.sum),
-            Parts::Many(row) => sum(row.sum),
-            Parts::Owned(parts) => content_hash(&(others, parts)),
+            Parts::Interned(row) => row.sum,
+            Parts::Owned(parts) => content_hash(parts),
         }
     }
 
@@ -152,39 +188,34 @@ impl<P: Subject> Parts<P> {
     #[inline]
     pub(crate) fn member(&self, id: usize) -> &Member<P> {
         match self {
+            Parts::Interned(row) => row.member(id).value(),
             Parts::Owned(parts) => &parts.members[id],
-            _ => self.interned_member(id).value(),
         }
     }
 
     /// A member, for whoever keeps it for longer than the state.
     pub(crate) fn share(&self, id: usize) -> Shared<Member<P>> {
         match self {
+            Parts::Interned(row) => row.member(id).into(),
             Parts::Owned(parts) => parts.members[id].clone().into(),
-            _ => self.interned_member(id).into(),
         }
     }
 
-    /// What is on a link.
+    /// What is on a link, unless it is idle.
     #[inline]
     pub(crate) fn queue(&self, link: usize) -> Option<&Queue> {
         match self {
-            Parts::Owned(parts) => parts.links[link].as_ref(),
-            _ => self.links()[link].queue(),
+            Parts::Interned(row) => row.links[link].queue(),
+            Parts::Owned(parts) => parts.busy.contains(link).then(|| &parts.queues[link]),
         }
     }
 
-    /// The links that are not idle, a bit for each. Which these are nobody can guess, and so a processor is not made to: it is told
-    /// without a branch.
+    /// The links that are not idle.
     #[inline]
-    pub(crate) fn busy(&self) -> u32 {
-        fn bits(are_busy: impl Iterator<Item = bool>) -> u32 {
-            are_busy.enumerate().fold(0, |busy, (at, is_busy)| busy | u32::from(is_busy) << at)
-        }
+    pub(crate) fn busy(&self) -> LinkSet {
         match self {
-            Parts::Few(row) => bits(row.links.iter().map(|link| link.0.is_some())),
-            Parts::Many(row) => bits(row.links.iter().map(|link| link.0.is_some())),
-            Parts::Owned(parts) => bits(parts.links.iter().map(Option::is_some)),
+            Parts::Interned(row) => row.busy,
+            Parts::Owned(parts) => parts.busy,
         }
     }
 
@@ -192,97 +223,41 @@ impl<P: Subject> Parts<P> {
     #[inline]
     pub(crate) fn ledger(&self) -> &Ledger<Command> {
         match self {
+            Parts::Interned(row) => row.scene.ledger.value(),
             Parts::Owned(parts) => &parts.ledger,
-            _ => self.interned_ledger().value(),
         }
     }
 
     /// Nothing is on a link any more.
+    #[inline]
     pub(crate) fn clear(&mut self, link: usize) {
         match self {
-            Parts::Owned(parts) => parts.links[link] = None,
-            _ => self.put(link, Link::default()),
+            Parts::Interned(row) => row.put(link, Link::default()),
+            Parts::Owned(parts) => parts.on_link(link, |queue| *queue = Queue::default()),
         }
     }
 
-    /// The members, where they are interned.
+    /// The parts, where they are interned.
     #[inline]
-    pub(crate) fn members(&self) -> &[Option<Interned<Member<P>>>] {
-        match self {
-            Parts::Few(row) => &row.members,
-            Parts::Many(row) => &row.members,
-            Parts::Owned(_) => panic!("{REMEMBERED}"),
-        }
+    pub(crate) fn row(&self) -> &Row<P> {
+        let Parts::Interned(row) = self else { panic!("{REMEMBERED}") };
+        row
     }
 
-    /// A member that is interned.
+    /// The same, to replace some.
     #[inline]
-    pub(crate) fn interned_member(&self, id: usize) -> Interned<Member<P>> {
-        self.members()[id].expect("members are numbered from 0")
-    }
-
-    /// Another member takes a place.
-    #[inline]
-    pub(crate) fn place(&mut self, id: usize, member: Interned<Member<P>>) {
-        match self {
-            Parts::Few(row) => row.place(id, member),
-            Parts::Many(row) => row.place(id, member),
-            Parts::Owned(_) => panic!("{REMEMBERED}"),
-        }
-    }
-
-    /// The links, where what is on them is interned.
-    #[inline]
-    pub(crate) fn links(&self) -> &[Link] {
-        match self {
-            Parts::Few(row) => &row.links,
-            Parts::Many(row) => &row.links,
-            Parts::Owned(_) => panic!("{REMEMBERED}"),
-        }
-    }
-
-    /// Something else is on a link.
-    #[inline]
-    pub(crate) fn put(&mut self, at: usize, link: Link) {
-        match self {
-            Parts::Few(row) => row.put(at, link),
-            Parts::Many(row) => row.put(at, link),
-            Parts::Owned(_) => panic!("{REMEMBERED}"),
-        }
-    }
-
-    /// The ledger, where it is interned.
-    #[inline]
-    pub(crate) fn interned_ledger(&self) -> Interned<Ledger<Command>> {
-        match self {
-            Parts::Few(row) => row.ledger,
-            Parts::Many(row) => row.ledger,
-            Parts::Owned(_) => panic!("{REMEMBERED}"),
-        }
-    }
-
-    /// The ledger has learned something.
-    #[inline]
-    pub(crate) fn learn(&mut self, ledger: Interned<Ledger<Command>>) {
-        match self {
-            Parts::Few(row) => row.learn(ledger),
-            Parts::Many(row) => row.learn(ledger),
-            Parts::Owned(_) => panic!("{REMEMBERED}"),
-        }
+    pub(crate) fn row_mut(&mut self) -> &mut Row<P> {
+        let Parts::Interned(row) = self else { panic!("{REMEMBERED}") };
+        row
     }
 
     /// The parts, where nobody else sees what becomes of them. They are copied if they are interned.
+    #[inline]
     pub(crate) fn owned_mut(&mut self) -> &mut Owned<P> {
-        if !matches!(self, Parts::Owned(_)) {
-            *self = Parts::Owned(Box::new(Owned {
-                members: self.members().iter().flatten().map(|member| Member::clone(member)).collect(),
-                links: self.links().iter().map(|link| link.queue().cloned()).collect(),
-                ledger: self.ledger().clone(),
-            }));
+        if let Parts::Interned(row) = self {
+            *self = Parts::Owned(row.owned());
         }
-        match self {
-            Parts::Owned(parts) => parts,
-            _ => unreachable!("they have just been copied"),
-        }
+        let Parts::Owned(parts) = self else { unreachable!("they have just been copied") };
+        parts
     }
 }

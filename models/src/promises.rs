@@ -71,10 +71,12 @@ impl Promises {
     }
 
     /// Whether nothing is committed that a client was told would never be.
+    #[inline]
     pub(crate) fn judge(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
-        if self.denied == 0 {
-            return Ok(());
-        }
+        if self.denied == 0 { Ok(()) } else { self.judge_denied(configuration, ledger) }
+    }
+
+    fn judge_denied(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
         let is_committed = |proposal: &u8| {
             let asked = configuration.command(*proposal);
             ledger.entries().any(|entry| is_of(entry, asked))

@@ -21,7 +21,7 @@ use crate::commands::{Command, Machine, Node, Subject};
 use crate::configurations::Configuration;
 use crate::converge;
 use crate::interned::{Shared, content_hash, row_hash};
-use crate::links::Queue;
+use crate::links::{LinkSet, Queue};
 use crate::memo::{Memo, Stepping};
 use crate::parts::Parts;
 use crate::promises::Promises;
@@ -130,14 +130,10 @@ impl<P: Subject> Member<P> {
         Member { standing: Standing::of(&executor).into(), executor }
     }
 
-    /// After its executor has changed, so does its standing, unless others notice nothing. Returns whether it did.
-    pub(crate) fn stand(&mut self) -> bool {
-        let changed = self.standing.changed(&self.executor);
-        let has_moved = changed.is_some();
-        if let Some(standing) = changed {
-            self.standing = standing.into();
-        }
-        has_moved
+    /// After its executor has changed, so does its standing, unless others notice nothing. Returns the one that it replaces.
+    pub(crate) fn stand(&mut self) -> Option<Shared<Standing<P>>> {
+        let changed = self.standing.changed(&self.executor)?;
+        Some(std::mem::replace(&mut self.standing, changed.into()))
     }
 
     /// The shipped node inside the replica, if the member is up.
@@ -201,8 +197,8 @@ pub struct State<P: Subject> {
     pub configuration: &'static Configuration,
     /// How many members there are.
     count: u8,
-    /// The directions that are cut, one bit per link.
-    pub cut: u32,
+    /// The directions that are cut.
+    pub cut: LinkSet,
     /// The members, what is on the links, and the ledger.
     pub(crate) parts: Parts<P>,
     /// What is used of the budgets.
@@ -215,6 +211,7 @@ pub struct State<P: Subject> {
 
 /// All fields are named, so that a new one cannot be forgotten.
 impl<P: Subject> Clone for State<P> {
+    #[inline]
     fn clone(&self) -> State<P> {
         let State { configuration, count, cut, parts, spent, promises, violated } = self;
         State {
@@ -257,11 +254,12 @@ impl<P: Subject> State<P> {
         assert!(count <= MEMBERS_MAX, "a state has room for {MEMBERS_MAX} members");
         let count = u8::try_from(count).expect("members are few");
         let (spent, promises) = (Counts::default(), Promises::default());
-        State { configuration, count, cut: 0, parts, spent, promises, violated: None }
+        State { configuration, count, cut: LinkSet::NONE, parts, spent, promises, violated: None }
     }
 
     /// What the state is known by: equal ones have the same, and two others only by an accident.
     #[must_use]
+    #[inline]
     pub(crate) fn fingerprint(&self) -> u64 {
         let State { configuration, spent, promises, violated, .. } = self;
         let whole = || self.hash_as_if(spent);
@@ -281,9 +279,10 @@ impl<P: Subject> State<P> {
     /// The hash of the state as if this was spent, and without what is broken in it. The parts keep the sum of theirs, so that few
     /// words are left to hash.
     #[must_use]
+    #[inline]
     pub(crate) fn hash_as_if(&self, spent: &Counts) -> u64 {
         let [s0, s1, s2] = spent.words();
-        self.parts.hash_with([u64::from(self.cut), self.promises.word(), s0, s1, s2])
+        row_hash(&[self.parts.content_hash(), u64::from(self.cut.0), self.promises.word(), s0, s1, s2])
     }
 
     /// How many members there are.
@@ -320,24 +319,14 @@ impl<P: Subject> State<P> {
     /// The position of a direction among the links and in `cut`.
     #[must_use]
     pub fn link(&self, from: usize, to: usize) -> usize {
-        from * (self.count() - 1) + to - usize::from(to > from)
+        link_between(self.count(), from, to)
     }
 
-    /// The directions in which something is on its way, in order, and what that is.
+    /// From whom to whom the link at a position leads.
     #[inline]
-    pub(crate) fn busy(&self) -> impl Iterator<Item = ((usize, usize), &Queue)> {
-        let (directions, mut busy) = (&DIRECTIONS[self.count()], self.parts.busy());
-        std::iter::from_fn(move || {
-            let link = (busy != 0).then(|| busy.trailing_zeros() as usize)?;
-            busy &= busy - 1;
-            let (from, to) = directions[link];
-            Some(((usize::from(from), usize::from(to)), self.parts.queue(link)?))
-        })
-    }
-
-    /// What is on each link, in the order of [`State::directions`].
-    pub(crate) fn queues(&self) -> impl Iterator<Item = Option<&Queue>> {
-        (0..self.directions().len()).map(|link| self.parts.queue(link))
+    pub(crate) fn direction(&self, link: usize) -> (usize, usize) {
+        let (from, to) = DIRECTIONS[self.count()][link];
+        (usize::from(from), usize::from(to))
     }
 
     /// What is in a direction.
@@ -349,7 +338,7 @@ impl<P: Subject> State<P> {
     /// Whether a direction is cut.
     #[must_use]
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
-        self.cut & (1 << self.link(from, to)) != 0
+        self.cut.contains(self.link(from, to))
     }
 
     /// Every direction between two members, in the order of their links.
@@ -363,43 +352,61 @@ impl<P: Subject> State<P> {
     #[must_use]
     pub fn is_deaf(&self, id: usize) -> bool {
         let (into, _) = AROUND[self.count()][id];
-        into & !self.cut == 0
+        into & !self.cut.0 == 0
     }
 
     /// Whether a member reaches nobody.
     #[must_use]
     pub fn is_mute(&self, id: usize) -> bool {
         let (_, out_of) = AROUND[self.count()][id];
-        out_of & !self.cut == 0
+        out_of & !self.cut.0 == 0
     }
 
     /// Whether a member is cut off from all others, both ways.
     #[must_use]
     pub fn is_isolated(&self, id: usize) -> bool {
-        self.cut != 0 && self.is_deaf(id) && self.is_mute(id)
+        !self.cut.is_empty() && self.is_deaf(id) && self.is_mute(id)
     }
 
     /// Cuts a direction and loses what is on it.
     pub fn cut(&mut self, from: usize, to: usize) {
         let link = self.link(from, to);
-        self.cut |= 1 << link;
+        self.cut.set(link, true);
         self.parts.clear(link);
+    }
+
+    /// Cuts every direction from and to a member.
+    pub(crate) fn isolate(&mut self, id: usize) {
+        let (into, out_of) = AROUND[self.count()][id];
+        self.cut.0 |= into | out_of;
+        LinkSet(self.parts.busy().0 & (into | out_of)).iter().for_each(|link| self.parts.clear(link));
     }
 
     /// Every packet on every link.
     pub fn packets(&self) -> impl Iterator<Item = &Packet> {
-        self.queues().flatten().flat_map(|queue| &queue.packets).map(|packet| &**packet)
+        self.parts
+            .busy()
+            .iter()
+            .filter_map(|link| self.parts.queue(link))
+            .flat_map(|queue| &queue.packets)
+            .map(|packet| &**packet)
     }
 
     /// Whether all are up, and nothing is cut, on its way, or on its way to a disk.
     #[must_use]
     pub fn is_healed_and_quiet(&self) -> bool {
-        self.cut == 0
-            && self.parts.busy() == 0
+        self.parts.busy().is_empty()
+            && self.cut.is_empty()
             && self
                 .members()
                 .all(|member| member.node().is_some() && member.pending() == 0 && !member.has_work())
     }
+}
+
+/// The position of a direction among the links of so many members.
+#[inline]
+pub(crate) fn link_between(count: usize, from: usize, to: usize) -> usize {
+    from * (count - 1) + to - usize::from(to > from)
 }
 
 /// Members are numbered from 0 and sit at that position.

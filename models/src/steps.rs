@@ -30,6 +30,7 @@ pub struct Given<P: Subject> {
 
 impl<P: Subject> Given<P> {
     /// What the member `id` of `state` is given now.
+    #[cold]
     pub(crate) fn to(state: &State<P>, id: usize, event: &Event, sync: DiskSync) -> Given<P> {
         Given { id, before: state.parts.share(id), event: event.clone(), sync }
     }

@@ -266,7 +266,7 @@ pub fn orbit<P: Subject>(state: &State<P>) -> (u64, usize) {
     // The least hash of any image of a member is the same for all of them. So only renamings that put
     // members in the order of these need be looked at, and mostly that is one.
     let mut ranks = [0; MEMBERS_MAX];
-    for (rank, member) in ranks.iter_mut().zip(state.parts.members().iter().flatten()) {
+    for (rank, member) in ranks.iter_mut().zip(state.parts.row().members()) {
         *rank = member.rank();
     }
     let (mut least, mut times) = (u64::MAX, 0);
@@ -288,14 +288,14 @@ pub fn orbit<P: Subject>(state: &State<P>) -> (u64, usize) {
 fn image_hash<P: Subject>(state: &State<P>, number: usize, renaming: &Renaming) -> u64 {
     let mut hasher = Folding::default();
     for old in &renaming.old {
-        hasher.write_u64(state.parts.interned_member(*old).image_hash(number));
+        hasher.write_u64(state.parts.row().member(*old).image_hash(number));
     }
     let mut cut = 0_u64;
     for (new, old) in renaming.old_links.iter().enumerate() {
-        hasher.write_u64(state.parts.links()[*old].0.map_or(0, |queue| queue.image_hash(number)));
-        cut |= u64::from(state.cut >> old & 1) << new;
+        hasher.write_u64(state.parts.row().link(*old).0.map_or(0, |queue| queue.image_hash(number)));
+        cut |= u64::from(state.cut.contains(*old)) << new;
     }
     hasher.write_u64(cut);
-    hasher.write_u64(state.parts.interned_ledger().image_hash(number));
+    hasher.write_u64(state.parts.row().scene().ledger.image_hash(number));
     hasher.finish()
 }

@@ -163,6 +163,11 @@ impl Noted {
         self.0 |= other.0;
     }
 
+    /// Whether all of another set are there.
+    pub(crate) fn covers(self, other: Noted) -> bool {
+        other.0 & !self.0 == 0
+    }
+
     /// Whether it is there.
     #[must_use]
     pub fn has(self, witness: Witness) -> bool {
@@ -172,9 +177,8 @@ impl Noted {
 
 // --- told by a step ----------------------------------------------------------------------------------
 
-/// What of a member before a step tells what the step shows.
-pub(crate) struct Past<P: Subject> {
-    standing: Shared<Standing<P>>,
+/// What of a member before a step tells what the step shows, beside its standing.
+pub(crate) struct Past {
     /// How many writes were on their way to its disk.
     pending: usize,
     /// Something waited to be applied, or to be filed.
@@ -183,28 +187,23 @@ pub(crate) struct Past<P: Subject> {
     is_leader_fresh: bool,
 }
 
-impl<P: Subject> Past<P> {
-    pub(crate) fn of(member: &Member<P>) -> Past<P> {
+impl Past {
+    pub(crate) fn of<P: Subject>(member: &Member<P>) -> Past {
         Past {
-            standing: member.standing.clone(),
             pending: member.pending(),
             has_work: member.has_work(),
             is_leader_fresh: member.node().is_some_and(dkv::raft::Node::is_leader_fresh),
         }
     }
-
-    /// Its vitals and its log, if it was up.
-    fn node(&self) -> Option<(&Vitals, &Log<Command>)> {
-        self.standing.vitals.as_ref().zip(self.standing.log.as_deref())
-    }
 }
 
 /// What one step of one member shows.
 pub(crate) fn noted<P: Subject>(
-    before: &Past<P>,
+    standing: &Standing<P>,
+    before: &Past,
     after: &Member<P>,
     event: &Event,
-    sent: &[Packet],
+    sent: &[Shared<Packet>],
     told: &[Told],
 ) -> Noted {
     let mut noted = Noted::default();
@@ -213,7 +212,7 @@ pub(crate) fn noted<P: Subject>(
             noted.note(witness);
         }
     };
-    match (before.node(), after.node()) {
+    match (standing.vitals.as_ref().zip(standing.log.as_deref()), after.node()) {
         (Some(_), None) => {
             let kept = if let Event::Crash(keep) = event { *keep } else { 0 };
             note_if(before.pending > kept, UnsyncedWritesLost);
@@ -240,8 +239,8 @@ pub(crate) fn noted<P: Subject>(
                 }
             }
             let unsynced = after.executor.disk().unsynced();
-            let marks = unsynced.filter(|write| write.snapshot.is_some()).count();
-            note_if(has_installed::<P>(was, node) && marks > 1, SnapshotOverSnapshot);
+            let marks = || unsynced.filter(|write| write.snapshot.is_some()).count();
+            note_if(has_installed::<P>(was, node) && marks() > 1, SnapshotOverSnapshot);
             told.iter().for_each(|told| note_answer::<P>(was, node, told, &mut note_if));
         }
         (None, None) => {}
@@ -254,7 +253,7 @@ fn note_step<P: Subject>(
     old: &Log<Command>,
     after: &Node<P>,
     event: &Event,
-    sent: &[Packet],
+    sent: &[Shared<Packet>],
     note_if: &mut impl FnMut(bool, Witness),
 ) {
     let (new, has_led) = (after.log(), before.leads.is_some());
@@ -282,9 +281,9 @@ fn note_step<P: Subject>(
         note_if(old.term_at(snapshot.index).is_some_and(|own| own != snapshot.term), SnapshotOverConflict);
     }
     let (index, configuration) = new.configuration();
-    let is_outside = !configuration.voters.contains(&after.id());
-    note_if(after.is_leader() && configuration.is_joint() && is_outside, JointLeaderOutside);
-    let messages = sent.iter().filter_map(|packet| match packet {
+    let is_outside = || !configuration.voters.contains(&after.id());
+    note_if(configuration.is_joint() && after.is_leader() && is_outside(), JointLeaderOutside);
+    let messages = sent.iter().filter_map(|packet| match &**packet {
         Packet::Raft { envelope, .. } => Some(&envelope.message),
         Packet::Forward { .. } => None,
     });

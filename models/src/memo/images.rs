@@ -6,18 +6,15 @@ impl<P: Subject> Known<P> {
     /// Whether the image of this under a renaming is the other: what is sent to each member, in this order, what
     /// is told, and what is shown and broken.
     fn corresponds(&self, other: &Known<P>, renaming: &Renaming) -> bool {
-        let mut sent: Vec<(usize, Packet)> = (self.sent.iter())
-            .map(|(to, packet)| (renaming.position(*to), renaming.packet(packet)))
-            .collect();
-        let mut others: Vec<(usize, &Packet)> =
-            other.sent.iter().map(|(to, packet)| (*to, &**packet)).collect();
-        sent.sort_by_key(|(to, _)| *to);
-        others.sort_by_key(|(to, _)| *to);
-        let told = |known: &Known<P>| known.told.map_or(Vec::new(), |told| told.to_vec());
+        let mut sent: Vec<Packet> = self.sent.iter().map(|(_, packet)| renaming.packet(packet)).collect();
+        let mut others: Vec<&Packet> = other.sent.iter().map(|(_, packet)| &**packet).collect();
+        sent.sort_by_key(Packet::to);
+        others.sort_by_key(|packet| packet.to());
+        let told = |known: &Known<P>| known.moved.map_or(Vec::new(), |moved| moved.told.clone());
         let told_now: Vec<Told> = told(self).iter().map(|told| renaming.told(told)).collect();
-        sent.iter().map(|(to, packet)| (*to, packet)).eq(others)
+        sent.iter().eq(others)
             && told_now == told(other)
-            && (self.noted, self.moved) == (other.noted, other.moved)
+            && (self.noted, self.moved.is_some()) == (other.noted, other.moved.is_some())
             && self.broken.as_ref().map(|broken| broken.property)
                 == other.broken.as_ref().map(|broken| broken.property)
     }
@@ -49,6 +46,7 @@ impl<P: Subject> Tables<P> {
         renamings: &Renamings,
         configuration: &Configuration,
         sync: DiskSync,
+        id: usize,
         before: Interned<Member<P>>,
         event: &Event,
     ) -> Result<Vec<(StepKey, Known<P>)>, Broken> {
@@ -56,14 +54,14 @@ impl<P: Subject> Tables<P> {
         for (number, renaming) in renamings.iter() {
             let before = self.members.named(before.image_hash(number));
             let event = renaming.event(event, |packet| self.packets.intern(packet).into());
-            let known = self.run(configuration, sync, &before, &event);
-            if known.midway.is_some() {
+            let (key, known) = self.run(configuration, sync, renaming.position(id), before, &event);
+            if known.moved.is_some_and(|moved| moved.midway.is_some()) {
                 return Err(asymmetric("what is compacted as soon as it is committed is not renamed"));
             }
             if images.first().is_some_and(|(_, first)| !first.corresponds(&known, renaming)) {
                 return Err(asymmetric(&format!("{event:?} does something else")));
             }
-            images.push((StepKey { member: before.content_hash(), event: event.key(), sync }, known));
+            images.push((key, known));
         }
         let members = images.iter().map(|(_, known)| known.member);
         renamings.relate(&members.collect::<Vec<_>>())?;
@@ -81,21 +79,21 @@ impl<P: Subject> Tables<P> {
     ) -> Result<Vec<(VerdictKey, Learned)>, Broken> {
         let mut images: Vec<(VerdictKey, Learned)> = Vec::new();
         for (number, renaming) in renamings.iter() {
-            let mut image = state.clone();
-            for at in 0..state.count() {
-                let member = state.parts.interned_member(renaming.origin(at));
-                image.parts.place(at, self.members.named(member.image_hash(number)));
-            }
-            let ledger = state.parts.interned_ledger().image_hash(number);
-            image.parts.learn(self.ledgers.named(ledger));
-            let (before, id) = (self.members.named(before.image_hash(number)), renaming.position(id));
-            let told: Vec<Told> = told.iter().map(|told| renaming.told(told)).collect();
-            let verdict = self.judge(&before.standing, None, id, &image, &told);
-            let told = (!told.is_empty()).then(|| self.told.intern(told));
-            images.push((VerdictKey::new(&before, None, id, &image, told), verdict));
+            let (mut image, row) = (state.clone(), state.parts.row());
+            let image_of = |member: Interned<Member<P>>| self.members.named(member.image_hash(number));
+            let mut members: Vec<_> =
+                (0..state.count()).map(|at| image_of(row.member(renaming.origin(at)))).collect();
+            // The scene is still that of before the step.
+            let (before, id) = (image_of(before), renaming.position(id));
+            let after = std::mem::replace(&mut members[id], before);
+            let ledger = self.ledgers.named(row.scene().ledger.image_hash(number));
+            *image.parts.row_mut() = Row::new(&members, self.scene(members.iter().copied(), ledger));
+            image.parts.row_mut().place(id, after);
+            let moved = self.moved(id, None, &after, told.iter().map(|told| renaming.told(told)).collect());
+            images.push(self.judge(&before, moved, &image));
         }
         let ledgers: Vec<_> =
-            images.iter().filter_map(|(_, verdict)| verdict.as_ref().ok().copied()).collect();
+            images.iter().filter_map(|(_, verdict)| Some(verdict.as_ref().ok()?.ledger)).collect();
         match ledgers.len() {
             0 => {}
             all if all == images.len() => renamings.relate(&ledgers)?,

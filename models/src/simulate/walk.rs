@@ -11,14 +11,15 @@ use super::tally::Tally;
 use crate::actions::Action;
 use crate::bugs::with_bug;
 use crate::commands::Subject;
-use crate::configurations::{Configuration, Set};
+use crate::configurations::{Configuration, Network, Set};
 use crate::converge;
 use crate::environment::{self, Outlook};
 use crate::interned::content_hash;
+use crate::links::Queue;
 use crate::memo::{Memo, Stepping};
 use crate::properties::Broken;
 use crate::state::{MEMBERS_MAX, State};
-use crate::witnesses::Witness;
+use crate::witnesses::{Noted, Witness};
 
 /// A walk ends after so many steps, done or not. Budgets end it long before.
 const STEPS_MAX: usize = 10_000;
@@ -73,95 +74,99 @@ const ALWAYS: [&str; 6] = ["deliver", "sync", "work", "restart", "election", "he
 #[derive(Default)]
 struct Choices {
     outlook: Option<Outlook>,
-    /// On links, at each member, and between members: the order in which [`environment::enabled`] has them.
-    places: [Place; FIRST_MEMBER + MEMBERS_MAX + 1],
+    /// The weight of all that may become of one packet, which is the same for each. So packets are counted, and only the
+    /// actions of the link that is drawn are listed.
+    of_a_packet: Option<u32>,
+    /// On that link, at each member, and between members: the order in which [`environment::enabled`] has them.
+    places: [Place; BETWEEN + 1],
 }
 
 #[derive(Default)]
 struct Place {
     actions: Vec<Action>,
-    weights: Vec<u32>,
     total: u32,
-    /// Something has happened there.
-    is_stale: bool,
     /// Timers and compactions that are known to change nothing, a bit for each kind. They do not until something else happens there.
     idle: u32,
 }
 
-const LINKS: usize = 0;
 const FIRST_MEMBER: usize = 1;
 const BETWEEN: usize = FIRST_MEMBER + MEMBERS_MAX;
 
 const _: () = assert!(Action::KINDS.len() <= u32::BITS as usize, "each kind has a bit");
 
+/// The item into whose weight `at` falls, if they are laid end to end. What comes before is taken from `at`.
+fn falls_on<T>(at: &mut u32, items: impl IntoIterator<Item = T>, weight: impl Fn(&T) -> u32) -> Option<T> {
+    items.into_iter().find(|item| at.checked_sub(weight(item)).map(|rest| *at = rest).is_none())
+}
+
 impl Place {
     fn look(&mut self, inclination: &Inclination, find: impl FnOnce(&mut Vec<Action>)) {
-        if std::mem::take(&mut self.is_stale) {
-            self.idle = 0;
+        self.actions.clear();
+        find(&mut self.actions);
+        if self.idle != 0 {
+            self.actions.retain(|action| self.idle & 1 << action.kind() == 0);
         }
-        let Place { actions, weights, total, idle, .. } = self;
-        actions.clear();
-        find(actions);
-        let weigh = |action: &Action| {
-            let is_idle = *idle & 1 << action.kind() != 0;
-            if is_idle { 0 } else { inclination.of(*action) }
-        };
-        weights.clear();
-        weights.extend(actions.iter().map(weigh));
-        *total = weights.iter().sum();
+        self.total = self.actions.iter().map(|action| inclination.of(*action)).sum();
     }
 }
 
 impl Choices {
-    /// Nothing is known of a new walk.
-    fn begin(&mut self) {
-        self.outlook = None;
-        self.places.iter_mut().for_each(|place| place.is_stale = true);
-    }
-
-    /// Looks around, where something may be different.
-    fn look<P: Subject>(&mut self, state: &State<P>, inclination: &Inclination) {
+    /// Looks around after an action, where something may be different; everywhere, if a walk begins.
+    fn look<P: Subject>(&mut self, state: &State<P>, inclination: &Inclination, after: Option<Action>) {
+        let moved = after.map_or(0..state.count(), |action| action.member().map_or(0..0, |id| id..id + 1));
+        moved.clone().for_each(|id| self.places[FIRST_MEMBER + id].idle = 0);
         let outlook = Outlook::of(state);
-        let is_other = self.outlook.replace(outlook) != Some(outlook);
-        let Choices { places, .. } = self;
-        places[LINKS].look(inclination, |actions| environment::on_links(state, outlook, actions));
-        for id in 0..state.count() {
-            let place = &mut places[FIRST_MEMBER + id];
-            if is_other || place.is_stale {
-                place.look(inclination, |actions| environment::at_member(state, outlook, id, actions));
-            }
+        let is_other = self.outlook.replace(outlook) != Some(outlook) || after.is_none();
+        for id in if is_other { 0..state.count() } else { moved } {
+            let find = |actions: &mut _| environment::at_member(state, outlook, id, actions);
+            self.places[FIRST_MEMBER + id].look(inclination, find);
         }
         if is_other {
             let find = |actions: &mut _| environment::between_members(state, outlook, actions);
-            places[BETWEEN].look(inclination, find);
+            self.places[BETWEEN].look(inclination, find);
+            self.of_a_packet = None;
         }
     }
 
-    /// One of them, by its place and its position there; nothing if nothing may happen.
-    fn draw(&self, random: &mut Random) -> Option<(usize, usize)> {
-        let total: u32 = self.places.iter().map(|place| place.total).sum();
+    /// One of them; nothing if nothing may happen.
+    fn draw<P: Subject>(
+        &mut self,
+        state: &State<P>,
+        inclination: &Inclination,
+        random: &mut Random,
+    ) -> Option<Action> {
+        let (outlook, busy) = (self.outlook?, state.parts.busy());
+        let [on_link, others @ ..] = &mut self.places;
+        let look_at = |link, place: &mut Place| {
+            place.look(inclination, |actions| environment::on_link(state, outlook, link, actions));
+        };
+        let is_fifo = state.configuration.network == Network::Fifo;
+        let packets_on = |link| if is_fifo { 1 } else { state.parts.queue(link).map_or(0, Queue::distinct) };
+        if let (None, Some(link)) = (self.of_a_packet, busy.iter().next()) {
+            look_at(link, on_link);
+            self.of_a_packet = Some(on_link.total / packets_on(link));
+        }
+        let of_a_packet = self.of_a_packet.unwrap_or(0);
+        let of_links = of_a_packet * if is_fifo { busy.len() } else { busy.iter().map(packets_on).sum() };
+        let total = of_links + others.iter().map(|place| place.total).sum::<u32>();
         #[allow(clippy::cast_possible_truncation)] // it is below a number of so many bits
         let mut at = (total > 0).then(|| random.below(u64::from(total)) as u32)?;
-        let mut is_beyond = |weight: u32| {
-            let is_beyond = at >= weight;
-            at -= if is_beyond { weight } else { 0 };
-            is_beyond
+        let place = if at < of_links {
+            look_at(falls_on(&mut at, busy.iter(), |link| of_a_packet * packets_on(*link))?, on_link);
+            on_link
+        } else {
+            at -= of_links;
+            falls_on(&mut at, others, |place| place.total)?
         };
-        let place = self.places.iter().position(|place| !is_beyond(place.total))?;
-        let chosen = self.places[place].weights.iter().position(|weight| !is_beyond(*weight))?;
-        Some((place, chosen))
+        falls_on(&mut at, &place.actions, |action| inclination.of(**action)).copied()
     }
 
-    /// What was drawn changes nothing.
-    fn rule_out(&mut self, (place, chosen): (usize, usize)) {
-        let Place { actions, weights, total, idle, .. } = &mut self.places[place];
-        *total -= std::mem::take(&mut weights[chosen]);
-        *idle |= 1 << actions[chosen].kind();
-    }
-
-    /// Something has happened to a member.
-    fn happened_to(&mut self, id: usize) {
-        self.places[FIRST_MEMBER + id].is_stale = true;
+    /// What was drawn for a member changes nothing.
+    fn rule_out(&mut self, inclination: &Inclination, id: usize, action: Action) {
+        let place = &mut self.places[FIRST_MEMBER + id];
+        place.actions.retain(|other| other.kind() != action.kind());
+        place.total -= inclination.of(action);
+        place.idle |= 1 << action.kind();
     }
 }
 
@@ -170,6 +175,8 @@ pub(super) struct Walker<P: Subject> {
     configuration: &'static Configuration,
     memo: Memo<P>,
     founded: State<P>,
+    /// What the configuration exists for and no step notes.
+    shown_by_states: Noted,
     choices: Choices,
     path: Vec<Action>,
 }
@@ -188,7 +195,17 @@ impl<P: Subject> Walker<P> {
     fn stepping(configuration: &'static Configuration, stepping: Stepping) -> Walker<P> {
         let mut memo = Memo::new(stepping);
         let founded = environment::found(&mut memo, configuration);
-        Walker { configuration, memo, founded, choices: Choices::default(), path: Vec::new() }
+        let mut shown_by_states = Noted::default();
+        let in_states = configuration.shows.iter().filter(|witness| witness.in_state::<P>().is_some());
+        in_states.for_each(|witness| shown_by_states.note(*witness));
+        Walker {
+            configuration,
+            memo,
+            founded,
+            shown_by_states,
+            choices: Choices::default(),
+            path: Vec::new(),
+        }
     }
 
     /// Makes the walk of this number, and counts it.
@@ -196,7 +213,6 @@ impl<P: Subject> Walker<P> {
         let mut random = Random::new(content_hash(&(self.configuration.name, seed, number)));
         let inclination = Inclination::draw(&mut random, number);
         self.path.clear();
-        self.choices.begin();
         self.memo.noted = tally.noted;
         let mut state = self.founded.clone();
         let every = self.configuration.converge_every;
@@ -244,18 +260,18 @@ impl<P: Subject> Walker<P> {
             tally.cut_short += 1;
             return Ok(false);
         }
-        self.choices.look(state, inclination);
-        while let Some((place, chosen)) = self.choices.draw(random) {
-            let action = self.choices.places[place].actions[chosen];
+        self.choices.look(state, inclination, self.path.last().copied());
+        while let Some(action) = self.choices.draw(state, inclination, random) {
             let spent = state.spent;
             let verdict = environment::act(&mut self.memo, self.configuration.sync, state, action);
             // What changes nothing costs nothing, and could be chosen for ever.
-            let may_be_idle = matches!(action, Action::Fire { .. } | Action::Compact { .. });
-            if may_be_idle && state.spent == spent && verdict.is_ok() {
-                self.choices.rule_out((place, chosen));
+            if let Action::Fire { id, .. } | Action::Compact { id } = action
+                && state.spent == spent
+                && verdict.is_ok()
+            {
+                self.choices.rule_out(inclination, id, action);
                 continue;
             }
-            action.member().into_iter().for_each(|id| self.choices.happened_to(id));
             tally.actions[action.kind()] += 1;
             self.path.push(action);
             return verdict.map(|()| true);
@@ -271,6 +287,9 @@ impl<P: Subject> Walker<P> {
 
     /// Notes what only a whole state shows, until it has been seen.
     fn look(&mut self, state: &State<P>) {
+        if self.memo.noted.covers(self.shown_by_states) {
+            return;
+        }
         for witness in self.configuration.shows.iter().copied() {
             if self.memo.noted.has(witness) {
                 continue;

@@ -1,0 +1,302 @@
+//! Steps that are looked up: the inner loop of every exhausted run.
+//!
+//! All but one in a thousand lookups find what they look for. Whatever follows from a key is therefore worked out when it is first
+//! met, in functions that are marked cold, and keys and entries are a few words, so that the tables stay close to the core.
+
+use super::*;
+
+/// The parts of states, each content once.
+pub(super) struct Tables<P: Subject> {
+    /// Under which images of everything new are computed as well.
+    pub(super) renamings: Option<&'static Renamings>,
+    pub(super) members: Table<Member<P>>,
+    pub(super) standings: Table<Standing<P>>,
+    pub(super) packets: Table<Packet>,
+    pub(super) queues: Table<Queue>,
+    pub(super) ledgers: Table<Ledger<Command>>,
+    /// The hashes of a ledger and of the standings beside it.
+    scenes: Table<(u64, [u64; MEMBERS_MAX])>,
+    moves: Table<Move<P>>,
+    pub(super) pushes: Map<(u64, u64), Interned<Queue>>,
+    pub(super) takes: Map<(u64, u8), Link>,
+    pub(super) replay: Replay<kv::Shipped>,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) struct StepKey {
+    member: u64,
+    event: u64,
+    /// The kind of the event, what else it has, who takes it, and when the disk syncs.
+    manner: u64,
+}
+
+impl StepKey {
+    #[inline(always)]
+    pub(super) fn new<P: Subject>(
+        id: usize,
+        member: Interned<Member<P>>,
+        event: &Event,
+        sync: DiskSync,
+    ) -> StepKey {
+        let (kind, event, small) = event.key();
+        let manner = small << 24 | u64::from(kind) << 16 | (id as u64) << 8 | sync as u64;
+        StepKey { member: member.content_hash(), event, manner }
+    }
+}
+
+impl Hash for StepKey {
+    #[inline]
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write_u64(self.member ^ placed_hash(0, self.event ^ self.manner << 16).rotate_left(32));
+    }
+}
+
+/// What is known of one member's step.
+pub(super) struct Known<P: Subject> {
+    pub(super) member: Interned<Member<P>>,
+    /// Over which link, and what.
+    pub(super) sent: Box<[(usize, Interned<Packet>)]>,
+    /// Unless nobody else sees a difference.
+    pub(super) moved: Option<Interned<Move<P>>>,
+    pub(super) broken: Option<Box<Broken>>,
+    pub(super) noted: Noted,
+}
+
+/// All of a step that its verdict depends on.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct Move<P: Subject> {
+    pub(super) told: Vec<Told>,
+    id: usize,
+    /// The hash of the member's standing afterwards.
+    standing: u64,
+    /// The member in the middle, if it compacted what it had just committed.
+    pub(super) midway: Option<Interned<Member<P>>>,
+    /// Whom it takes for the leader, if it tells anybody anything.
+    leader: Option<NodeId>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct VerdictKey {
+    /// Of no account unless somebody is told something.
+    promises: u64,
+    scene: u64,
+    moved: u64,
+}
+
+impl VerdictKey {
+    /// Of a state that has not entered the next scene yet.
+    #[inline]
+    pub(super) fn new<P: Subject>(state: &State<P>, moved: Interned<Move<P>>) -> VerdictKey {
+        let promises = if moved.told.is_empty() { 0 } else { state.promises.word() };
+        VerdictKey { promises, scene: state.parts.row().scene().hash, moved: moved.content_hash() }
+    }
+}
+
+/// The scene after a step that breaks nothing.
+pub(super) type Learned = Result<Scene, Box<Broken>>;
+
+impl<P: Subject> Default for Tables<P> {
+    fn default() -> Tables<P> {
+        Tables {
+            renamings: None,
+            members: Table::default(),
+            standings: Table::default(),
+            packets: Table::default(),
+            queues: Table::default(),
+            ledgers: Table::default(),
+            scenes: Table::default(),
+            moves: Table::default(),
+            pushes: Map::default(),
+            takes: Map::default(),
+            replay: Replay::default(),
+        }
+    }
+}
+
+impl<P: Subject> Tables<P> {
+    pub(super) fn member(&mut self, mut member: Member<P>) -> Interned<Member<P>> {
+        member.standing = self.standings.intern(Standing::clone(&member.standing)).into();
+        self.members.intern(member)
+    }
+
+    pub(super) fn scene(
+        &mut self,
+        members: impl Iterator<Item = Interned<Member<P>>>,
+        ledger: Interned<Ledger<Command>>,
+    ) -> Scene {
+        let mut standings = [0; MEMBERS_MAX];
+        standings.iter_mut().zip(members).for_each(|(hash, member)| *hash = member.standing.content_hash());
+        Scene { hash: self.scenes.intern((ledger.content_hash(), standings)).content_hash(), ledger }
+    }
+
+    /// The move by which the member `id` became `after`.
+    pub(super) fn moved(
+        &mut self,
+        id: usize,
+        midway: Option<Interned<Member<P>>>,
+        after: &Member<P>,
+        told: Vec<Told>,
+    ) -> Interned<Move<P>> {
+        let leader = after.node().filter(|_| !told.is_empty()).and_then(|node| node.leader());
+        self.moves.intern(Move { told, id, standing: after.standing.content_hash(), midway, leader })
+    }
+
+    /// Runs the shipped code.
+    pub(super) fn run(
+        &mut self,
+        configuration: &Configuration,
+        sync: DiskSync,
+        id: usize,
+        before: Interned<Member<P>>,
+        event: &Event,
+    ) -> (StepKey, Known<P>) {
+        let (mut member, mut outcome) = (Member::clone(&before), Outcome::default());
+        P::run(configuration, sync, &mut member, event, &mut outcome);
+        let Outcome { before: stood, midway, sent, told, noted, verdict, .. } = outcome;
+        let has_panicked = verdict.as_ref().is_err_and(|broken| broken.property == NO_PANIC);
+        let member = if has_panicked { before } else { self.member(member) };
+        let midway = midway.map(|midway| self.member(*midway));
+        let link = |packet: &Packet| link_between(configuration.replicas.into(), id, index_of(packet.to()));
+        let sent =
+            sent.iter().map(|packet| (link(packet), self.packets.intern(Packet::clone(packet)))).collect();
+        let moved = (stood.is_some() || !told.is_empty()).then(|| self.moved(id, midway, &member, told));
+        let known = Known { member, sent, moved, broken: verdict.err().map(Box::new), noted };
+        (StepKey::new(id, before, event, sync), known)
+    }
+
+    /// A link with one more packet.
+    #[inline(always)]
+    fn push(&mut self, network: Network, link: Link, packet: Interned<Packet>) -> Link {
+        let known = self.pushes.get(&(link.content_hash(), packet.content_hash())).copied();
+        Link(Some(known.unwrap_or_else(|| self.learn_push(network, link, packet))))
+    }
+
+    #[cold]
+    fn learn_push(&mut self, network: Network, link: Link, packet: Interned<Packet>) -> Interned<Queue> {
+        let (mut packets, mut rest) = (Vec::new(), Link::default());
+        if let Some(queue) = link.queue() {
+            packets.clone_from(&queue.packets);
+            if network == Network::Fifo {
+                rest = self.push(network, queue.rest, packet);
+            }
+        }
+        packets.push(packet.into());
+        let queue = self.queues.intern(Queue::of(network, packets, rest));
+        if let Some(renamings) = self.renamings {
+            self.relate_queue(network, renamings, queue);
+        }
+        self.pushes.insert((link.content_hash(), packet.content_hash()), queue);
+        queue
+    }
+
+    /// A link that keeps no order, without the packet at a position.
+    pub(super) fn without(&mut self, queue: Interned<Queue>, position: u8) -> Link {
+        let key = (queue.content_hash(), position);
+        if let Some(known) = self.takes.get(&key) {
+            return *known;
+        }
+        let others = queue.packets.iter().enumerate().filter(|(at, _)| *at != usize::from(position));
+        let rest = others.fold(Link::default(), |rest, (_, packet)| {
+            self.push(Network::Unordered, rest, self.packets.named(packet.content_hash()))
+        });
+        self.takes.insert(key, rest);
+        rest
+    }
+
+    /// Judges a move with everybody else. The member is among those of `state` already, and was `before`.
+    pub(super) fn judge(
+        &mut self,
+        before: &Member<P>,
+        moved: Interned<Move<P>>,
+        state: &State<P>,
+    ) -> (VerdictKey, Learned) {
+        let (Move { told, id, midway, .. }, mut ledger) = (&*moved, state.ledger().clone());
+        let (before, midway) = (&before.standing, midway.as_deref());
+        let verdict = judged(|| judge_step(before, midway, *id, state, told, &mut ledger, &mut self.replay));
+        let learned = verdict.map_err(Box::new).map(|()| {
+            let ledger = self.ledgers.intern(ledger);
+            self.scene(state.parts.row().members(), ledger)
+        });
+        (VerdictKey::new(state, moved), learned)
+    }
+}
+
+impl<P: Subject> Memo<P> {
+    /// Looks up what becomes of the member, and computes it if nobody has.
+    #[inline(always)]
+    pub(super) fn recall(
+        &mut self,
+        sync: DiskSync,
+        state: &mut State<P>,
+        id: usize,
+        event: &Event,
+    ) -> Result<bool, Broken> {
+        let (configuration, losing) = (state.configuration, self.losing(state));
+        let row = state.parts.row_mut();
+        let before = row.member(id);
+        let key = StepKey::new(id, before, event, sync);
+        let known = loop {
+            match self.steps.get(&key) {
+                Some(known) => break known,
+                None => self.learn_step(configuration, sync, id, before, event)?,
+            }
+        };
+        self.noted.add(known.noted);
+        for (link, packet) in &known.sent {
+            if !losing.contains(*link) {
+                row.put(*link, self.tables.push(configuration.network, row.link(*link), *packet));
+            }
+        }
+        row.place(id, known.member);
+        if let Some(broken) = &known.broken {
+            return Err(Broken::clone(broken));
+        }
+        let Some(moved) = known.moved else {
+            return Ok(before.content_hash() != known.member.content_hash() || !known.sent.is_empty());
+        };
+        let key = VerdictKey::new(state, moved);
+        let verdict = loop {
+            match self.verdicts.get(&key) {
+                Some(Ok(scene)) => {
+                    state.parts.row_mut().enter(*scene);
+                    break Ok(());
+                }
+                Some(Err(broken)) => break Err(Broken::clone(broken)),
+                None => self.learn_verdict(before, moved, state)?,
+            }
+        };
+        conclude(&mut self.heard, state, verdict, &moved.told).map(|()| true)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn learn_step(
+        &mut self,
+        configuration: &Configuration,
+        sync: DiskSync,
+        id: usize,
+        before: Interned<Member<P>>,
+        event: &Event,
+    ) -> Result<(), Broken> {
+        self.steps.extend(with_bug(self.bug, || match self.tables.renamings {
+            None => Ok(vec![self.tables.run(configuration, sync, id, before, event)]),
+            Some(renamings) => self.tables.run_images(renamings, configuration, sync, id, before, event),
+        })?);
+        Ok(())
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn learn_verdict(
+        &mut self,
+        before: Interned<Member<P>>,
+        moved: Interned<Move<P>>,
+        state: &State<P>,
+    ) -> Result<(), Broken> {
+        self.verdicts.extend(with_bug(self.bug, || match self.tables.renamings {
+            None => Ok(vec![self.tables.judge(&before, moved, state)]),
+            Some(renamings) => self.tables.judge_images(renamings, before, moved.id, state, &moved.told),
+        })?);
+        Ok(())
+    }
+}
