@@ -142,13 +142,14 @@ impl Counts {
 
     /// The budgets of which not everything is used.
     #[must_use]
+    #[inline]
     pub fn left_of(&self, bounds: &Counts) -> Left {
-        let pairs = self.0.iter().zip(&bounds.0).enumerate();
-        Left(pairs.fold(0, |left, (at, (used, bound))| left | u32::from(used < bound) << at))
+        Left(std::array::from_fn(|at| self.0[at] < bounds.0[at]))
     }
 
     /// All numbers in a few words, for a hash.
     #[must_use]
+    #[inline]
     pub fn words(&self) -> [u64; WORDS] {
         let (words, _) = self.0.as_chunks();
         std::array::from_fn(|at| u64::from_le_bytes(words[at]))
@@ -157,19 +158,19 @@ impl Counts {
 
 /// Budgets of which something is left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Left(u32);
+pub struct Left([bool; size_of::<Counts>()]);
 
 impl Left {
     /// Whether something is left of this one.
     #[must_use]
-    pub fn has(self, budget: Budget) -> bool {
-        self.0 & 1 << budget as u32 != 0
+    pub fn has(&self, budget: Budget) -> bool {
+        self.0[budget as usize]
     }
 
     /// Whether nothing is left of anything.
     #[must_use]
-    pub fn is_empty(self) -> bool {
-        self.0 == 0
+    pub fn is_empty(&self) -> bool {
+        self.0 == [false; _]
     }
 }
 

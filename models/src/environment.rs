@@ -95,7 +95,7 @@ pub(crate) fn enabled<P: Subject>(state: &State<P>, actions: &mut Vec<Action>) {
     if state.violated.is_some() {
         return;
     }
-    let outlook = Outlook::of(state);
+    let outlook = &Outlook::of(state);
     state.parts.busy().iter().for_each(|link| on_link(state, outlook, link, actions));
     (0..state.count()).for_each(|id| at_member(state, outlook, id, actions));
     between_members(state, outlook, actions);
@@ -113,6 +113,7 @@ pub(crate) struct Outlook {
 }
 
 impl Outlook {
+    #[inline]
     pub(crate) fn of<P: Subject>(state: &State<P>) -> Outlook {
         let State { spent, cut, .. } = state;
         let asked = [Budget::Proposals, Budget::Reads, Budget::Changes].map(|budget| spent.get(budget));
@@ -121,12 +122,12 @@ impl Outlook {
         Outlook { left, timers: timers.into_iter().fold(TimerSet::default(), BitOr::bitor), cut: *cut, asked }
     }
 
-    fn may(self, budget: Budget) -> bool {
+    fn may(&self, budget: Budget) -> bool {
         self.left.has(budget)
     }
 
     /// What clients have asked for.
-    fn asked(self) -> impl Iterator<Item = Asked> {
+    fn asked(&self) -> impl Iterator<Item = Asked> {
         let [proposals, reads, changes] = self.asked;
         let proposals = (1..=proposals).map(Asked::Proposal);
         proposals.chain((1..=reads).map(Asked::Read)).chain((1..=changes).map(Asked::Change))
@@ -137,7 +138,7 @@ impl Outlook {
 #[inline]
 pub(crate) fn on_link<P: Subject>(
     state: &State<P>,
-    outlook: Outlook,
+    outlook: &Outlook,
     link: usize,
     actions: &mut Vec<Action>,
 ) {
@@ -162,7 +163,7 @@ pub(crate) fn on_link<P: Subject>(
 #[inline]
 pub(crate) fn at_member<P: Subject>(
     state: &State<P>,
-    outlook: Outlook,
+    outlook: &Outlook,
     id: usize,
     actions: &mut Vec<Action>,
 ) {
@@ -227,7 +228,7 @@ pub(crate) fn at_member<P: Subject>(
 }
 
 /// What may become of the links themselves.
-pub(crate) fn between_members<P: Subject>(state: &State<P>, outlook: Outlook, actions: &mut Vec<Action>) {
+pub(crate) fn between_members<P: Subject>(state: &State<P>, outlook: &Outlook, actions: &mut Vec<Action>) {
     if outlook.may(Budget::Cuts) {
         let connected = state.directions().filter(|(from, to)| !state.is_cut(*from, *to));
         actions.extend(connected.map(|(from, to)| Action::Cut { from, to }));

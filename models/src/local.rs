@@ -186,9 +186,12 @@ fn run_observed<P: Subject>(
     outcome.told.clear();
     let run = || {
         let (before, commit_before) = (Past::of(member), member.node().map(|node| node.commit_index()));
-        Running { sync, commit_before, executor: &mut member.executor, outcome, observer }
-            .take(configuration, event);
-        outcome.before = member.stand();
+        let (executor, has_written) =
+            (&mut member.executor, matches!(event, Event::Persisted(_) | Event::Crash(_)));
+        let mut running = Running { sync, commit_before, has_written, executor, outcome, observer };
+        running.take(configuration, event);
+        let has_written = running.has_written;
+        outcome.before = member.stand(has_written);
         let standing = outcome.before.as_ref().unwrap_or(&member.standing);
         outcome.noted = witnesses::noted(standing, &before, member, event, &outcome.sent, &outcome.told);
     };
@@ -200,6 +203,8 @@ fn run_observed<P: Subject>(
 struct Running<'a, 'o, P: Subject> {
     sync: DiskSync,
     commit_before: Option<Index>,
+    /// What is on its disk may have changed.
+    has_written: bool,
     executor: &'a mut Executor<P>,
     outcome: &'a mut Outcome<P>,
     observer: Option<Observer<'o, P>>,
@@ -304,15 +309,22 @@ impl<P: Subject> Running<'_, '_, P> {
             .execute(id, effects, &mut self.outcome.inputs, |packet| self.outcome.sent.push(packet.into()));
         if is_persisted {
             self.executor.sync(1);
+            self.has_written = true;
         }
+        if !effects.answers.is_empty() {
+            self.tell(id, std::mem::take(&mut effects.answers));
+        }
+        self.look_for_fault();
+    }
+
+    fn tell(&mut self, id: NodeId, answers: Vec<Answer<Response>>) {
         let machine = self.executor.machine();
-        for answer in std::mem::take(&mut effects.answers) {
+        for answer in answers {
             let answer = Answer { request: requests::known_as(id, answer.request), ..answer };
             let is_read = matches!(answer.outcome, Ok(Reply::Read { .. }));
             let view = is_read.then(|| (machine.applied(), machine.query(&())));
             self.outcome.told.push(Told { answer, view });
         }
-        self.look_for_fault();
     }
 
     fn look_for_fault(&mut self) {

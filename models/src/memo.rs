@@ -264,7 +264,7 @@ fn judged(judge: impl FnOnce() -> Result<(), Broken>) -> Result<(), Broken> {
 }
 
 /// What clients were told becomes part of the state.
-#[inline]
+#[inline(always)]
 fn conclude<P: Subject>(
     heard: &mut Option<Vec<Told>>,
     state: &mut State<P>,
@@ -275,12 +275,14 @@ fn conclude<P: Subject>(
         heard.extend_from_slice(told);
     }
     verdict?;
-    let configuration = state.configuration;
-    state.promises.judge(configuration, state.ledger())?;
-    for told in told {
-        let mut promises = state.promises;
-        promises.answer(told, configuration, state.ledger(), state.packets());
-        state.promises = promises;
-    }
+    state.promises.judge(state.configuration, state.ledger())?;
+    told.iter().for_each(|told| promise(state, told));
     Ok(())
+}
+
+#[inline(never)] // most steps tell nobody anything
+fn promise<P: Subject>(state: &mut State<P>, told: &Told) {
+    let mut promises = state.promises;
+    promises.answer(told, state.configuration, state.ledger(), state.packets());
+    state.promises = promises;
 }

@@ -122,7 +122,7 @@ impl<P: Subject> Row<P> {
     }
 
     /// Something else is on a link.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn put(&mut self, at: usize, link: Link) {
         let old = std::mem::replace(&mut self.links[at], link).content_hash();
         self.exchange(FIRST_LINK + at, old, link.content_hash());
@@ -159,6 +159,11 @@ impl<P: Subject> Owned<P> {
         Owned { members, ledger, busy: LinkSet::NONE, queues: Default::default() }
     }
 
+    #[cold] // no search that is to be fast has such parts
+    fn content_hash(&self) -> u64 {
+        content_hash(self)
+    }
+
     /// Changes what is on a link.
     #[inline]
     pub(crate) fn on_link<T>(&mut self, at: usize, change: impl FnOnce(&mut Queue) -> T) -> T {
@@ -177,7 +182,7 @@ impl<P: Subject> Parts<P> {
     pub(crate) fn content_hash(&self) -> u64 {
         match self {
             Parts::Interned(row) => row.sum,
-            Parts::Owned(parts) => content_hash(parts),
+            Parts::Owned(parts) => parts.content_hash(),
         }
     }
 

@@ -84,22 +84,22 @@ pub(crate) fn depth_first<S: Space>(
         }
         extent.expanded += 1;
         extent.transitions += actions.len();
-        for action in &actions {
+        for (at, action) in actions.iter().enumerate() {
             let mut next = spare.pop().unwrap_or_else(|| state.clone());
             space.step(&state, action, &mut next);
             match visited.ask(space.fingerprint(&next)) {
-                Some(answer) => asked.push((next, *action, answer)),
+                Some(answer) => asked.push((next, at, answer)),
                 None => spare.push(next),
             }
         }
-        actions.clear();
-        for (state, action, answer) in asked.drain(..) {
+        for (state, at, answer) in asked.drain(..) {
             if visited.insert(answer) {
-                stack.push(Waiting { state, by: Some(action), depth: depth + 1 });
+                stack.push(Waiting { state, by: Some(actions[at]), depth: depth + 1 });
             } else {
                 spare.push(state);
             }
         }
+        actions.clear();
         spare.push(state);
         extent.distinct_states = visited.len();
     }

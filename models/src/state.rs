@@ -99,11 +99,12 @@ impl<P: Subject> Standing<P> {
     }
 
     /// What [`Standing::of`] this would be, unless that is equal. Logs that are still the same are shared.
-    fn changed(&self, executor: &Executor<P>) -> Option<Standing<P>> {
+    fn changed(&self, executor: &Executor<P>, has_written: bool) -> Option<Standing<P>> {
         let (node, disk) = (executor.replica().map(Replica::node), executor.disk().synced());
         let (vitals, machine) = (node.map(Vitals::of), executor.machine());
         let is_logged = self.log.as_deref() == node.map(|node| node.log());
-        let is_synced = *self.synced == *disk;
+        debug_assert!(has_written || *self.synced == *disk, "a disk changes when it syncs or crashes");
+        let is_synced = !has_written || *self.synced == *disk;
         if is_logged && is_synced && self.vitals == vitals && self.machine == *machine {
             return None;
         }
@@ -131,8 +132,9 @@ impl<P: Subject> Member<P> {
     }
 
     /// After its executor has changed, so does its standing, unless others notice nothing. Returns the one that it replaces.
-    pub(crate) fn stand(&mut self) -> Option<Shared<Standing<P>>> {
-        let changed = self.standing.changed(&self.executor)?;
+    /// `has_written` says that its disk has synced or crashed.
+    pub(crate) fn stand(&mut self, has_written: bool) -> Option<Shared<Standing<P>>> {
+        let changed = self.standing.changed(&self.executor, has_written)?;
         Some(std::mem::replace(&mut self.standing, changed.into()))
     }
 
@@ -259,27 +261,26 @@ impl<P: Subject> State<P> {
 
     /// What the state is known by: equal ones have the same, and two others only by an accident.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub(crate) fn fingerprint(&self) -> u64 {
         let State { configuration, spent, promises, violated, .. } = self;
-        let whole = || self.hash_as_if(spent);
         let orbit = || {
             let [s0, s1, s2] = spent.words();
             row_hash(&[symmetry::orbit(self).0, promises.word(), s0, s1, s2, 0])
         };
         match violated {
             None if configuration.symmetry => orbit(),
-            None => whole(),
+            None => self.hash_as_if(spent),
             // What is said of it names members.
             Some(broken) if configuration.symmetry => content_hash(broken.property),
-            Some(broken) => whole() ^ content_hash(&**broken),
+            Some(broken) => self.hash_as_if(spent) ^ content_hash(&**broken),
         }
     }
 
     /// The hash of the state as if this was spent, and without what is broken in it. The parts keep the sum of theirs, so that few
     /// words are left to hash.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub(crate) fn hash_as_if(&self, spent: &Counts) -> u64 {
         let [s0, s1, s2] = spent.words();
         row_hash(&[self.parts.content_hash(), u64::from(self.cut.0), self.promises.word(), s0, s1, s2])

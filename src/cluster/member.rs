@@ -172,7 +172,7 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
         if let Some(write) = effects.write.take() {
             self.disk.write::<P::Disk>(write);
         }
-        for envelope in effects.messages.drain(..) {
+        for envelope in core::mem::take(&mut effects.messages) {
             let chunk = match &envelope.message {
                 Message::InstallSnapshot { snapshot, offset, length } => {
                     // A file that is gone was replaced by a newer one, which the leader will send.
@@ -184,8 +184,11 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
             };
             send(ReplicaPacket::Raft { envelope, chunk });
         }
-        for (to, forward) in effects.forwards.drain(..) {
-            send(ReplicaPacket::Forward { from: id, to, forward });
+        if !effects.forwards.is_empty() {
+            effects
+                .forwards
+                .drain(..)
+                .for_each(|(to, forward)| send(ReplicaPacket::Forward { from: id, to, forward }));
         }
         if let Some((stage, chunk)) = effects.stage.take() {
             self.disk.stage(&stage, &chunk);

@@ -115,8 +115,8 @@ impl Choices {
     fn look<P: Subject>(&mut self, state: &State<P>, inclination: &Inclination, after: Option<Action>) {
         let moved = after.map_or(0..state.count(), |action| action.member().map_or(0..0, |id| id..id + 1));
         moved.clone().for_each(|id| self.places[FIRST_MEMBER + id].idle = 0);
-        let outlook = Outlook::of(state);
-        let is_other = self.outlook.replace(outlook) != Some(outlook) || after.is_none();
+        let outlook = &Outlook::of(state);
+        let is_other = self.outlook.as_ref() != Some(outlook) || after.is_none();
         for id in if is_other { 0..state.count() } else { moved } {
             let find = |actions: &mut _| environment::at_member(state, outlook, id, actions);
             self.places[FIRST_MEMBER + id].look(inclination, find);
@@ -124,7 +124,7 @@ impl Choices {
         if is_other {
             let find = |actions: &mut _| environment::between_members(state, outlook, actions);
             self.places[BETWEEN].look(inclination, find);
-            self.of_a_packet = None;
+            (self.outlook, self.of_a_packet) = (Some(*outlook), None);
         }
     }
 
@@ -135,7 +135,7 @@ impl Choices {
         inclination: &Inclination,
         random: &mut Random,
     ) -> Option<Action> {
-        let (outlook, busy) = (self.outlook?, state.parts.busy());
+        let (outlook, busy) = (self.outlook.as_ref()?, state.parts.busy());
         let [on_link, others @ ..] = &mut self.places;
         let look_at = |link, place: &mut Place| {
             place.look(inclination, |actions| environment::on_link(state, outlook, link, actions));

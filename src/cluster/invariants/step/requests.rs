@@ -36,16 +36,20 @@ struct Owed {
 }
 
 impl Owed {
-    #[inline]
+    #[inline(always)]
     fn of<C: Command, R: Rules>(node: &Node<C, R>, term: Term) -> Owed {
         let mut owed = Owed::default();
         if node.is_leader() {
             owed.answers = node.waiting_reads().filter(|(from, _)| *from != node.id()).count();
         }
         if node.outstanding_writes() > 0 {
-            node.held_messages().for_each(|held| owed.count(&held.message, held.term == term));
+            owed.count_held(node, term);
         }
         owed
+    }
+
+    fn count_held<C: Command, R: Rules>(&mut self, node: &Node<C, R>, term: Term) {
+        node.held_messages().for_each(|held| self.count(&held.message, held.term == term));
     }
 
     fn count<C>(&mut self, message: &Message<C>, is_of_term: bool) {
