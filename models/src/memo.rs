@@ -29,6 +29,7 @@
 
 mod computed;
 mod images;
+mod lookup;
 mod recalled;
 
 use std::hash::{Hash, Hasher};
@@ -38,6 +39,7 @@ use dkv::cluster::links::LinkRules;
 use dkv::kv;
 use dkv::raft::{Configuration as Members, NodeId};
 
+use self::lookup::Lookup;
 use self::recalled::{Known, Learned, StepKey, Tables, VerdictKey};
 use crate::bugs::{self, Bug, with_bug};
 use crate::commands::{Command, Subject};
@@ -45,7 +47,7 @@ use crate::committed::Replay;
 use crate::configurations::{Configuration, DiskSync, Network};
 use crate::converge::Followed;
 use crate::guard::guarded;
-use crate::interned::{Interned, Map, Shared, Table, content_hash, placed_hash};
+use crate::interned::{Interned, Shared, Table, content_hash, placed_hash};
 use crate::links::{Link, LinkSet, Queue};
 use crate::local::{Event, Outcome, Told};
 use crate::parts::{Owned, Parts, Row, Scene};
@@ -84,8 +86,8 @@ pub struct Memo<P: Subject> {
     /// Of the last step that was computed.
     outcome: Outcome<P>,
     tables: Tables<P>,
-    steps: Map<StepKey, Known<P>>,
-    verdicts: Map<VerdictKey, Learned>,
+    steps: Lookup<StepKey, Known<P>>,
+    verdicts: Lookup<VerdictKey, Learned>,
     /// From where healed clusters were followed until all were equal.
     pub(crate) followed: Followed,
 }
@@ -126,8 +128,8 @@ impl<P: Subject> Memo<P> {
             no_ledger: Ledger::new(&Members::default()),
             outcome: Outcome::default(),
             tables: Tables::default(),
-            steps: Map::default(),
-            verdicts: Map::default(),
+            steps: Lookup::default(),
+            verdicts: Lookup::default(),
             followed: Followed::default(),
         }
     }

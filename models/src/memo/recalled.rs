@@ -17,8 +17,8 @@ pub(super) struct Tables<P: Subject> {
     /// The hashes of a ledger and of the standings beside it.
     scenes: Table<(u64, [u64; MEMBERS_MAX])>,
     moves: Table<Move<P>>,
-    pub(super) pushes: Map<(u64, u64), Interned<Queue>>,
-    pub(super) takes: Map<(u64, u8), Link>,
+    pub(super) pushes: Lookup<(u64, u64), Interned<Queue>>,
+    pub(super) takes: Lookup<(u64, u8), Link>,
     pub(super) replay: Replay<kv::Shipped>,
 }
 
@@ -106,8 +106,8 @@ impl<P: Subject> Default for Tables<P> {
             ledgers: Table::default(),
             scenes: Table::default(),
             moves: Table::default(),
-            pushes: Map::default(),
-            takes: Map::default(),
+            pushes: Lookup::default(),
+            takes: Lookup::default(),
             replay: Replay::default(),
         }
     }
