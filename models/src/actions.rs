@@ -124,6 +124,8 @@ pub enum Asked {
     Read(u8),
     /// A change of members.
     Change(u8),
+    /// A transfer of leadership.
+    Transfer(u8),
 }
 
 /// A packet on a link.
@@ -270,6 +272,7 @@ impl fmt::Display for Action {
             Action::GiveUp { at, of: Asked::Proposal(of) } => write!(f, "give up proposal {of} at n{at}"),
             Action::GiveUp { at, of: Asked::Read(of) } => write!(f, "give up read {of} at n{at}"),
             Action::GiveUp { at, of: Asked::Change(of) } => write!(f, "give up change {of} at n{at}"),
+            Action::GiveUp { at, of: Asked::Transfer(of) } => write!(f, "give up transfer {of} at n{at}"),
             Action::Fire { id, timer } => write!(f, "fire {timer:?} of n{id}"),
             Action::Crash { id, keep } => write!(f, "crash n{id} keeping {keep}"),
             Action::Restart { id } => write!(f, "restart n{id}"),
@@ -325,6 +328,7 @@ fn parse(words: &[&str]) -> Option<Action> {
                 "proposal" => Asked::Proposal(of),
                 "read" => Asked::Read(of),
                 "change" => Asked::Change(of),
+                "transfer" => Asked::Transfer(of),
                 _ => return None,
             };
             Action::GiveUp { at: id(at)?, of }

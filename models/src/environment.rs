@@ -22,7 +22,7 @@ use crate::local::Event;
 use crate::memo::Memo;
 use crate::properties::{self, BEGINS, Broken, NO_PANIC};
 use crate::requests;
-use crate::state::{Executor, Member, READS_MAX, State, id_of};
+use crate::state::{Executor, MEMBERS_MAX, Member, READS_MAX, State, id_of};
 
 /// The cluster as a run begins: as it was founded, with genesis disks and member 0 leading term 1, and after
 /// the configuration's prelude and opening. What that shows is not what the run has shown.
@@ -108,15 +108,16 @@ pub(crate) struct Outlook {
     /// Those that may still fire.
     timers: TimerSet,
     cut: LinkSet,
-    /// How many proposals, reads and changes clients have asked for.
-    asked: [u8; 3],
+    /// How many proposals, reads, changes and transfers clients have asked for.
+    asked: [u8; 4],
 }
 
 impl Outlook {
     #[inline]
     pub(crate) fn of<P: Subject>(state: &State<P>) -> Outlook {
         let State { spent, cut, .. } = state;
-        let asked = [Budget::Proposals, Budget::Reads, Budget::Changes].map(|budget| spent.get(budget));
+        let asked = [Budget::Proposals, Budget::Reads, Budget::Changes, Budget::Transfers]
+            .map(|budget| spent.get(budget));
         let left = spent.left_of(&state.configuration.budgets);
         let timers = Timer::ALL.map(|timer| left.has(Budget::of_timer(timer)).then_some(timer).into());
         Outlook { left, timers: timers.into_iter().fold(TimerSet::default(), BitOr::bitor), cut: *cut, asked }
@@ -128,9 +129,12 @@ impl Outlook {
 
     /// What clients have asked for.
     fn asked(&self) -> impl Iterator<Item = Asked> {
-        let [proposals, reads, changes] = self.asked;
+        let [proposals, reads, changes, transfers] = self.asked;
         let proposals = (1..=proposals).map(Asked::Proposal);
-        proposals.chain((1..=reads).map(Asked::Read)).chain((1..=changes).map(Asked::Change))
+        proposals
+            .chain((1..=reads).map(Asked::Read))
+            .chain((1..=changes).map(Asked::Change))
+            .chain((1..=transfers).map(Asked::Transfer))
     }
 }
 
@@ -199,7 +203,7 @@ pub(crate) fn at_member<P: Subject>(
         actions.push(Action::Read { at: id });
     }
     if may(Budget::GiveUps) {
-        let waiting = outlook.asked().filter(|of| member.is_waiting(request_of(*of)));
+        let waiting = outlook.asked().filter(|of| waiting_at(member, *of).is_some());
         actions.extend(waiting.map(|of| Action::GiveUp { at: id, of }));
     }
     for timer in (node.timers() & outlook.timers).iter() {
@@ -238,11 +242,16 @@ pub(crate) fn between_members<P: Subject>(state: &State<P>, outlook: &Outlook, a
     }
 }
 
-fn request_of(asked: Asked) -> RequestId {
+/// The request by which something was asked for, if it waits at this member.
+fn waiting_at<P: Subject>(member: &Member<P>, asked: Asked) -> Option<RequestId> {
+    let if_waiting = |request| member.is_waiting(request).then_some(request);
     match asked {
-        Asked::Proposal(number) => requests::proposal(number, 0),
-        Asked::Read(number) => requests::read(number - 1),
-        Asked::Change(number) => requests::change(number - 1),
+        Asked::Proposal(number) => if_waiting(requests::proposal(number, 0)),
+        Asked::Read(number) => if_waiting(requests::read(number - 1)),
+        Asked::Change(number) => if_waiting(requests::change(number - 1)),
+        Asked::Transfer(number) => {
+            (0..MEMBERS_MAX).find_map(|to| if_waiting(requests::transfer(number - 1, id_of(to))))
+        }
     }
 }
 
@@ -345,7 +354,7 @@ fn bring_about<P: Subject>(
         }
         Action::GiveUp { at, of } => {
             state.spent.spend(Budget::GiveUps);
-            (at, Event::Cancel(request_of(of)))
+            (at, Event::Cancel(waiting_at(state.member(at), of).expect("only who waits gives up")))
         }
         Action::Fire { id, timer } => (id, Event::Timeout(timer)),
         Action::Crash { id, keep } => {

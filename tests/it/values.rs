@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use dkv::raft::{
     Bytes, Command, Configuration, Durable, Entry, EntryId, Envelope, HardState, Index, Input, Limits,
-    MemberChange, Message, Node, NodeId, Payload, Purge, RequestId, SnapshotMeta, Term, Timer, Write,
+    MemberChange, Message, Node, NodeId, Payload, Purge, RequestId, SnapshotMeta, Term, Timer, TimerSet,
+    Write,
 };
 
 fn hash(value: &impl Hash) -> u64 {
@@ -208,4 +209,15 @@ fn a_disk_says_who_takes_part_after_what_was_committed() {
     let after = |index| disk.configuration_after(EntryId::new(Term(1), Index(index)));
     assert_eq!([1, 2, 3, 4].map(after), [&one, &both, &both, &other]);
     assert_eq!(after(5), &one, "of an entry that is not there nothing is known");
+}
+
+#[test]
+fn timers_are_sets() {
+    let of =
+        |timers: &[Timer]| timers.iter().fold(TimerSet::from(None), |set, timer| set | Some(*timer).into());
+    let (one, other) = (of(&[Timer::Election, Timer::Heartbeat]), of(&[Timer::Heartbeat, Timer::Transfer]));
+    let listed = |set: TimerSet| set.iter().take(Timer::ALL.len()).collect::<Vec<_>>();
+    assert_eq!(listed(one | other), [Timer::Election, Timer::Heartbeat, Timer::Transfer]);
+    assert_eq!(listed(one & other), [Timer::Heartbeat]);
+    assert_eq!(listed(one - other), [Timer::Election]);
 }

@@ -519,6 +519,21 @@ pub(super) fn snapshots() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             late_work: true,
+            budgets: Counts::of(&[
+                (Proposals, 1),
+                (Changes, 1),
+                (Compactions, 2),
+                (QuorumChecks, 2),
+                (Heartbeats, 1),
+                (Damages, 1),
+            ]),
+            prelude: vec![Action::Propose { at: 0 }, Action::Compact { id: 0 }],
+            shows: &[SnapshotInstalled, SnapshotRejected],
+            ..unheard("quick-late-rejection", "a snapshot is found damaged while a newer one arrives")
+        },
+        Configuration {
+            set: Set::Quick,
+            late_work: true,
             limits: Limits { eager_commit: false, chunk_bytes_max: CHUNK_BYTES, ..Limits::default() },
             budgets: Counts::of(&[
                 (Proposals, 1),

@@ -30,7 +30,7 @@ fn a_leader_that_forgets_a_read_and_a_follower_that_forgets_its_leader_are_notic
     forgetful.step(Input::Timeout(Timer::LeaderFresh));
     assert!(judged(&member(), &forgetful).contains("n0 hears n1 and takes it for gone"));
     let timeless = told(&member(), &silent, &Effects::default());
-    assert!(timeless.contains("n0 does not say what becomes of its timer Election"), "{timeless}");
+    assert!(timeless.contains("n0 does not say what becomes of its timers {Election"), "{timeless}");
 }
 
 #[test]
@@ -70,5 +70,47 @@ fn a_timer_that_is_put_off_is_noticed() {
     assert_eq!(before.judge(&replica, &effects), Ok(()));
     effects.set = replica.clone().step(Input::Timeout(Timer::CheckQuorum)).set;
     let late = before.judge(&replica, &effects).expect_err("it has not fired").to_string();
-    assert!(late.contains("n0 has its timer CheckQuorum begin anew without a reason"), "{late}");
+    assert!(late.contains("n0 has its timers {CheckQuorum} begin anew without a reason"), "{late}");
+}
+
+/// A part of a snapshot of four bytes, from the leader n0.
+fn chunk(index: u64, offset: u64) -> Input<u8, u8> {
+    let configuration = Arc::new(Configuration::of_voters([N0, N1]));
+    let snapshot =
+        SnapshotMeta { last: EntryId::new(Term(1), Index(index)), configuration, size_bytes: 4, checksum: 0 };
+    let message = Message::InstallSnapshot { snapshot, offset, length: 2 };
+    let envelope = Envelope { from: N0, to: N1, term: Term(1), message };
+    Input::Packet(Packet::Raft { envelope, chunk: Some(vec![0, 0].into()) })
+}
+
+/// What is said of a replica that is given one input, and does what is right for another.
+fn mistaking(replica: &Replica<u8, u8>, given: &Input<u8, u8>, taken: Input<u8, u8>) -> String {
+    let judged = |taken| {
+        let mut after = replica.clone();
+        let effects = after.step(taken);
+        Before::of(replica, given).judge(&after, &effects)
+    };
+    assert_eq!(judged(given.clone()), Ok(()));
+    judged(taken).expect_err("it was given something else").to_string()
+}
+
+#[test]
+fn a_snapshot_that_is_mistaken_for_another_is_noticed() {
+    let mut follower = Host::new(N1, &[N0, N1], SnapshotPolicy::default());
+    follower.step(chunk(5, 0));
+    let mixed = mistaking(&follower.replica, &chunk(3, 2), chunk(5, 2));
+    assert!(mixed.contains("n1 stages other bytes as those of snapshot 5@1 at 2"), "{mixed}");
+    let rejected = |index| Input::SnapshotRejected(EntryId::new(Term(1), Index(index)));
+    let dropped = mistaking(&follower.replica, &rejected(3), rejected(5));
+    assert!(dropped.contains("n1 drops what has arrived of snapshot 5@1"), "{dropped}");
+}
+
+#[test]
+fn a_request_for_a_snapshot_is_kept_while_one_is_written_and_missed_if_it_is_not() {
+    let policy = SnapshotPolicy { every_entries: 1, ..SnapshotPolicy::default() };
+    let mut host = Host::new(N0, &[N0], policy);
+    host.step(Input::Request(Request::Propose(vec![(RequestId(1), 1)])));
+    assert_eq!((host.replica.snapshot_policy(), host.replica.is_taking_snapshot()), (policy, true));
+    let forgotten = mistaking(&host.replica, &Input::Compact, Input::Cancel(RequestId(9)));
+    assert!(forgotten.contains("n0 forgets that it was asked for a snapshot"), "{forgotten}");
 }
