@@ -40,26 +40,41 @@ pub fn check<P: Subject>(configuration: &Configuration, states_max: Option<NonZe
     check_by::<P>(configuration, states_max, Stepping::Memoised)
 }
 
-/// Checks configurations and layers side by side, so many at a time. Layers come first, for they take the longest for each
-/// state, then the largest configurations, so that all threads have something to do until the end. Each report is handed on
+/// Which runs begin first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// So that all threads have something to do until the end.
+    LargestFirst,
+    /// So that what is broken shows soon, and in a world that is easy to read.
+    SmallestFirst,
+}
+
+/// A transition of a layer, in which nothing is remembered, takes about as long as so many of a configuration.
+const LAYER_COST: usize = 20;
+
+/// Checks configurations and layers side by side, so many at a time. Each report is handed on
 /// as soon as it is there; they are returned in the order of the configurations, then of the layers. Of those that had not
 /// begun when somebody ended the runs there is none.
 #[must_use]
 pub fn check_all<P: Subject>(
     configurations: &[Configuration],
     layers: &[Layer],
+    order: Order,
     states_max: Option<NonZeroUsize>,
     threads: NonZeroUsize,
     watch: &Watch,
     on_report: impl Fn(&Report) + Sync,
 ) -> Vec<Report> {
     let (count, all) = (configurations.len(), configurations.len() + layers.len());
-    let mut order: Vec<usize> = (0..all).collect();
-    order.sort_by_key(|at| match at.checked_sub(count) {
-        Some(layer) => (false, std::cmp::Reverse(Some(layers[layer].frozen))),
-        None => (true, std::cmp::Reverse(configurations[*at].pinned)),
+    let mut runs: Vec<usize> = (0..all).collect();
+    runs.sort_by_key(|at| match at.checked_sub(count) {
+        Some(layer) => layers[layer].frozen.1 * LAYER_COST,
+        None => configurations[*at].pinned.map_or(0, |(_, transitions)| transitions),
     });
-    let (left, reports) = (Mutex::new(order.into_iter()), Mutex::new(Vec::new()));
+    if order == Order::LargestFirst {
+        runs.reverse();
+    }
+    let (left, reports) = (Mutex::new(runs.into_iter()), Mutex::new(Vec::new()));
     let (bug, threads) = (active(), threads.get().min(all));
     std::thread::scope(|scope| {
         for _ in 0..threads {

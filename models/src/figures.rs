@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::say;
 
-/// With fewer states a run is over before its speed can be told, and a process grows by what it needs for any.
+/// With fewer states a run is over before its speed can be told.
 const MEASURED_STATES_MIN: u64 = 100_000;
 
 /// The tables' heads.
@@ -75,7 +75,14 @@ pub(crate) fn print(names: Vec<&'static str>) -> u8 {
 /// Nothing is written unless everything holds in all of them.
 pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
     let mut new: BTreeMap<&str, Pinned> = BTreeMap::new();
-    let mut readme = fs::read_to_string(README).map_err(|error| format!("cannot read {README}: {error}"))?;
+    let read = |path| fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"));
+    if read(counts::PATH)? != counts::BUILT_WITH {
+        return Err(format!(
+            "{} has changed since this program was built, which would undo that",
+            counts::PATH
+        ));
+    }
+    let mut readme = read(README)?;
     for name in or_merged(names) {
         let report = run(name).map_err(|error| format!("{name}: {error}; nothing is accepted"))?;
         let count = |of: &str| report[of].as_u64().and_then(|count| usize::try_from(count).ok());
@@ -129,7 +136,7 @@ fn cells_of(report: &Value) -> Cells {
         let thousands = (speed / 1e3).round() as u64;
         grouped(thousands * 1000)
     });
-    let bytes = report["bytes"].as_u64().filter(|_| is_large);
+    let bytes = report["bytes"].as_u64();
     let represented = report["represented_states"].as_u64().filter(|all| *all > states);
     let taken = report["actions"].as_object().into_iter().flatten();
     let taken = taken.filter(|(_, count)| count.as_u64() > Some(0));
@@ -149,7 +156,7 @@ fn cells_of(report: &Value) -> Cells {
         ("seconds", format!("{seconds:.1}")),
         ("core-seconds", format!("{seconds:.0}")),
         ("states/s", speed),
-        ("bytes/state", bytes.map_or("–".to_owned(), |bytes| (bytes / states).to_string())),
+        ("bytes/state", bytes.map_or("–".to_owned(), |bytes| grouped(bytes / states.max(1)))),
         ("rounds", number(&report["convergence_rounds_max"])),
         ("exhausted", if represented.is_some() { "up to renaming" } else { "yes" }.to_owned()),
         ("actions", taken.join(", ")),

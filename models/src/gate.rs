@@ -14,13 +14,14 @@ use dkv::cluster::Shipped;
 use dkv_models::budgets::Budget;
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::ceiling::{self, Ceiling};
-use dkv_models::check::{Report, Verdict, check_all};
+use dkv_models::check::{Order, Report, Verdict, check_all};
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::difference::{Difference, States};
 use dkv_models::layers::{self, Layer};
 use dkv_models::memo::Stepping;
 use dkv_models::model::Replication;
 use dkv_models::progress::{Watch, peak_bytes, per_second, process_seconds, speed_text};
+use dkv_models::properties::BEGINS;
 use dkv_models::report::program;
 use dkv_models::trace;
 use serde_json::{Value, json};
@@ -60,6 +61,9 @@ pub(crate) struct Selection {
     /// How many configurations run side by side; as many as there are cores unless told.
     #[arg(long, value_name = "COUNT", value_parser = names::threads)]
     threads: Option<NonZeroUsize>,
+    /// Begin with the smallest, and end all runs at the first property that breaks.
+    #[arg(long)]
+    fail_fast: bool,
     /// Plant this bug.
     #[arg(long, value_name = "NAME", value_parser = names::bug)]
     bug: Option<Bug>,
@@ -334,10 +338,17 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
         }
     });
     say(&format!("the model: {}", run.summary()));
-    if let Some(speed) = run.speed()
-        && run.status() != 3
+    if run.status() == 3 {
+        return Ok(3);
+    }
+    run.speed().into_iter().for_each(|speed| compare("the model", speed, &ceiling));
+    // The other models have another checker.
+    let direct = || run.reports.iter().filter(|report| layers::named(report.name).is_none());
+    let states: usize = direct().map(|report| report.distinct_states).sum();
+    if states < run.states()
+        && let Some(speed) = per_second(states as f64, direct().map(|report| report.core_seconds).sum())
     {
-        compare(&format!("the model, {}", ceiling.checker), speed, &ceiling);
+        compare("the direct model alone, which has that search", speed, &ceiling);
     }
     Ok(run.status())
 }
@@ -355,10 +366,20 @@ fn run(
     let (layers, threads) = (selection.layers(), selection.threads());
     let mut not_begun: Vec<&str> = wanted.iter().map(|configuration| configuration.name).collect();
     not_begun.extend(layers.iter().map(|layer| layer.name));
+    let order = if selection.fail_fast { Order::SmallestFirst } else { Order::LargestFirst };
+    let on_report = |report: &Report| {
+        on_report(report);
+        // That a configuration cannot begin does not say what is wrong, as little as changed counts do.
+        if selection.fail_fast
+            && matches!(&report.verdict, Verdict::Violated { broken, .. } if broken.property != BEGINS)
+        {
+            watch.stop();
+        }
+    };
     let reports = watch.narrating(|| {
         let check = || match selection.bug {
-            None => check_all::<Shipped>(wanted, &layers, states_max, threads, &watch, &on_report),
-            Some(_) => check_all::<Injected>(wanted, &layers, states_max, threads, &watch, &on_report),
+            None => check_all::<Shipped>(wanted, &layers, order, states_max, threads, &watch, on_report),
+            Some(_) => check_all::<Injected>(wanted, &layers, order, states_max, threads, &watch, on_report),
         };
         with_bug(selection.bug, check)
     });

@@ -20,8 +20,11 @@ const HEAD: &str =
 # `cargo model accept NAME` writes them.
 ";
 
+/// The file as it was when this program was built.
+pub const BUILT_WITH: &str = include_str!("../../counts.txt");
+
 static REVIEWED: LazyLock<BTreeMap<&str, Pinned>> = LazyLock::new(|| {
-    let rows = include_str!("../../counts.txt").lines().filter(|line| !line.starts_with('#'));
+    let rows = BUILT_WITH.lines().filter(|line| !line.starts_with('#'));
     rows.map(|row| counts_in(row).unwrap_or_else(|| panic!("counts.txt has a row `{row}`"))).collect()
 });
 
@@ -65,7 +68,7 @@ mod tests {
 
     #[test]
     fn the_file_is_as_it_would_be_written() {
-        assert_eq!(file_with(&BTreeMap::new()), include_str!("../../counts.txt"));
+        assert_eq!(file_with(&BTreeMap::new()), BUILT_WITH);
         let file = file_with(&BTreeMap::from([("quick", (1_234, 5))]));
         assert_eq!(counts_in(file.lines().nth(2).expect("it is the first")), Some(("quick", (1_234, 5))));
     }

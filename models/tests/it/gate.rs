@@ -9,7 +9,7 @@ use dkv::cluster::{Shipped, Worker};
 use dkv::raft::{Entry, MessageKind, Payload, Timer};
 use dkv_models::actions::{Action, Asked, Kind, Way};
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::check::{Report, Verdict, check, check_all};
+use dkv_models::check::{Order, Report, Verdict, check, check_all};
 use dkv_models::commands::{Node, Subject};
 use dkv_models::configurations::{Set, all, named, of_set};
 use dkv_models::layers;
@@ -194,6 +194,7 @@ fn an_action_can_be_read_back() {
         Action::Read { at: 2 },
         Action::GiveUp { at: 1, of: Asked::Proposal(2) },
         Action::GiveUp { at: 0, of: Asked::Read(1) },
+        Action::GiveUp { at: 0, of: Asked::Transfer(1) },
         Action::Crash { id: 0, keep: 1 },
         Action::Restart { id: 0 },
         Action::Compact { id: 3 },
@@ -229,7 +230,15 @@ fn a_truncated_run_never_passes_for_exhausted() {
 fn a_run_that_never_began_has_no_report() {
     let watch = Watch::default();
     watch.stop();
-    let reports = check_all::<Shipped>(&of_set(Set::Quick), &[], None, NonZeroUsize::MIN, &watch, |_| {});
+    let reports = check_all::<Shipped>(
+        &of_set(Set::Quick),
+        &[],
+        Order::LargestFirst,
+        None,
+        NonZeroUsize::MIN,
+        &watch,
+        |_| {},
+    );
     assert!(reports.is_empty(), "{}", reports[0].line());
 }
 
@@ -300,6 +309,27 @@ fn a_configuration_that_is_named_twice_runs_once() {
     assert_eq!(status, Some(0), "{error}");
     let run: Value = serde_json::from_str(&output).expect("one JSON object");
     assert_eq!(run["configurations"].as_array().map(Vec::len), Some(1), "{run}");
+}
+
+#[test]
+fn a_run_that_fails_fast_ends_at_the_smallest_configuration_that_breaks() {
+    let run = |more: &[&str]| {
+        let two = [
+            "check",
+            "--fail-fast",
+            "--json",
+            "--threads",
+            "1",
+            "--config",
+            "quick",
+            "--config",
+            "quick-disk",
+        ];
+        let (status, output, _) = command(&[&two, more].concat());
+        (status, serde_json::from_str::<Value>(&output).expect("one JSON object")["not_begun"].to_string())
+    };
+    assert_eq!(run(&[]), (Some(0), "[]".to_owned()));
+    assert_eq!(run(&["--bug", "acknowledges-before-sync"]), (Some(1), r#"["quick"]"#.to_owned()));
 }
 
 #[test]

@@ -8,9 +8,9 @@ use std::process::Command;
 use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::commands::Subject;
-use dkv_models::configurations::{Set, all, named};
+use dkv_models::configurations::{Configuration, Set, all, named};
 use dkv_models::progress::Watch;
-use dkv_models::simulate::{Bound, Report, simulate};
+use dkv_models::simulate::{Bound, Report, Walks, simulate};
 use dkv_models::trace::{End, Trace};
 
 const SEED: u64 = 1;
@@ -148,4 +148,16 @@ fn what_is_compacted_as_soon_as_it_is_committed_is_no_violation() {
     let of_leader = |at: usize| played.states[at].member(0).node().expect("it is up").clone();
     let (before, after) = (of_leader(path.actions.len() - 1), of_leader(path.actions.len()));
     assert!(before.commit_index() < after.log().purged().index, "{before} became {after}");
+}
+
+/// A walk that computes its steps guesses which timers do something, and keeps its links in another way.
+#[test]
+fn walks_are_the_same_whether_steps_are_computed_or_remembered() {
+    for computed in all().into_iter().filter(|configuration| configuration.set == Set::Simulation) {
+        let remembered = Configuration { set: Set::Deep, ..computed.clone() };
+        let [mut one, mut other] = [&computed, &remembered].map(|world| Walks::<Shipped>::new(world, SEED));
+        for number in 0..200 {
+            assert_eq!(one.walk(number), other.walk(number), "walk {number} of {}", computed.name);
+        }
+    }
 }
