@@ -245,6 +245,44 @@ pub(super) fn joint() -> Vec<Configuration> {
                 "a leader that leaves is asked, and whoever is left leads already",
             )
         },
+        Configuration {
+            set: Set::Quick,
+            budgets: Counts::of(&[
+                (Proposals, 1),
+                (Changes, 1),
+                (Partitions, 1),
+                (Staleness, 1),
+                (Elections, 1),
+                (Reads, 1),
+            ]),
+            changes: &[&[MemberChange::Remove(NodeId(1)), MemberChange::Remove(NodeId(2))]],
+            prelude: actions("propose at n0\n partition n0\n change members at n0\n fire LeaderFresh of n2"),
+            shows: &[TwoLeadersOfDifferentTerms, StaleReadRefused],
+            ..Configuration::base(
+                "quick-sole-voter-reads",
+                "a read at a leader that is to be the only voter, while the others elect another",
+            )
+        },
+        Configuration {
+            set: Set::Quick,
+            replicas: 4,
+            budgets: Counts::of(&[(Proposals, 1), (Changes, 2), (Cuts, 8), (Staleness, 1), (Elections, 1)]),
+            changes: &[
+                &[MemberChange::AddLearner(NodeId(3))],
+                &[MemberChange::Promote(NodeId(3)), MemberChange::Remove(NodeId(2))],
+            ],
+            prelude: [
+                actions("propose at n0\n change members at n0"),
+                divided(&[0, 3], &[1, 2]),
+                actions("change members at n0\n fire LeaderFresh of n2"),
+            ]
+            .concat(),
+            shows: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
+            ..Configuration::base(
+                "quick-swap",
+                "one voter for another: a majority of before and one of afterwards have nobody in common",
+            )
+        },
     ]
 }
 

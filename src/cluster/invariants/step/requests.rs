@@ -4,6 +4,8 @@
 //! So it is with the reads that others ask for: who leads keeps each until it is answered, and who does not refuses it. A leader forgets
 //! no read of its clients, also when it leads no more: nobody else knows of it. What a replica asks a leader for a client is asked,
 //! however long that waits for its disk.
+//!
+//! `linearizable`: each leadership counts its rounds of reads from 1, so a round is confirmed only in the term in which it was asked for.
 
 use super::*;
 
@@ -22,6 +24,8 @@ pub(super) struct Requests {
     given_up: Option<RequestId>,
     /// The client's request that a leader refuses, and why.
     refused: Option<(RequestId, Failure)>,
+    /// The input is a heartbeat: its term and its round.
+    round: Option<(Term, u64)>,
 }
 
 /// What a node has yet to send.
@@ -75,9 +79,11 @@ impl Requests {
             Input::Request(Request::Propose(commands)) => before.waiting += commands.len(),
             Input::Request(_) => before.waiting += 1,
             Input::Cancel(request) => before.given_up = Some(*request),
-            Input::Packet(Packet::Raft { envelope, .. }) => {
-                before.owed.answers += usize::from(matches!(envelope.message, Message::ReadIndex { .. }));
-            }
+            Input::Packet(Packet::Raft { envelope, .. }) => match envelope.message {
+                Message::ReadIndex { .. } => before.owed.answers += 1,
+                Message::Heartbeat { round, .. } => before.round = Some((envelope.term, round)),
+                _ => {}
+            },
             Input::Packet(Packet::Forward { from, forward, .. }) => match forward {
                 Forward::Propose { request, term, .. } => {
                     before.waiting += 1;
@@ -175,6 +181,15 @@ impl Before {
             let (held, kept) = (owed.of_term, kept.of_term);
             format!("{held} messages of {id} waited for its disk, and {kept} do or have left")
         })?;
+        if let Some(asked) = self.requests.round {
+            let is_asked = |sent: &Envelope<C>| match sent.message {
+                Message::HeartbeatResponse { round: round @ 1.. } => (sent.term, round) == asked,
+                _ => true,
+            };
+            ensure(effects.messages.iter().all(is_asked), Invariant::Linearizable, || {
+                format!("{id} confirms a round of reads that nobody asked it for in term {}", node.term())
+            })?;
+        }
         let is_late = node.is_leader() && node.is_round_confirmed();
         ensure(!is_late, Invariant::ExactlyOnce, || format!("{id} may answer its reads, and does not"))
     }
