@@ -14,7 +14,7 @@ use crate::actions::Action;
 use crate::budgets::{Budget, Counts};
 use crate::bugs::{active, with_bug};
 use crate::commands::Subject;
-use crate::configurations::Configuration;
+use crate::configurations::{Configuration, counts};
 use crate::converge;
 use crate::environment;
 use crate::layers::Layer;
@@ -69,7 +69,8 @@ pub fn check_all<P: Subject>(
     let mut runs: Vec<usize> = (0..all).collect();
     runs.sort_by_key(|at| match at.checked_sub(count) {
         Some(layer) => layers[layer].frozen.1 * LAYER_COST,
-        None => configurations[*at].pinned.map_or(0, |(_, transitions)| transitions),
+        // With other bounds the order is much the same.
+        None => counts::reviewed(configurations[*at].name).map_or(0, |(_, transitions)| transitions),
     });
     if order == Order::LargestFirst {
         runs.reverse();

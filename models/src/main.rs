@@ -56,7 +56,7 @@ enum Command {
         /// Print one JSON object with the reports.
         #[arg(long)]
         json: bool,
-        /// Stop a configuration after this many generated states; it is then truncated.
+        /// Stop a configuration after this many generated states, one for each transition; it is then truncated.
         #[arg(long, value_name = "COUNT", value_parser = names::count)]
         states_max: Option<NonZeroUsize>,
         /// Keep the path to each violation in this folder, as CONFIG.trace, for `replay`.

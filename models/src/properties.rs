@@ -82,7 +82,7 @@ pub const TWINS: [(&str, &[Witness]); STEPWISE.len() + 1] = [
     ("committed_never_lost", &[UnsyncedWritesLost, SuffixOverwritten, CommitsWhileOneIsCutOff]),
     ("linearizable", &[ReadServedInALaterTerm, ReadServedAtFollower, StaleReadRefused]),
     ("exactly_once", &[RetryAnswered, CommittedThoughGivenUp]),
-    ("limits_hold", &[RefusedAsBusy, SeveralInOneAppend]),
+    ("limits_hold", &[RefusedAsBusy, SeveralInOneAppend, ChunkStaged, SnapshotRejected]),
     (CONVERGENCE, &[HealedWithEqualLogs, DeposedByCheckQuorum, LeaderRemoved]),
 ];
 

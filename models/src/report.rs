@@ -116,6 +116,11 @@ impl Report {
             Verdict::Truncated => "TRUNCATED: nothing is known of the rest".to_owned(),
             Verdict::Violated { broken, path, .. } => {
                 let mut text = format!("VIOLATED {broken}");
+                if path.is_empty() {
+                    text.push_str(
+                        "\n      in the steps with which the configuration begins, or from there on",
+                    );
+                }
                 for (step, line) in path.iter().enumerate() {
                     let _ = write!(text, "\n{:>4}  {line}", step + 1);
                 }

@@ -20,7 +20,7 @@ use crate::raft::progress::{Flow, Progress};
 use crate::raft::ready::Stage;
 use crate::raft::{
     Command, Committed, Configuration, Durable, Entry, EntryId, Envelope, HardState, Index, Leadership,
-    Message, MessageKind, Node, NodeId, Payload, RequestId, Role, Rules, Term, Timer, TimerSet,
+    Message, MessageKind, Node, NodeId, Payload, RequestId, Role, Rules, SnapshotMeta, Term, Timer, TimerSet,
 };
 use crate::replica::{
     self, Answer, Effects, Failure, Forward, Input, Packet, Replica, Request, SnapshotPolicy,

@@ -36,7 +36,7 @@ fn counts_in(row: &str) -> Option<(&str, Pinned)> {
 }
 
 /// The counts of a configuration, if it was reviewed.
-pub(super) fn reviewed(name: &str) -> Option<Pinned> {
+pub(crate) fn reviewed(name: &str) -> Option<Pinned> {
     REVIEWED.get(name).copied()
 }
 

@@ -185,7 +185,9 @@ impl Configuration {
         }
         let bound = before + number;
         let shows = if bound < self.budgets.get(budget) { &[] } else { self.shows };
-        Ok(Configuration { budgets: self.budgets.with(budget, bound), shows, pinned: None, ..self })
+        // An operator who names a successor tells members apart.
+        let symmetry = self.symmetry && (budget != Budget::Transfers || number == 0);
+        Ok(Configuration { budgets: self.budgets.with(budget, bound), shows, symmetry, pinned: None, ..self })
     }
 
     /// The bounds that are not those of the configuration of this name, as [`with`](Configuration::with) takes them.

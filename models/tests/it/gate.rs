@@ -333,6 +333,14 @@ fn a_run_that_fails_fast_ends_at_the_smallest_configuration_that_breaks() {
 }
 
 #[test]
+fn a_transfer_among_members_that_are_renamed_is_no_violation() {
+    let with_transfer =
+        ["check", "--config", "quick-symmetry", "--budget", "transfers=1", "--states-max", "300000"];
+    let (status, output, _) = command(&with_transfer);
+    assert_eq!(status, Some(3), "{output}");
+}
+
+#[test]
 fn the_exit_status_says_what_happened() {
     let status = |arguments: &[&str]| command(arguments).0;
     assert_eq!(status(&["check", "--config", "quick-disk"]), Some(0));

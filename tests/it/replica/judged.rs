@@ -114,3 +114,31 @@ fn a_request_for_a_snapshot_is_kept_while_one_is_written_and_missed_if_it_is_not
     let forgotten = mistaking(&host.replica, &Input::Compact, Input::Cancel(RequestId(9)));
     assert!(forgotten.contains("n0 forgets that it was asked for a snapshot"), "{forgotten}");
 }
+
+fn message(from: NodeId, to: NodeId, term: u64, message: Message<u8>) -> Input<u8, u8> {
+    Input::Packet(Packet::Raft { envelope: Envelope { from, to, term: Term(term), message }, chunk: None })
+}
+
+#[test]
+fn a_round_that_nobody_asked_for_is_noticed_whether_the_answer_leaves_or_waits() {
+    let follower = Host::new(N1, &[N0, N1], SnapshotPolicy::default());
+    for term in [1, 2] {
+        let heartbeat = |round| message(N0, N1, term, Message::Heartbeat { commit: Index(0), round });
+        let other = mistaking(&follower.replica, &heartbeat(1), heartbeat(2));
+        assert!(other.contains("n1 confirms a round of reads that nobody asked it for"), "{other}");
+    }
+}
+
+#[test]
+fn a_chunk_that_is_sent_again_for_a_round_of_reads_is_noticed() {
+    let mut leader = Host::new(N0, &[N0, N1, N2], SnapshotPolicy::default());
+    leader.step(Input::Request(Request::Propose(vec![(RequestId(1), 1)])));
+    leader.receive(N1, 1, Message::AppendAccepted { matched: Index(1) });
+    leader.step(Input::Compact);
+    leader.step(Input::SnapshotWritten { last: EntryId::new(Term(1), Index(1)), size_bytes: 4, checksum: 0 });
+    let answer = |round| message(N2, N0, 1, Message::HeartbeatResponse { round });
+    leader.step(answer(0));
+    leader.step(Input::Request(Request::Read(RequestId(2))));
+    let again = mistaking(&leader.replica, &answer(1), answer(0));
+    assert!(again.contains("n0 sends n2 the chunk at 0 unasked"), "{again}");
+}

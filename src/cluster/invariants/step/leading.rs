@@ -89,6 +89,7 @@ impl Leading {
             }
             if let Flow::Snapshot { last, offset } = progress.flow {
                 let asked = came.and_then(|envelope| match envelope.message {
+                    _ if envelope.term != node.term() => None,
                     Message::InstallSnapshotResponse { last: of, next_offset, .. } => {
                         (of == last && next_offset != offset).then_some(next_offset)
                     }
@@ -155,7 +156,12 @@ impl Leading {
         )
     }
 
-    fn judge_sent<C: Command, R: Rules>(&self, node: &Node<C, R>, envelope: &Envelope<C>) -> Verdict {
+    fn judge_sent<C: Command, R: Rules>(
+        &self,
+        node: &Node<C, R>,
+        sent: &[Envelope<C>],
+        envelope: &Envelope<C>,
+    ) -> Verdict {
         let (id, to, limits) = (node.id(), envelope.to, node.limits());
         match &envelope.message {
             Message::TimeoutNow => ensure(has_all(node, to), Invariant::LeaderStability, || {
@@ -174,9 +180,15 @@ impl Leading {
                     format!("{id} sends {length} bytes of a snapshot at once")
                 })?;
                 let ahead = self.chunks.iter().find(|chunk| chunk.to == to && chunk.last == snapshot.last);
-                ensure(ahead.is_none_or(|chunk| chunk.asked == Some(*offset)), Invariant::LimitsHold, || {
-                    format!("{id} sends {to} the chunk at {offset} unasked, while one is on its way")
-                })
+                let is_chunk = |other: &&Envelope<C>| {
+                    other.to == to && other.message.kind() == MessageKind::InstallSnapshot
+                };
+                let is_only = sent.iter().filter(is_chunk).count() == 1;
+                ensure(
+                    is_only && ahead.is_none_or(|chunk| chunk.asked == Some(*offset)),
+                    Invariant::LimitsHold,
+                    || format!("{id} sends {to} the chunk at {offset} unasked, while one is on its way"),
+                )
             }
             _ => Ok(()),
         }
@@ -195,7 +207,7 @@ impl Before {
             self.judge_duties(node, sent)?;
             self.judge_taken(node)?;
         }
-        sent.iter().try_for_each(|envelope| self.leading.judge_sent(node, envelope))
+        sent.iter().try_for_each(|envelope| self.leading.judge_sent(node, sent, envelope))
     }
 
     /// What a leader tells its followers, and until when it keeps them and leads.

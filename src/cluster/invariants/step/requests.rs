@@ -31,7 +31,9 @@ pub(super) struct Requests {
 /// What a node has yet to send.
 #[derive(Clone, Copy, Debug, Default)]
 struct Owed {
-    /// Messages of one term that wait for its disk.
+    /// Messages that wait for its disk.
+    held: usize,
+    /// Those of one term.
     of_term: usize,
     /// Of all terms, those that ask a leader for a read.
     questions: usize,
@@ -57,6 +59,7 @@ impl Owed {
     }
 
     fn count<C>(&mut self, message: &Message<C>, is_of_term: bool) {
+        self.held += 1;
         self.of_term += usize::from(is_of_term);
         self.questions += usize::from(matches!(message, Message::ReadIndex { .. }));
         self.answers += usize::from(matches!(message, Message::ReadIndexResponse { .. }));
@@ -186,7 +189,8 @@ impl Before {
                 Message::HeartbeatResponse { round: round @ 1.. } => (sent.term, round) == asked,
                 _ => true,
             };
-            ensure(effects.messages.iter().all(is_asked), Invariant::Linearizable, || {
+            let mut new = effects.messages.iter().chain(node.held_messages().skip(owed.held));
+            ensure(new.all(is_asked), Invariant::Linearizable, || {
                 format!("{id} confirms a round of reads that nobody asked it for in term {}", node.term())
             })?;
         }

@@ -9,15 +9,15 @@
 //!
 //! `exactly_once`: an operator's request for a snapshot is kept until there is one.
 //!
-//! Left out: snapshots that are due by size, which would take a second count of all bytes.
+//! Left out: snapshots that are due by `log_bytes`, which would take a count of all bytes at every step.
 
 use super::*;
 
 /// The snapshots that a replica was about.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Snapshots {
-    /// The input is a chunk: of which snapshot, and from which offset.
-    chunk: Option<(EntryId, u64)>,
+    /// The input is a chunk that is not stale: of which snapshot, and from which offset.
+    chunk: Option<(SnapshotMeta, u64)>,
     /// The one that is arriving, unless the input may end that, and how many of its bytes are staged.
     arriving: Option<(EntryId, u64)>,
     /// An operator has asked for one, or does.
@@ -32,7 +32,9 @@ impl Snapshots {
         input: &Input<C, A>,
     ) -> Snapshots {
         let chunk = envelope_of(input).and_then(|envelope| match &envelope.message {
-            Message::InstallSnapshot { snapshot, offset, .. } => Some((snapshot, *offset)),
+            Message::InstallSnapshot { snapshot, offset, .. } if envelope.term >= replica.node().term() => {
+                Some((snapshot, *offset))
+            }
             _ => None,
         });
         let arriving = replica.node().incoming_snapshot().filter(|(arriving, _)| match input {
@@ -40,7 +42,7 @@ impl Snapshots {
             _ => chunk.is_none_or(|(snapshot, _)| snapshot == *arriving),
         });
         Snapshots {
-            chunk: chunk.map(|(snapshot, offset)| (snapshot.last, offset)),
+            chunk: chunk.map(|(snapshot, offset)| (snapshot.clone(), offset)),
             arriving: arriving.map(|(snapshot, staged)| (snapshot.last, staged)),
             is_asked: replica.is_asked_for_snapshot() || matches!(input, Input::Compact),
             steps: true,
@@ -49,6 +51,24 @@ impl Snapshots {
 }
 
 impl Before {
+    /// Whether a node that has applied something since its last snapshot has applied so many times what makes the next one due.
+    fn is_behind<C: Command, R: Rules>(&self, node: &Node<C, R>, policy: SnapshotPolicy, times: u64) -> bool {
+        let (snapshot, applied) = (node.log().snapshot(), node.applied_index());
+        let periods =
+            |to: Index| to.0.saturating_sub(snapshot.last.index.0).checked_div(policy.every_entries);
+        let size_bytes = |entry: &Entry<C>| match &entry.payload {
+            Payload::Command(command) => command.size_bytes() as u64,
+            Payload::Noop | Payload::Configuration(_) => 0,
+        };
+        // Sizes are compared whenever another period is full.
+        let has_grown = || {
+            periods(applied) > periods(self.applied)
+                && node.log().range(snapshot.last.index, applied).map(size_bytes).sum::<u64>()
+                    >= snapshot.size_bytes.saturating_mul(times)
+        };
+        periods(applied) >= Some(times) && (!policy.by_size || has_grown())
+    }
+
     pub(super) fn judge_snapshots<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
         &self,
         replica: &Replica<C, A, R>,
@@ -57,7 +77,7 @@ impl Before {
         let (node, Snapshots { chunk, arriving, is_asked, steps }) = (replica.node(), &self.snapshots);
         let id = node.id();
         if let Some((Stage { snapshot, offset, .. }, _)) = &effects.stage {
-            ensure(*chunk == Some((snapshot.last, *offset)), Invariant::StateMachineSafety, || {
+            ensure(*chunk == Some((snapshot.clone(), *offset)), Invariant::StateMachineSafety, || {
                 format!("{id} stages other bytes as those of snapshot {} at {offset}", snapshot.last)
             })?;
         }
@@ -73,9 +93,7 @@ impl Before {
         ensure(!forgets, Invariant::ExactlyOnce, || {
             format!("{id} forgets that it was asked for a snapshot")
         })?;
-        let SnapshotPolicy { every_entries, by_size, .. } = replica.snapshot_policy();
-        let is_behind =
-            |times| every_entries > 0 && !by_size && behind >= every_entries.saturating_mul(times);
+        let is_behind = |times| behind > 0 && self.is_behind(node, replica.snapshot_policy(), times);
         let is_due = is_behind(1) || *is_asked && behind > 0;
         if !is_due || !steps || replica.is_taking_snapshot() {
             return Ok(());
