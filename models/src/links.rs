@@ -54,6 +54,8 @@ pub struct Queue {
     pub packets: Vec<Shared<Packet>>,
     /// The kind of the first.
     pub kind: Option<Kind>,
+    /// How many of them are equal to the one before, where links keep no order.
+    copies: u32,
     /// What is left without the oldest, where links are in order and what is on them is remembered.
     pub rest: Link,
 }
@@ -61,21 +63,21 @@ pub struct Queue {
 impl Queue {
     /// A queue of these packets, the oldest first; `rest` is it without that.
     pub(crate) fn of(network: Network, packets: Vec<Shared<Packet>>, rest: Link) -> Queue {
-        let mut queue = Queue { packets: Vec::with_capacity(packets.len()), kind: None, rest };
+        let mut queue = Queue { packets: Vec::with_capacity(packets.len()), kind: None, copies: 0, rest };
         packets.into_iter().for_each(|packet| queue.push(network, packet));
         queue
     }
 
     /// The positions of packets that differ.
     pub fn positions(&self) -> impl Iterator<Item = (u8, Kind)> + '_ {
-        let is_first = |at: usize| at == 0 || self.packets[at - 1] != self.packets[at];
+        let is_first = |at: usize| self.copies == 0 || at == 0 || self.packets[at - 1] != self.packets[at];
         let distinct = (0..self.packets.len()).filter(move |at| is_first(*at));
         distinct.map(|at| (u8::try_from(at).expect("few packets wait"), kind_of(&self.packets[at])))
     }
 
-    /// How many packets differ.
+    /// How many packets differ, where links keep no order.
     pub(crate) fn distinct(&self) -> u32 {
-        self.packets.chunk_by(Shared::eq).fold(0, |count, _| count + 1)
+        u32::try_from(self.packets.len()).expect("few packets wait") - self.copies
     }
 
     /// One more packet is on the link.
@@ -85,6 +87,7 @@ impl Queue {
         if network == Network::Unordered && at > 0 {
             let hash = packet.content_hash();
             at = self.packets.partition_point(|other| other.content_hash() <= hash);
+            self.copies += u32::from(at > 0 && self.packets[at - 1] == packet);
         }
         if at == 0 {
             self.kind = Some(kind_of(&packet));
@@ -98,6 +101,7 @@ impl Queue {
     /// There is none.
     pub(crate) fn take(&mut self, position: u8) -> Shared<Packet> {
         let packet = self.packets.remove(usize::from(position));
+        self.copies -= u32::from(self.copies > 0 && self.packets.contains(&packet));
         self.kind = self.packets.first().map(|first| kind_of(first));
         packet
     }

@@ -2,6 +2,7 @@
 
 mod clients;
 pub mod counts;
+mod crossings;
 mod deep;
 mod disorder;
 mod elections;
@@ -331,6 +332,7 @@ pub fn all() -> Vec<Configuration> {
     all.extend(joint::joint());
     all.extend(transfers::transfers());
     all.extend(disorder::disorder());
+    all.extend(crossings::crossings());
     all.extend(deep::deep());
     all.extend(simulation::simulation());
     for configuration in &mut all {

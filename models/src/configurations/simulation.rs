@@ -1,4 +1,4 @@
-//! Five members, and more of everything than can be exhausted: for random walks.
+//! Five members, or all features at once, and more of everything than can be exhausted: for random walks.
 
 use super::*;
 
@@ -168,6 +168,49 @@ pub(super) fn simulation() -> Vec<Configuration> {
             ]),
             shows: &[LeaderElected, StaleMessage, SuffixOverwritten, AppendRefused, TransferCompleted],
             ..base("five-disorder", "messages that are doubled, lost, and overtake each other over terms")
+        },
+        Configuration {
+            replicas: 4,
+            founders: 3,
+            sync: DiskSync::Explicit,
+            network: Network::Unordered,
+            late_work: true,
+            ask_anybody: true,
+            limits: Limits { chunk_bytes_max: CHUNK_BYTES, ..Limits::default() },
+            budgets: Counts::of(&[
+                (Proposals, 6),
+                (Reads, 4),
+                (GiveUps, 1),
+                (Changes, 2),
+                (Transfers, 2),
+                (TransferTimers, 1),
+                (Compactions, 4),
+                (Damages, 1),
+                (Duplicates, 6),
+                (Drops, 2),
+                (Partitions, 1),
+                (Crashes, 2),
+                (Heartbeats, 3),
+                (Elections, 4),
+                (Staleness, 4),
+                (QuorumChecks, 1),
+            ]),
+            changes: &[
+                &[MemberChange::AddLearner(NodeId(3))],
+                &[MemberChange::Promote(NodeId(3)), MemberChange::Remove(NodeId(0))],
+            ],
+            prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
+            shows: &[
+                ReadServedInALaterTerm,
+                SnapshotInstalled,
+                TransferCompleted,
+                LearnerPromoted,
+                UnsyncedWritesLost,
+            ],
+            ..base(
+                "all-at-once",
+                "features and faults that have worlds of their own, in one: for where nobody thought that they meet",
+            )
         },
     ]
 }

@@ -1,0 +1,78 @@
+//! Where two features meet, each of which has worlds of its own: a shortcut that is right for one is often wrong for the other.
+
+use super::*;
+
+/// Reads, copies, snapshots and slow disks, two at a time.
+pub(super) fn crossings() -> Vec<Configuration> {
+    let base = |name, reason| Configuration { set: Set::Quick, ..Configuration::base(name, reason) };
+    let pair = Configuration::pair;
+    vec![
+        Configuration {
+            sync: DiskSync::Explicit,
+            network: Network::Unordered,
+            budgets: Counts::of(&[(Crashes, 2), (Elections, 2), (Duplicates, 1)]),
+            prelude: all_restarted(2),
+            opening: actions("fire Election of n0\n deliver PreVote n0→n1\n deliver PreVoteResponse n1→n0"),
+            shows: &[LeaderElected],
+            ..pair("quick-doubled-vote", "a vote is asked for again while it is on its way to the disk")
+        },
+        Configuration {
+            network: Network::Unordered,
+            ask_anybody: true,
+            budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Compactions, 1)]),
+            shows: &[ClientIsAnswered],
+            ..pair("quick-compacted-forward", "the copy of a forwarded request comes when its entry is compacted")
+        },
+        Configuration {
+            replicas: 4,
+            ask_anybody: true,
+            budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (Cuts, 4), (Reads, 3), (Staleness, 1), (Elections, 1)]),
+            changes: &[&[MemberChange::AddLearner(NodeId(3))]],
+            prelude: [actions("propose at n0\n change members at n0"), divided(&[0], &[2]), divided(&[1], &[3])].concat(),
+            // What n1 sent as a follower is still on its way when it has committed as a leader.
+            opening: [
+                actions("read at n0\n read at n1\n deliver Heartbeat n0→n1"),
+                n1_is_elected(),
+                actions("deliver AppendEntries n1→n2\n deliver AppendAccepted n2→n1"),
+            ]
+            .concat(),
+            shows: &[TwoLeadersOfDifferentTerms, ReadServed, StaleReadRefused],
+            ..base("quick-deposed-round", "more reads come to a deposed leader whose last round is about to be confirmed")
+        },
+        Configuration {
+            budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (Partitions, 1), (Reads, 1), (Staleness, 1), (Elections, 1)]),
+            prelude: actions("propose at n0\n compact n1"),
+            opening: [
+                actions("propose at n0\n deliver AppendEntries n0→n1\n deliver AppendAccepted n1→n0\n partition n0"),
+                n1_is_elected(),
+            ]
+            .concat(),
+            shows: &[EarlierTermCommitted, ReadServedInALaterTerm],
+            ..base("quick-read-at-snapshot", "a read at a new leader that knows of no commit beyond its snapshot")
+        },
+        Configuration {
+            late_work: true,
+            ask_anybody: true,
+            budgets: Counts::of(&[(Proposals, 2), (Reads, 2)]),
+            opening: actions("propose at n0\n deliver AppendEntries n0→n1\n deliver AppendAccepted n1→n0\n read at n1"),
+            shows: &[ReadServedAtFollower],
+            ..pair("quick-read-behind-read", "a write between two reads at a follower whose state machine lags")
+        },
+        Configuration {
+            sync: DiskSync::Explicit,
+            budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Staleness, 1), (Elections, 1), (GiveUps, 1)]),
+            prelude: actions("partition n0\n propose at n0\n heal\n fire LeaderFresh of n2"),
+            opening: actions("fire Election of n1"),
+            shows: &[SuffixOverwritten, ProposalLost],
+            ..base("quick-replaced-given-up", "a client gives up whose entry is replaced in memory, and still on the disk")
+        },
+        Configuration {
+            sync: DiskSync::Explicit,
+            budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (QuorumChecks, 2)]),
+            changes: &[&[MemberChange::AddLearner(NodeId(1))]],
+            prelude: actions("propose at n0"),
+            shows: &[DeposedByCheckQuorum, VoterDemoted],
+            ..pair("quick-unsynced-change", "a leader is deposed before its disk has a change of members")
+        },
+    ]
+}
