@@ -1,6 +1,6 @@
 //! Steps that are looked up: the inner loop of every exhausted run.
 //!
-//! All but one in a thousand lookups find what they look for. Whatever follows from a key is therefore worked out when it is first
+//! Nearly all lookups find what they look for. Whatever follows from a key is therefore worked out when it is first
 //! met, in functions that are marked cold, and keys and entries are a few words, so that the tables stay close to the core.
 
 use super::*;
