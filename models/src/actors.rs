@@ -9,8 +9,9 @@
 //! Every transition is [observed](crate::refinement) on the abstract cluster, which is part of the state too: a
 //! step that it does not have leads to a state that says so and has no successors.
 //!
-//! Nothing here is memoised, shared or shortened; that is the point, since the [direct model](crate::model) is, and a
-//! test compares the two.
+//! Nothing here is memoised: every transition runs the shipped code and is observed. That is the point, since the
+//! [direct model](crate::model) looks its steps up, and a test compares the two. Only what a step leaves alone is
+//! [not hashed again](crate::hashed).
 //!
 //! Left out: crashes and disks (an actor's storage and messages leave it together, so nothing can come between
 //! them), one-way cuts, answers to clients, reads, changes of members; the direct model has those.
@@ -31,13 +32,14 @@ use stateright::{Model, Property};
 use crate::bugs::{self, Bug, with_bug};
 use crate::exhaust::{Counters, Explored};
 use crate::guard::guarded;
+use crate::hashed::Hashed;
 use crate::refinement::{Shown, observe};
 use crate::spec;
 
 type Command = u8;
 type Response = u8;
 type Packet = replica::Packet<Command, Response>;
-type Moved = ActorModelAction<Packet, Timer, Command>;
+type Moved = ActorModelAction<Hashed<Packet>, Timer, Command>;
 
 /// How often something may happen in one run, beside packets that arrive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,16 +61,14 @@ pub struct Member<R> {
 }
 
 impl<R: Rules> Member<R> {
-    fn step(
-        replica: &mut Replica<Command, Response, R>,
-        input: Input<Command, Response>,
-        out: &mut Out<Self>,
-    ) {
-        let mut inputs = VecDeque::from([input]);
-        while let Some(input) = inputs.pop_front() {
+    fn step(state: &mut Cow<<Self as Actor>::State>, input: Input<Command, Response>, out: &mut Out<Self>) {
+        let (mut replica, mut reports) = (Replica::clone(state), VecDeque::new());
+        let mut first = Some(input);
+        while let Some(input) = first.take().or_else(|| reports.pop_front()) {
             let effects = replica.step(input);
-            Self::carry_out(replica, effects, &mut inputs, out);
+            Self::carry_out(&replica, effects, &mut reports, out);
         }
+        *state = Cow::Owned(replica.into());
     }
 
     fn carry_out(
@@ -79,10 +79,10 @@ impl<R: Rules> Member<R> {
     ) {
         reports.extend(effects.write.map(|_| Input::Persisted(1)));
         for envelope in effects.messages {
-            out.send(id_of(envelope.to), Packet::Raft { envelope, chunk: None });
+            out.send(id_of(envelope.to), Packet::Raft { envelope, chunk: None }.into());
         }
         for (to, forward) in effects.forwards {
-            out.send(id_of(to), Packet::Forward { from: replica.node().id(), to, forward });
+            out.send(id_of(to), Packet::Forward { from: replica.node().id(), to, forward }.into());
         }
         if !effects.apply.is_empty() {
             let applied = replica.node().log().range(effects.apply.after, effects.apply.to);
@@ -99,9 +99,9 @@ impl<R: Rules> Member<R> {
 }
 
 impl<R: Rules> Actor for Member<R> {
-    type Msg = Packet;
+    type Msg = Hashed<Packet>;
     type Timer = Timer;
-    type State = Replica<Command, Response, R>;
+    type State = Hashed<Replica<Command, Response, R>>;
     type Storage = ();
     type Random = Command;
 
@@ -112,21 +112,21 @@ impl<R: Rules> Actor for Member<R> {
         let mut reports = VecDeque::new();
         Self::carry_out(&replica, effects, &mut reports, out);
         assert!(reports.is_empty(), "a founding member only waits");
-        replica
+        replica.into()
     }
 
-    fn on_msg(&self, _: Id, state: &mut Cow<Self::State>, _: Id, packet: Packet, out: &mut Out<Self>) {
-        Self::step(state.to_mut(), Input::Packet(packet), out);
+    fn on_msg(&self, _: Id, state: &mut Cow<Self::State>, _: Id, packet: Self::Msg, out: &mut Out<Self>) {
+        Self::step(state, Input::Packet(Packet::clone(&packet)), out);
     }
 
     fn on_timeout(&self, _: Id, state: &mut Cow<Self::State>, timer: &Timer, out: &mut Out<Self>) {
-        Self::step(state.to_mut(), Input::Timeout(*timer), out);
+        Self::step(state, Input::Timeout(*timer), out);
     }
 
     /// A client proposes a command, under a request of its number.
     fn on_random(&self, _: Id, state: &mut Cow<Self::State>, command: &Command, out: &mut Out<Self>) {
         let propose = Request::Propose(vec![(RequestId(u64::from(*command)), *command)]);
-        Self::step(state.to_mut(), Input::Request(propose), out);
+        Self::step(state, Input::Request(propose), out);
     }
 }
 
@@ -138,11 +138,17 @@ fn id_of(id: NodeId) -> Id {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ghost {
     /// The abstract cluster, with the cuts, which are the real ones as well.
-    pub cluster: spec::Cluster<Entry<Command>>,
+    pub cluster: Hashed<spec::Cluster<Entry<Command>>>,
     /// What is spent of the budgets.
     pub spent: Budgets,
     /// The property that the step into this state broke, and how. Such a state has no successors.
     pub violated: Option<(&'static str, Arc<str>)>,
+}
+
+impl Ghost {
+    fn keeps(&self, property: &str) -> bool {
+        self.violated.as_ref().is_none_or(|(broken, _)| *broken != property)
+    }
 }
 
 /// One moment of the whole system.
@@ -209,7 +215,8 @@ impl<R: Rules> Actors<R> {
     pub fn new(members: usize, limits: Limits, budgets: Budgets) -> Actors<R> {
         let founding = Members::of_voters((0..members as u64).map(NodeId));
         let member = Member { founding, limits, rules: PhantomData };
-        let ghost = Ghost { cluster: spec::Cluster::new(members), spent: Budgets::default(), violated: None };
+        let ghost =
+            Ghost { cluster: spec::Cluster::new(members).into(), spent: Budgets::default(), violated: None };
         let inner =
             ActorModel::new((), ghost).actors(vec![member; members]).init_network(Network::new_ordered([]));
         Actors { inner, budgets, counters: Counters::default(), bug: bugs::active() }
@@ -219,11 +226,15 @@ impl<R: Rules> Actors<R> {
         self.inner.actors.len()
     }
 
-    fn around(&self, id: usize) -> spec::Links {
+    /// The directions from and to a member.
+    fn around(&self, id: usize) -> impl Iterator<Item = (usize, usize)> {
         (0..self.members())
-            .filter(|other| *other != id)
-            .flat_map(|other| [(id, other), (other, id)])
-            .collect()
+            .filter(move |other| *other != id)
+            .flat_map(move |other| [(id, other), (other, id)])
+    }
+
+    fn is_cut_off(&self, state: &State<R>, id: usize) -> bool {
+        self.around(id).all(|link| state.history.cluster.cuts.contains(&link))
     }
 
     /// Whether the budgets allow what the actor model offers.
@@ -240,18 +251,22 @@ impl<R: Rules> Actors<R> {
         }
     }
 
-    fn act(&self, state: &State<R>, action: &Action) -> Option<State<R>> {
-        let Action::Move(moved) = action else {
-            let mut next = state.clone();
-            let (links, action): (_, fn(_) -> _) = match action {
-                Action::Partition(id) => (self.around(*id), spec::Action::Cut),
-                _ => (state.history.cluster.cuts.clone(), spec::Action::Restore),
-            };
-            next.history.spent.partitions += u8::from(matches!(action(links.clone()), spec::Action::Cut(_)));
-            next.history.cluster.step(action(links)).expect("links may always fail and work again");
-            self.lose_cut(&mut next);
-            return Some(next);
+    fn act(&self, state: &State<R>, action: Action) -> Option<State<R>> {
+        let change = match action {
+            Action::Move(moved) => return self.make(state, &moved),
+            Action::Partition(id) => spec::Action::Cut(self.around(id).collect()),
+            Action::Heal => spec::Action::Restore(state.history.cluster.cuts.clone()),
         };
+        let (mut next, mut cluster) = (state.clone(), spec::Cluster::clone(&state.history.cluster));
+        next.history.spent.partitions += u8::from(matches!(change, spec::Action::Cut(_)));
+        cluster.step(change).expect("links may always fail and work again");
+        next.history.cluster = cluster.into();
+        self.lose_cut(&mut next);
+        Some(next)
+    }
+
+    /// The actor model makes a move, and the abstract cluster follows.
+    fn make(&self, state: &State<R>, moved: &Moved) -> Option<State<R>> {
         let mut next = self.inner.next_state(state, moved.clone())?;
         self.lose_cut(&mut next);
         let Ghost { cluster, spent, violated } = &mut next.history;
@@ -270,8 +285,10 @@ impl<R: Rules> Actors<R> {
         let at = usize::from(at);
         let before = &cluster.replicas[&at];
         let shown = Shown::by_node(next.actor_states[at].node(), before.prefix + before.tail.len());
-        if let Err(detail) = observe(cluster, at, &shown) {
-            *violated = Some((REFINES, detail.into()));
+        match observe(cluster, at, shown) {
+            Ok(None) => {}
+            Ok(Some((_, after))) => *cluster = after.into(),
+            Err(detail) => *violated = Some((REFINES, detail.into())),
         }
         Some(next)
     }
@@ -279,18 +296,11 @@ impl<R: Rules> Actors<R> {
     /// What is sent over a link that is cut, or was on it, is lost.
     fn lose_cut(&self, state: &mut State<R>) {
         let cuts = &state.history.cluster.cuts;
-        if let Network::Ordered(links) = &mut state.network {
+        if let Network::Ordered(links) = &mut state.network
+            && !cuts.is_empty()
+        {
             links.retain(|(from, to), _| !cuts.contains(&(usize::from(*from), usize::from(*to))));
         }
-    }
-
-    /// Reports the first violation only.
-    fn holds(&self, state: &State<R>, name: &str) -> bool {
-        !state
-            .history
-            .violated
-            .as_ref()
-            .is_some_and(|(property, _)| *property == name && self.counters.fails())
     }
 }
 
@@ -310,7 +320,7 @@ impl<R: Rules + Send + Sync + 'static> Model for Actors<R> {
         if violated.is_some() {
             return;
         }
-        let mut offered = Vec::new();
+        let mut offered = Vec::with_capacity(self.members() * (self.members() + Timer::ALL.len()));
         self.inner.actions(state, &mut offered);
         actions.extend(offered.into_iter().filter(|moved| self.allows(state, moved)).map(Action::Move));
         for (id, member) in state.actor_states.iter().enumerate() {
@@ -319,7 +329,7 @@ impl<R: Rules + Send + Sync + 'static> Model for Actors<R> {
                 let propose = ActorModelAction::SelectRandom { actor, key: String::new(), random };
                 actions.push(Action::Move(propose));
             }
-            if spent.partitions < self.budgets.partitions && !self.around(id).is_subset(&cluster.cuts) {
+            if spent.partitions < self.budgets.partitions && !self.is_cut_off(state, id) {
                 actions.push(Action::Partition(id));
             }
         }
@@ -330,7 +340,7 @@ impl<R: Rules + Send + Sync + 'static> Model for Actors<R> {
 
     fn next_state(&self, state: &State<R>, action: Action) -> Option<State<R>> {
         self.counters.count(action.kind());
-        let next = with_bug(self.bug, || guarded(|| self.act(state, &action)));
+        let next = with_bug(self.bug, || guarded(|| self.act(state, action)));
         next.unwrap_or_else(|panic| {
             let mut next = state.clone();
             next.history.violated = Some((NO_PANIC, panic.into()));
@@ -347,13 +357,13 @@ impl<R: Rules + Send + Sync + 'static> Model for Actors<R> {
             state.actor_states[id].node()
         }
         let mut properties: Vec<Property<Self>> = vec![
-            Property::always(REFINES, |model: &Self, state: &State<R>| model.holds(state, REFINES)),
-            Property::always(NO_PANIC, |model: &Self, state: &State<R>| model.holds(state, NO_PANIC)),
+            Property::always(REFINES, |_, state: &State<R>| state.history.keeps(REFINES)),
+            Property::always(NO_PANIC, |_, state: &State<R>| state.history.keeps(NO_PANIC)),
             Property::sometimes("commits_while_one_is_cut_off", |model: &Self, state: &State<R>| {
                 let Ghost { cluster, .. } = &state.history;
                 (0..model.members()).any(|id| {
                     let is_behind = cluster.replicas[&id].prefix < cluster.committed.len();
-                    is_behind && model.around(id).is_subset(&cluster.cuts)
+                    is_behind && model.is_cut_off(state, id)
                 })
             }),
             Property::sometimes("healed_with_equal_logs", |model: &Self, state: &State<R>| {

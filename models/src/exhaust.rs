@@ -6,14 +6,15 @@
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::num::NonZeroUsize;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use stateright::{Checker, Expectation, HasDiscoveries, Model};
+use stateright::{Checker, Expectation, HasDiscoveries, Model, Property};
 
 use crate::check::{Report, Verdict};
 use crate::memo::Sizes;
+use crate::model::HOLDS;
 use crate::progress::{Pace, Watch, joined};
 use crate::properties::Broken;
 
@@ -27,7 +28,6 @@ const KINDS_MAX: usize = 8;
 pub struct Counters {
     pace: Arc<Pace>,
     actions: [AtomicU64; KINDS_MAX],
-    failed: AtomicBool,
 }
 
 impl Counters {
@@ -40,11 +40,6 @@ impl Counters {
     /// An action of this kind leads to another state.
     pub fn count(&self, kind: usize) {
         self.actions[kind].fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Whether to report a failure: only the first, since the checker would overwrite it by later ones.
-    pub fn fails(&self) -> bool {
-        !self.failed.swap(true, Ordering::Relaxed)
     }
 }
 
@@ -59,6 +54,58 @@ pub trait Explored: Model {
     /// How a state is wrong, if it says so.
     fn wrong(&self, _state: &Self::State) -> Option<String> {
         None
+    }
+}
+
+/// A model whose `sometimes` properties are asked until they are met, and no longer. Stateright would ask them at every state, and
+/// copy the path to each that shows one. All others are invariants, and one property for the checker.
+struct Witnessed<M: Model> {
+    model: M,
+    invariants: Vec<Property<M>>,
+    unseen: Mutex<Vec<Property<M>>>,
+    has_failed: AtomicBool,
+}
+
+impl<M: Model> Witnessed<M> {
+    fn new(model: M) -> Witnessed<M> {
+        let is_witness = |property: &Property<M>| property.expectation == Expectation::Sometimes;
+        let (unseen, invariants) = model.properties().into_iter().partition(is_witness);
+        Witnessed { model, invariants, unseen: Mutex::new(unseen), has_failed: AtomicBool::new(false) }
+    }
+
+    fn unseen(&self) -> MutexGuard<'_, Vec<Property<M>>> {
+        self.unseen.lock().expect("a model does not panic")
+    }
+
+    /// The first invariant that does not hold at a state.
+    fn broken(&self, state: &M::State) -> Option<&'static str> {
+        let broken = self.invariants.iter().find(|invariant| !(invariant.condition)(&self.model, state));
+        broken.map(|invariant| invariant.name)
+    }
+}
+
+impl<M: Model> Model for Witnessed<M> {
+    type State = M::State;
+    type Action = M::Action;
+
+    fn init_states(&self) -> Vec<M::State> {
+        self.model.init_states()
+    }
+
+    fn actions(&self, state: &M::State, actions: &mut Vec<M::Action>) {
+        self.model.actions(state, actions);
+    }
+
+    fn next_state(&self, state: &M::State, action: M::Action) -> Option<M::State> {
+        self.model.next_state(state, action)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![Property::always(HOLDS, |this: &Self, state| {
+            this.unseen().retain(|witness| !(witness.condition)(&this.model, state));
+            // Only the first failure is reported, since the checker would overwrite it by later ones.
+            this.broken(state).is_none() || this.has_failed.swap(true, Ordering::Relaxed)
+        })]
     }
 }
 
@@ -88,7 +135,7 @@ where
     M::Action: Debug + Send + Sync + Clone + PartialEq,
 {
     let start = Instant::now();
-    let search = |model: M, states_max: Option<NonZeroUsize>| {
+    let search = |model: Witnessed<M>, states_max: Option<NonZeroUsize>| {
         let builder = model.checker().threads(1).finish_when(HasDiscoveries::AnyFailures);
         match states_max {
             Some(states_max) => builder.target_state_count(states_max.get()),
@@ -98,11 +145,12 @@ where
     let model = make();
     let pace = model.counters().pace.clone();
     let watched = watch.begin(name, expected, &pace);
-    let checker = joined(search(model, states_max).spawn_dfs(), &pace);
+    let checker = joined(search(Witnessed::new(model), states_max).spawn_dfs(), &pace);
     drop(watched);
     let seconds = start.elapsed().as_secs_f64();
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let counters = checker.model().counters();
+    let witnessed = checker.model();
+    let counters = witnessed.model.counters();
     let core_seconds = counters.pace.core_seconds().unwrap_or(seconds);
     // Before any path is rebuilt, which would count as well.
     let expanded = count(&counters.pace.expanded);
@@ -110,24 +158,17 @@ where
     counters.pace.stopped.store(false, Ordering::Relaxed);
     let actions = M::KINDS.iter().copied().zip(counters.actions.iter().map(count)).collect();
     let distinct_states = checker.unique_state_count();
-    let properties = checker.model().properties();
-    let named = |expectation: Expectation| {
-        let of_kind = properties.iter().filter(move |property| property.expectation == expectation);
-        of_kind.map(|property| property.name).collect::<Vec<_>>()
-    };
-    let unseen: Vec<_> = named(Expectation::Sometimes)
-        .into_iter()
-        .filter(|witness| checker.discovery(witness).is_none())
-        .collect();
-    let failure = named(Expectation::Always).into_iter().find(|name| checker.discovery(name).is_some());
-    let verdict = match failure {
-        Some(property) => {
-            let shorter = search(make(), NonZeroUsize::new(SHORTEN_STATES_MAX)).spawn_bfs().join();
-            let short = shorter.discovery(property);
-            let path = short.or_else(|| checker.discovery(property)).expect("it was found");
-            let wrong = checker.model().wrong(path.last_state());
+    let unseen: Vec<_> = witnessed.unseen().iter().map(|witness| witness.name).collect();
+    let verdict = match checker.discovery(HOLDS) {
+        Some(path) => {
+            let property = witnessed.broken(path.last_state()).expect("it was found there");
+            let mut only = Witnessed::new(make());
+            only.invariants.retain(|invariant| invariant.name == property);
+            let shorter = search(only, NonZeroUsize::new(SHORTEN_STATES_MAX)).spawn_bfs().join();
+            let path = shorter.discovery(HOLDS).unwrap_or(path);
+            let wrong = witnessed.model.wrong(path.last_state());
             let path =
-                path.into_actions().iter().map(|action| checker.model().format_action(action)).collect();
+                path.into_actions().iter().map(|action| witnessed.model.format_action(action)).collect();
             let detail = wrong.unwrap_or_else(|| format!("in model {name}"));
             Verdict::Violated { broken: Broken { property, detail }, path, trace: None }
         }

@@ -93,6 +93,7 @@ pub mod exhaust;
 pub mod explorer;
 pub mod gallery;
 pub mod guard;
+pub mod hashed;
 pub mod history;
 pub mod hunt;
 pub mod interned;

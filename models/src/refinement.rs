@@ -21,38 +21,36 @@ use crate::spec::{Action, Cluster, Electorate, Links, Replica};
 
 /// What a member shows of its log.
 #[derive(Clone, Debug)]
-pub struct Shown<V> {
-    is_up: bool,
+pub struct Shown<'a, V> {
     /// How many of the first entries are compacted; they were committed.
     purged: usize,
-    entries: Vec<V>,
+    entries: Vec<&'a V>,
     known: usize,
-    electorate: Electorate,
+    /// Under which it has counted; nothing if it is down.
+    configuration: Option<&'a Members>,
 }
 
-impl<C: Command> Shown<Entry<C>> {
+impl<'a, C: Command> Shown<'a, Entry<C>> {
     /// Of a member that is up. `before` is where its log ended before its latest step: under the configuration
     /// there it has counted.
-    pub fn by_node<R: Rules>(node: &Node<C, R>, before: usize) -> Shown<Entry<C>> {
+    pub fn by_node<R: Rules>(node: &'a Node<C, R>, before: usize) -> Self {
         let log = node.log();
         let counted_at = Index(before as u64).max(log.snapshot().last.index);
         Shown {
-            is_up: true,
             purged: position(log.purged().index),
-            entries: log.entries().cloned().collect(),
+            entries: log.entries().collect(),
             known: position(node.commit_index()),
-            electorate: electorate(log.configuration_at(counted_at)),
+            configuration: Some(log.configuration_at(counted_at)),
         }
     }
 
     /// Of a member that is down.
-    pub fn by_disk(disk: &Durable<C>) -> Shown<Entry<C>> {
+    pub fn by_disk(disk: &'a Durable<C>) -> Self {
         Shown {
-            is_up: false,
             purged: position(disk.purged.index),
-            entries: disk.entries.iter().cloned().collect(),
+            entries: disk.entries.iter().collect(),
             known: position(disk.snapshot.last.index),
-            electorate: Vec::new(),
+            configuration: None,
         }
     }
 }
@@ -76,28 +74,30 @@ fn electorate(configuration: &Members) -> Electorate {
 /// It lacks entries that are not committed.
 pub fn project<V: Clone + Eq>(shown: &Shown<V>, committed: &[V]) -> Result<Replica<V>, String> {
     let rest = committed.get(shown.purged..).ok_or("it has compacted what is not committed")?;
-    let agreeing = shown.entries.iter().zip(rest).take_while(|(own, committed)| own == committed).count();
-    let tail = shown.entries[agreeing..].to_vec();
+    let agreeing = shown.entries.iter().zip(rest).take_while(|(own, committed)| *own == committed).count();
+    let tail = shown.entries[agreeing..].iter().copied().cloned().collect();
     Ok(Replica { prefix: shown.purged + agreeing, tail, known: shown.known })
 }
 
-/// Carries out on the abstract cluster what a member did, as far as its log shows. Returns the action, if it was one.
+/// An action, and the abstract cluster after it.
+pub type Step<V> = (Action<V>, Cluster<V>);
+
+/// The step of the abstract cluster that a member has taken, as far as its log shows; nothing if it stutters.
 ///
 /// # Errors
 /// The abstract cluster cannot do that.
-pub fn observe<V: Clone + Debug + Ord + Hash>(
-    cluster: &mut Cluster<V>,
+pub fn observe<'a, V: Clone + Debug + Ord + Hash>(
+    cluster: &'a Cluster<V>,
     at: usize,
-    shown: &Shown<V>,
-) -> Result<Option<Action<V>>, String> {
+    mut shown: Shown<'a, V>,
+) -> Result<Option<Step<V>>, String> {
     let before = cluster.replicas.get(&at).ok_or("nobody knows it")?;
-    let mut shown = shown.clone();
     let len = cluster.committed.len();
     if shown.purged > len {
         // Committed and compacted in one step: what it has compacted it held before.
         let compacted = before.tail.get(..shown.purged - len).filter(|_| before.prefix == len);
         let compacted = compacted.ok_or("compacts what it did not hold")?;
-        shown.entries.splice(..0, compacted.iter().cloned());
+        shown.entries.splice(..0, compacted);
         shown.purged = len;
     }
     let shown = &shown;
@@ -105,21 +105,27 @@ pub fn observe<V: Clone + Debug + Ord + Hash>(
     let commits = shown.known.saturating_sub(cluster.committed.len());
     let old = now.tail.iter().rposition(|value| cluster.open.contains(value)).map_or(0, |last| last + 1);
     let action = if commits > 0 || old < now.tail.len() {
-        Action::Lead(at, shown.electorate.clone(), commits, now.tail[old..].to_vec())
+        Action::Lead(
+            at,
+            shown.configuration.map_or_else(Vec::new, electorate),
+            commits,
+            now.tail[old..].to_vec(),
+        )
     } else if now == *before {
         return Ok(None);
-    } else if shown.is_up {
+    } else if shown.configuration.is_some() {
         Action::Follow(at, now)
     } else {
         Action::Crash(at, now)
     };
     let refused = |reason: &str| format!("replica {at} {reason}: {action:?}");
+    let mut cluster = cluster.clone();
     cluster.step(action.clone()).map_err(refused)?;
     let now = project(shown, &cluster.committed)?;
     if cluster.replicas[&at] != now {
         return Err(refused(&format!("should have become {:?} and is {now:?}", cluster.replicas[&at])));
     }
-    Ok(Some(action))
+    Ok(Some((action, cluster)))
 }
 
 /// Directions that are cut now and were not, or the other way round.
@@ -160,7 +166,10 @@ pub fn observe_cluster<M: StateMachine, P: Policies>(
             Some(up) => Shown::by_node(up.node(), replica.prefix + replica.tail.len()),
             None => Shown::by_disk(member.disk().synced()),
         };
-        actions.extend(observe(cluster, number(*id), &shown)?);
+        if let Some((action, after)) = observe(cluster, number(*id), shown)? {
+            actions.push(action);
+            *cluster = after;
+        }
     }
     Ok(actions)
 }

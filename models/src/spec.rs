@@ -146,11 +146,11 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
 
     /// Carries out an action, or says why it is impossible; the cluster then means nothing any more.
     pub fn step(&mut self, action: Action<V>) -> Verdict {
-        let (len, ids) = (self.committed.len(), self.replicas.keys().copied().collect::<Vec<_>>());
-        let replica = |id: usize| self.replicas.get(&id).cloned().ok_or("there is no such replica");
+        let len = self.committed.len();
+        let replica = |id: usize| self.replicas.get(&id).ok_or("there is no such replica");
         match action {
             Action::Lead(at, electorate, commits, proposes) => {
-                let mut log = replica(at)?;
+                let mut log = replica(at)?.clone();
                 if commits > 0 {
                     ensure(log.prefix == len && log.tail.len() >= commits, "commits what it does not hold")?;
                     let values = log.tail[..commits].to_vec();
@@ -159,6 +159,7 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
                     self.open.retain(|value| !values.contains(value));
                     self.committed.extend(values.iter().cloned());
                     self.electorate = electorate;
+                    let ids: Vec<usize> = self.replicas.keys().copied().collect();
                     ids.iter().for_each(|id| self.tell(*id, Order::Committed(len, values.clone())));
                     log = Replica { known: len + commits, ..self.replicas[&at].clone() };
                 }
@@ -170,8 +171,8 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
             }
             Action::Follow(at, log) => {
                 let now = replica(at)?;
-                let reached = ids.iter().any(|from| *from != at && !self.cuts.contains(&(*from, at)));
-                ensure(reached || (now.prefix, now.tail) == (log.prefix, log.tail.clone()), "hears nobody")?;
+                let reached = self.replicas.keys().any(|id| *id != at && !self.cuts.contains(&(*id, at)));
+                ensure(reached || (now.prefix, &now.tail) == (log.prefix, &log.tail), "hears nobody")?;
                 ensure(log.known >= now.known, "forgets what is committed")?;
                 self.take(at, log)?;
             }

@@ -134,7 +134,7 @@ fn view_of_actors(state: &actors::State<Raft>) -> (Abstract, Concrete) {
     let replicas = cluster.replicas.values().cloned().collect();
     let Network::Ordered(links) = &state.network else { panic!("links keep the order") };
     let links = links.iter().map(|((from, to), queue)| {
-        ((usize::from(*from), usize::from(*to)), queue.iter().map(message).collect())
+        ((usize::from(*from), usize::from(*to)), queue.iter().map(|packet| message(packet)).collect())
     });
     let actors = state.actor_states.iter();
     let actors = actors.map(|replica| (replica.node().clone(), replica.waiting_requests())).collect();
