@@ -141,6 +141,20 @@ impl<P: Subject> Row<P> {
         self.exchange(SCENE, old.hash, scene.hash);
     }
 
+    /// The sum of the images of all parts under the renaming of this number, which takes members and links to these positions.
+    #[inline]
+    pub(crate) fn image_hash(&self, renaming: usize, members: &[usize], links: &[usize]) -> u64 {
+        let mut sum = placed_hash(SCENE, self.scene.ledger.image_hash(renaming));
+        for (id, new) in members.iter().enumerate() {
+            sum = sum.wrapping_add(placed_hash(FIRST_MEMBER + new, self.member(id).image_hash(renaming)));
+        }
+        for at in self.busy.iter() {
+            let image = self.links[at].0.map_or(0, |queue| queue.image_hash(renaming));
+            sum = sum.wrapping_add(placed_hash(FIRST_LINK + links[at], image));
+        }
+        sum
+    }
+
     /// Copies of all parts.
     #[cold]
     fn owned(&self) -> Box<Owned<P>> {

@@ -27,7 +27,7 @@
 //! one. They break [`SYMMETRY`] at the first step that shows it.
 
 use std::cmp::Ordering;
-use std::hash::Hasher;
+use std::hint::select_unpredictable;
 use std::sync::{Arc, OnceLock};
 
 use dkv::raft::{
@@ -36,7 +36,7 @@ use dkv::raft::{
 use dkv::replica::{Answer, Failure, Forward, Reply};
 
 use crate::commands::{Command, Subject};
-use crate::interned::{Folding, Interned, Shared};
+use crate::interned::{Interned, Shared, row_hash};
 use crate::local::{Event, Told};
 use crate::properties::Broken;
 use crate::requests;
@@ -56,8 +56,8 @@ pub struct Renaming {
     new: Vec<usize>,
     /// The old position of each member.
     old: Vec<usize>,
-    /// The old position of each direction.
-    old_links: Vec<usize>,
+    /// The new position of each direction.
+    new_links: Vec<usize>,
 }
 
 /// All renamings of so many members. The first changes nothing.
@@ -65,7 +65,11 @@ pub struct Renamings {
     all: Vec<Renaming>,
     /// At `[second][first]`, which renaming it is to rename by `first` and then by `second`.
     composed: Vec<Vec<usize>>,
+    /// At `[one][other]`, those that put one member before the other: a bit for each.
+    before: [[u128; MEMBERS_MAX]; MEMBERS_MAX],
 }
+
+const _: () = assert!(MEMBERS_MAX <= 5, "each renaming has a bit");
 
 impl Renamings {
     /// All renamings of `count` members.
@@ -92,14 +96,35 @@ impl Renamings {
         let all = orders.iter().map(|new| {
             let old: Vec<usize> = (0..count).filter_map(|id| new.iter().position(|at| *at == id)).collect();
             let position = |wanted| directions().position(|direction| direction == wanted);
-            let old_links = directions().filter_map(|(from, to)| position((old[from], old[to]))).collect();
-            Renaming { new: new.clone(), old, old_links }
+            let new_links = directions().filter_map(|(from, to)| position((new[from], new[to]))).collect();
+            Renaming { new: new.clone(), old, new_links }
         });
         let composed = orders.iter().map(|second| {
             let both = |first: &Vec<usize>| first.iter().map(|id| second[*id]).collect::<Vec<_>>();
             orders.iter().filter_map(|first| orders.iter().position(|order| *order == both(first))).collect()
         });
-        Renamings { all: all.collect(), composed: composed.collect() }
+        let mut before = [[0; MEMBERS_MAX]; MEMBERS_MAX];
+        for (number, new) in orders.iter().enumerate() {
+            directions()
+                .for_each(|(one, other)| before[one][other] |= u128::from(new[one] < new[other]) << number);
+        }
+        Renamings { all: all.collect(), composed: composed.collect(), before }
+    }
+
+    /// The numbers of those that put the members in the order of their ranks.
+    #[inline]
+    fn sorting(&self, ranks: &[u64]) -> impl Iterator<Item = usize> + use<> {
+        let mut left = (1_u128 << self.all.len()) - 1;
+        for (rank, before) in ranks.iter().zip(&self.before) {
+            for (other, before) in ranks.iter().zip(before) {
+                left &= select_unpredictable(rank < other, *before, u128::MAX);
+            }
+        }
+        std::iter::from_fn(move || {
+            let number = (left != 0).then(|| left.trailing_zeros() as usize)?;
+            left &= left - 1;
+            Some(number)
+        })
     }
 
     /// Every renaming, with its number.
@@ -261,6 +286,7 @@ impl Renaming {
 
 /// The hash that all images of a state share, and how many states there are that are images of it.
 #[must_use]
+#[inline]
 pub fn orbit<P: Subject>(state: &State<P>) -> (u64, usize) {
     let renamings = Renamings::of(state.count());
     // The least hash of any image of a member is the same for all of them. So only renamings that put
@@ -270,11 +296,8 @@ pub fn orbit<P: Subject>(state: &State<P>) -> (u64, usize) {
         *rank = member.rank();
     }
     let (mut least, mut times) = (u64::MAX, 0);
-    for (number, renaming) in renamings.iter() {
-        if !renaming.old.is_sorted_by_key(|old| ranks[*old]) {
-            continue;
-        }
-        let hash = image_hash(state, number, renaming);
+    for number in renamings.sorting(&ranks[..state.count()]) {
+        let hash = image_hash(state, number, &renamings.all[number]);
         match hash.cmp(&least) {
             Ordering::Less => (least, times) = (hash, 1),
             Ordering::Equal => times += 1,
@@ -286,16 +309,23 @@ pub fn orbit<P: Subject>(state: &State<P>) -> (u64, usize) {
 
 /// The hash of all that renaming changes in the image of a state.
 fn image_hash<P: Subject>(state: &State<P>, number: usize, renaming: &Renaming) -> u64 {
-    let mut hasher = Folding::default();
-    for old in &renaming.old {
-        hasher.write_u64(state.parts.row().member(*old).image_hash(number));
+    let parts = state.parts.row().image_hash(number, &renaming.new, &renaming.new_links);
+    let cut = state.cut.iter().fold(0, |cut, link| cut | 1 << renaming.new_links[link]);
+    row_hash(&[parts, cut])
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn exactly_those_renamings_are_tried_that_sort(ranks in prop::collection::vec(0_u64..5, 1..=MEMBERS_MAX)) {
+            let renamings = Renamings::of(ranks.len());
+            let sorting = renamings.iter().filter(|(_, renaming)| renaming.old.is_sorted_by_key(|old| ranks[*old]));
+            prop_assert!(renamings.sorting(&ranks).eq(sorting.map(|(number, _)| number)));
+        }
     }
-    let mut cut = 0_u64;
-    for (new, old) in renaming.old_links.iter().enumerate() {
-        hasher.write_u64(state.parts.row().link(*old).0.map_or(0, |queue| queue.image_hash(number)));
-        cut |= u64::from(state.cut.contains(*old)) << new;
-    }
-    hasher.write_u64(cut);
-    hasher.write_u64(state.parts.row().scene().ledger.image_hash(number));
-    hasher.finish()
 }
