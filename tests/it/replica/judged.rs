@@ -115,6 +115,29 @@ fn a_request_for_a_snapshot_is_kept_while_one_is_written_and_missed_if_it_is_not
     assert!(forgotten.contains("n0 forgets that it was asked for a snapshot"), "{forgotten}");
 }
 
+/// A replica that has just started has not looked whether a snapshot is due. It stands in for one that never does.
+#[test]
+fn a_snapshot_that_is_due_and_not_taken_is_noticed() {
+    let is_missed = |policy, snapshot_bytes| {
+        let mut disk = Durable::genesis(N0, Configuration::of_voters([N0, N1]));
+        disk.snapshot.size_bytes = snapshot_bytes;
+        let entry = |index| Entry { id: EntryId::new(Term(1), Index(index)), payload: Payload::Command(7) };
+        disk.entries.extend((1..=4).map(entry));
+        let started =
+            |applied| Replica::<u8, u8>::restore(N1, Limits::default(), policy, &disk, Index(applied)).0;
+        let before = Before::of(&started(3), &Input::Applied { last: Index(4), responses: Vec::new() });
+        let said = before.judge(&started(4), &Effects::default()).err().map(|broken| broken.to_string());
+        said.inspect(|said| assert!(said.contains("n1 takes no snapshot, 4 entries after"), "{said}"))
+            .is_some()
+    };
+    let every = |every_entries| SnapshotPolicy { every_entries, ..SnapshotPolicy::default() };
+    assert!(is_missed(every(4), 9) && !is_missed(every(5), 0));
+    let by_size = |every_entries| SnapshotPolicy { by_size: true, ..every(every_entries) };
+    assert!(is_missed(by_size(2), 4) && !is_missed(by_size(2), 5) && !is_missed(by_size(3), 4));
+    let by_bytes = |log_bytes| SnapshotPolicy { log_bytes, ..SnapshotPolicy::default() };
+    assert!(is_missed(by_bytes(4), 4) && !is_missed(by_bytes(5), 4) && !is_missed(by_bytes(4), 5));
+}
+
 fn message(from: NodeId, to: NodeId, term: u64, message: Message<u8>) -> Input<u8, u8> {
     Input::Packet(Packet::Raft { envelope: Envelope { from, to, term: Term(term), message }, chunk: None })
 }

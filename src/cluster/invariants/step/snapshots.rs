@@ -9,9 +9,12 @@
 //!
 //! `exactly_once`: an operator's request for a snapshot is kept until there is one.
 //!
-//! Left out: snapshots that are due by `log_bytes`, which would take a count of all bytes at every step.
+//! Left out: snapshots that are due by `log_bytes` only after more entries than any model has.
 
 use super::*;
+
+/// So many entries are counted towards `log_bytes`. All of a real log, at every step, would take longer than the step.
+const COUNTED_ENTRIES_MAX: usize = 32;
 
 /// The snapshots that a replica was about.
 #[derive(Clone, Debug, Default)]
@@ -60,13 +63,16 @@ impl Before {
             Payload::Command(command) => command.size_bytes() as u64,
             Payload::Noop | Payload::Configuration(_) => 0,
         };
+        let sizes = || node.log().range(snapshot.last.index, applied).map(size_bytes);
+        let are_large = policy.log_bytes > 0
+            && sizes().take(COUNTED_ENTRIES_MAX).sum::<u64>()
+                >= policy.log_bytes.max(snapshot.size_bytes).saturating_mul(times);
         // Sizes are compared whenever another period is full.
         let has_grown = || {
             periods(applied) > periods(self.applied)
-                && node.log().range(snapshot.last.index, applied).map(size_bytes).sum::<u64>()
-                    >= snapshot.size_bytes.saturating_mul(times)
+                && sizes().sum::<u64>() >= snapshot.size_bytes.saturating_mul(times)
         };
-        periods(applied) >= Some(times) && (!policy.by_size || has_grown())
+        are_large || periods(applied) >= Some(times) && (!policy.by_size || has_grown())
     }
 
     pub(super) fn judge_snapshots<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
