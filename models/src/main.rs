@@ -259,6 +259,8 @@ impl Simulation {
         }
         if self.json {
             say(&simulate::json(&reports).to_string());
+        } else if reports.len() > 1 {
+            say(&simulate::summary(&reports));
         }
         let worst = |status| reports.iter().any(|report| report.status() == status);
         if worst(1) {

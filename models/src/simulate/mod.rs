@@ -48,7 +48,7 @@ use crate::progress::{Watch, narrating, process_seconds, resident_bytes};
 use crate::properties::Broken;
 use crate::trace::Trace;
 use crate::witnesses::Witness;
-pub use report::{Report, json};
+pub use report::{Report, json, summary};
 pub use tally::Tally;
 use walk::{Failure, Walker};
 

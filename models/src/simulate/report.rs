@@ -143,6 +143,15 @@ impl Report {
     }
 }
 
+/// One line for all of these reports.
+#[must_use]
+pub fn summary(reports: &[Report]) -> String {
+    let steps: u64 = reports.iter().map(|report| report.tally.steps).sum();
+    let core_seconds = reports.iter().fold(0.0, |sum, report| sum + report.core_seconds);
+    let speed = speed_text(per_second(steps as f64, core_seconds));
+    format!("{steps} steps in {core_seconds:.1} core-seconds: {speed} steps/s and core")
+}
+
 /// One JSON object with these reports.
 #[must_use]
 pub fn json(reports: &[Report]) -> Value {

@@ -137,6 +137,16 @@ fn the_command_keeps_what_it_finds() {
     assert_eq!(command(&["check", "--config", "five-cuts"]).status.code(), Some(2));
 }
 
+#[test]
+fn the_last_line_adds_up_the_steps_of_all_configurations() {
+    let output = Command::new(env!("CARGO_BIN_EXE_dkv-models")).args(["simulate", "--steps", "1"]).output();
+    let text = String::from_utf8(output.expect("the binary runs").stdout).expect("it is text");
+    let (table, last) = text.trim_end().rsplit_once('\n').expect("there is a table");
+    let steps = table.lines().skip(1).map(|line| line.split_whitespace().nth(2)?.parse::<u64>().ok());
+    let steps: u64 = steps.sum::<Option<_>>().expect("the third column has steps");
+    assert!(steps > 0 && last.starts_with(&format!("{steps} steps in ")), "{text}");
+}
+
 /// A leader that commits in the step in which a snapshot that it sends is not needed any more takes the next one
 /// at once, and has compacted what it committed before anybody could look.
 #[test]
