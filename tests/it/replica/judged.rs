@@ -115,16 +115,30 @@ fn a_request_for_a_snapshot_is_kept_while_one_is_written_and_missed_if_it_is_not
     assert!(forgotten.contains("n0 forgets that it was asked for a snapshot"), "{forgotten}");
 }
 
+/// A follower that starts with four entries of one byte behind its snapshot, and has applied so many.
+fn with_four_entries(policy: SnapshotPolicy, snapshot_bytes: u64, applied: u64) -> Replica<u8, u8> {
+    let mut disk = Durable::genesis(N0, Configuration::of_voters([N0, N1]));
+    disk.snapshot.size_bytes = snapshot_bytes;
+    let entry = |index| Entry { id: EntryId::new(Term(1), Index(index)), payload: Payload::Command(7) };
+    disk.entries.extend((1..=4).map(entry));
+    Replica::restore(N1, Limits::default(), policy, &disk, Index(applied)).0
+}
+
+#[test]
+fn a_snapshot_that_is_due_by_bytes_may_wait_for_a_transfer_until_it_is_overdue() {
+    for (log_bytes, is_overdue) in [(2, false), (1, true)] {
+        let mut replica = with_four_entries(SnapshotPolicy { log_bytes, ..SnapshotPolicy::default() }, 0, 4);
+        let before = Before::of(&replica, &chunk(9, 0));
+        let effects = replica.step(chunk(9, 0));
+        assert_eq!((effects.take_snapshot, before.judge(&replica, &effects)), (is_overdue, Ok(())));
+    }
+}
+
 /// A replica that has just started has not looked whether a snapshot is due. It stands in for one that never does.
 #[test]
 fn a_snapshot_that_is_due_and_not_taken_is_noticed() {
     let is_missed = |policy, snapshot_bytes| {
-        let mut disk = Durable::genesis(N0, Configuration::of_voters([N0, N1]));
-        disk.snapshot.size_bytes = snapshot_bytes;
-        let entry = |index| Entry { id: EntryId::new(Term(1), Index(index)), payload: Payload::Command(7) };
-        disk.entries.extend((1..=4).map(entry));
-        let started =
-            |applied| Replica::<u8, u8>::restore(N1, Limits::default(), policy, &disk, Index(applied)).0;
+        let started = |applied| with_four_entries(policy, snapshot_bytes, applied);
         let before = Before::of(&started(3), &Input::Applied { last: Index(4), responses: Vec::new() });
         let said = before.judge(&started(4), &Effects::default()).err().map(|broken| broken.to_string());
         said.inspect(|said| assert!(said.contains("n1 takes no snapshot, 4 entries after"), "{said}"))

@@ -9,7 +9,7 @@
 //!
 //! `exactly_once`: an operator's request for a snapshot is kept until there is one.
 //!
-//! Left out: snapshots that are due by `log_bytes` only after more entries than any model has.
+//! Left out: snapshots that are due by `log_bytes` only after more entries than any model has, as those of a server usually are.
 
 use super::*;
 
