@@ -15,7 +15,7 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model, Property};
 use crate::check::{Report, Verdict};
 use crate::memo::Sizes;
 use crate::model::HOLDS;
-use crate::progress::{Pace, Watch, joined};
+use crate::progress::{Pace, Watch, joined, resident_bytes};
 use crate::properties::Broken;
 
 /// States that the search for a shorter path may generate.
@@ -58,7 +58,7 @@ pub trait Explored: Model {
 }
 
 /// A model whose `sometimes` properties are asked until they are met, and no longer. Stateright would ask them at every state, and
-/// copy the path to each that shows one. All others are invariants, and one property for the checker.
+/// copy the path to each that shows one. Its invariants are one property for the checker.
 struct Witnessed<M: Model> {
     model: M,
     invariants: Vec<Property<M>>,
@@ -69,7 +69,9 @@ struct Witnessed<M: Model> {
 impl<M: Model> Witnessed<M> {
     fn new(model: M) -> Witnessed<M> {
         let is_witness = |property: &Property<M>| property.expectation == Expectation::Sometimes;
-        let (unseen, invariants) = model.properties().into_iter().partition(is_witness);
+        let (unseen, invariants): (_, Vec<_>) = model.properties().into_iter().partition(is_witness);
+        let is_invariant = |property: &Property<M>| property.expectation == Expectation::Always;
+        assert!(invariants.iter().all(is_invariant), "`eventually` cannot be judged where paths join");
         Witnessed { model, invariants, unseen: Mutex::new(unseen), has_failed: AtomicBool::new(false) }
     }
 
@@ -98,6 +100,10 @@ impl<M: Model> Model for Witnessed<M> {
 
     fn next_state(&self, state: &M::State, action: M::Action) -> Option<M::State> {
         self.model.next_state(state, action)
+    }
+
+    fn within_boundary(&self, state: &M::State) -> bool {
+        self.model.within_boundary(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -134,7 +140,7 @@ where
     M::State: Debug + Hash + Send + Sync + Clone + PartialEq,
     M::Action: Debug + Send + Sync + Clone + PartialEq,
 {
-    let start = Instant::now();
+    let (resident_before, start) = (resident_bytes(), Instant::now());
     let search = |model: Witnessed<M>, states_max: Option<NonZeroUsize>| {
         let builder = model.checker().threads(1).finish_when(HasDiscoveries::AnyFailures);
         match states_max {
@@ -148,6 +154,7 @@ where
     let checker = joined(search(Witnessed::new(model), states_max).spawn_dfs(), &pace);
     drop(watched);
     let seconds = start.elapsed().as_secs_f64();
+    let bytes = resident_bytes().zip(resident_before).map(|(after, before)| after.saturating_sub(before));
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let witnessed = checker.model();
     let counters = witnessed.model.counters();
@@ -187,7 +194,7 @@ where
         actions,
         convergence: (0, 0),
         memo: Sizes::default(),
-        bytes: None,
+        bytes,
         unspent: Vec::new(),
         verdict,
     }

@@ -143,13 +143,20 @@ impl Report {
     }
 }
 
-/// One line for all of these reports.
+/// One line for all of these reports, and one for each that has failed.
 #[must_use]
 pub fn summary(reports: &[Report]) -> String {
     let steps: u64 = reports.iter().map(|report| report.tally.steps).sum();
     let core_seconds = reports.iter().fold(0.0, |sum, report| sum + report.core_seconds);
     let speed = speed_text(per_second(steps as f64, core_seconds));
-    format!("{steps} steps in {core_seconds:.1} core-seconds: {speed} steps/s and core")
+    let mut text = format!("{steps} steps in {core_seconds:.1} core-seconds: {speed} steps/s and core");
+    for report in reports.iter().filter(|report| report.status() == 1) {
+        let _ = write!(text, "\n{} did not pass", report.name);
+        if report.violation.is_none() {
+            text.push_str(": it has not met all that it exists for, which longer runs may");
+        }
+    }
+    text
 }
 
 /// One JSON object with these reports.

@@ -138,13 +138,13 @@ fn the_command_keeps_what_it_finds() {
 }
 
 #[test]
-fn the_last_line_adds_up_the_steps_of_all_configurations() {
+fn the_last_lines_add_up_the_steps_and_name_what_did_not_pass() {
     let output = Command::new(env!("CARGO_BIN_EXE_dkv-models")).args(["simulate", "--steps", "1"]).output();
     let text = String::from_utf8(output.expect("the binary runs").stdout).expect("it is text");
-    let (table, last) = text.trim_end().rsplit_once('\n').expect("there is a table");
-    let steps = table.lines().skip(1).map(|line| line.split_whitespace().nth(2)?.parse::<u64>().ok());
-    let steps: u64 = steps.sum::<Option<_>>().expect("the third column has steps");
-    assert!(steps > 0 && last.starts_with(&format!("{steps} steps in ")), "{text}");
+    let table = text.lines().skip(1).map_while(|line| line.split_whitespace().nth(2)?.parse::<u64>().ok());
+    let steps: u64 = table.sum();
+    assert!(steps > 0 && text.contains(&format!("\n{steps} steps in ")), "{text}");
+    assert!(text.contains("\nfive-late-work did not pass: it has not met"), "{text}");
 }
 
 /// A leader that commits in the step in which a snapshot that it sends is not needed any more takes the next one
