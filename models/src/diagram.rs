@@ -3,33 +3,74 @@
 //!
 //! Left out: what is on disk; the state's text says it.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
-use crate::actions::Action;
-use crate::commands::Subject;
-use crate::interned::Shared;
+use dkv::replica::Packet;
+
+use crate::commands::Command;
 use crate::shorthand;
-use crate::state::{Packet, State};
 
 const COLUMN: usize = 260;
 const ROW: usize = 26;
 const MARGIN: usize = 150;
 const TOP: usize = 40;
 
+/// A state of a model whose paths can be drawn.
+pub(crate) trait Drawn {
+    /// What leads to the next state.
+    type Action: Display;
+    /// What the state machine answers, which packets may carry.
+    type Response: Clone + PartialEq;
+
+    /// How many members there are.
+    fn lifelines(&self) -> usize;
+    /// What is on the links: link by link, the oldest first.
+    fn flights(&self) -> Vec<Flight<Self::Response>>;
+    /// Where an action that is possible in this state happens.
+    fn event(&self, action: &Self::Action) -> Event<Self::Response>;
+    /// The property that the step into this state broke.
+    fn broken(&self) -> Option<&'static str>;
+}
+
+/// A packet on a link.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Flight<A> {
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+    pub(crate) packet: Packet<Command, A>,
+}
+
+/// Where something happens.
+pub(crate) enum Event<A> {
+    /// On a link.
+    Packet(Flight<A>, Fate),
+    /// At a member.
+    At(usize),
+    /// To the cluster as a whole.
+    Elsewhere,
+}
+
+/// What becomes of a packet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Delivered,
+    /// It arrives, and stays on its link.
+    Duplicated,
+    Dropped,
+}
+
 /// A packet that has left and not arrived.
-struct UnderWay {
-    from: usize,
-    to: usize,
-    packet: Shared<Packet>,
+struct UnderWay<A> {
+    flight: Flight<A>,
     /// The row in which it left.
     since: usize,
 }
 
 /// The diagram of a path: each state, and the action that leads to the next.
 #[must_use]
-pub(crate) fn svg<P: Subject>(path: &[(State<P>, Option<Action>)]) -> String {
+pub(crate) fn svg<S: Drawn>(path: &[(S, Option<S::Action>)]) -> String {
     let Some((first, _)) = path.first() else { return String::new() };
-    let members = first.count();
+    let members = first.lifelines();
     let (width, height) = (MARGIN * 2 + COLUMN * (members - 1) + COLUMN, TOP + ROW * (path.len() + 1));
     let mut svg = format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}' \
@@ -44,24 +85,23 @@ pub(crate) fn svg<P: Subject>(path: &[(State<P>, Option<Action>)]) -> String {
         let _ = write!(svg, "<line x1='{x}' y1='{}' x2='{x}' y2='{bottom}' stroke-opacity='0.4'/>", TOP - 10);
     }
     let mut under_way = Vec::new();
-    note_departures(&mut under_way, first, 0);
+    follow(&mut under_way, &first.flights(), 0);
     for (row, pair) in (1..).zip(path.windows(2)) {
         let [(before, action), (after, _)] = pair else { continue };
         if let Some(action) = action {
-            draw(&mut svg, &mut under_way, before, *action, row);
+            draw(&mut svg, &mut under_way, before, action, row);
         }
-        forget_lost(&mut under_way, after);
-        note_departures(&mut under_way, after, row);
+        follow(&mut under_way, &after.flights(), row);
     }
-    for packet in &under_way {
+    for UnderWay { flight, since } in under_way {
         // Halfway: it is still on its way.
-        let (x1, x2) = (column(packet.from), column(packet.to));
-        arrow(&mut svg, (x1, line(packet.since)), (x1.midpoint(x2), height - ROW), Look::Lost);
+        let (x1, x2) = (column(flight.from), column(flight.to));
+        arrow(&mut svg, (x1, line(since)), (x1.midpoint(x2), height - ROW), Look::Lost);
     }
     if let Some((last, _)) = path.last()
-        && let Some(broken) = &last.violated
+        && let Some(property) = last.broken()
     {
-        label(&mut svg, MARGIN / 2, height - 8, "start", &format!("VIOLATED {}", broken.property));
+        label(&mut svg, MARGIN / 2, height - 8, "start", &format!("VIOLATED {property}"));
     }
     svg.push_str("</svg>");
     svg
@@ -75,69 +115,49 @@ fn line(row: usize) -> usize {
     TOP + ROW * row
 }
 
-/// Packets on links that are not known yet have left in this row.
-fn note_departures<P: Subject>(under_way: &mut Vec<UnderWay>, state: &State<P>, row: usize) {
-    for (from, to) in state.directions() {
-        let Some(queue) = state.queue(from, to) else { continue };
-        for packet in &queue.packets {
-            let is_same = |known: &&UnderWay| (known.from, known.to) == (from, to) && known.packet == *packet;
-            let on_link = queue.packets.iter().filter(|other| *other == packet).count();
-            if under_way.iter().filter(is_same).count() < on_link {
-                under_way.push(UnderWay { from, to, packet: packet.clone(), since: row });
-            }
+/// Packets that are on no link any more were lost, and those that are not known yet have left in this row.
+fn follow<A: Clone + PartialEq>(under_way: &mut Vec<UnderWay<A>>, flights: &[Flight<A>], row: usize) {
+    under_way.retain(|known| flights.contains(&known.flight));
+    for flight in flights {
+        let on_link = flights.iter().filter(|other| *other == flight).count();
+        if under_way.iter().filter(|known| known.flight == *flight).count() < on_link {
+            under_way.push(UnderWay { flight: flight.clone(), since: row });
         }
     }
 }
 
-/// Packets that are on no link any more were lost.
-fn forget_lost<P: Subject>(under_way: &mut Vec<UnderWay>, state: &State<P>) {
-    under_way.retain(|known| {
-        let queue = state.queue(known.from, known.to);
-        queue.is_some_and(|queue| queue.packets.contains(&known.packet))
-    });
-}
-
-fn draw<P: Subject>(
+fn draw<S: Drawn>(
     svg: &mut String,
-    under_way: &mut Vec<UnderWay>,
-    before: &State<P>,
-    action: Action,
+    under_way: &mut Vec<UnderWay<S::Response>>,
+    before: &S,
+    action: &S::Action,
     row: usize,
 ) {
     let y = line(row);
-    match action {
-        Action::Deliver(way) | Action::Duplicate(way) | Action::Drop(way) => {
-            let queue = before.queue(way.from, way.to);
-            let packet = queue.and_then(|queue| queue.packets.get(usize::from(way.position)));
-            let Some(packet) = packet else { return };
-            let position = under_way
-                .iter()
-                .position(|known| (known.from, known.to) == (way.from, way.to) && known.packet == *packet);
+    match before.event(action) {
+        Event::Packet(flight, fate) => {
+            let position = under_way.iter().position(|known| known.flight == flight);
             let since = position.map_or(row, |at| under_way[at].since);
             if let Some(at) = position
-                && !matches!(action, Action::Duplicate(_))
+                && fate != Fate::Duplicated
             {
                 under_way.remove(at);
             }
-            let (x1, x2) = (column(way.from), column(way.to));
-            let is_lost = matches!(action, Action::Drop(_));
-            let (end, look) = if is_lost { (x1.midpoint(x2), Look::Lost) } else { (x2, Look::Arrives) };
-            arrow(svg, (x1, line(since)), (end, y), look);
-            let more = match action {
-                Action::Duplicate(_) => " (and once more)",
-                Action::Drop(_) => " is lost",
-                _ => "",
+            let (x1, x2) = (column(flight.from), column(flight.to));
+            let (end, look, more) = match fate {
+                Fate::Delivered => (x2, Look::Arrives, ""),
+                Fate::Duplicated => (x2, Look::Arrives, " (and once more)"),
+                Fate::Dropped => (x1.midpoint(x2), Look::Lost, " is lost"),
             };
+            arrow(svg, (x1, line(since)), (end, y), look);
             let (x, anchor) = if x2 > x1 { (x2 - 8, "end") } else { (x2 + 8, "start") };
-            label(svg, x, y - 5, anchor, &format!("{}{more}", shorthand::packet(packet)));
+            label(svg, x, y - 5, anchor, &format!("{}{more}", shorthand::packet(&flight.packet)));
         }
-        _ => match action.member() {
-            Some(id) => {
-                let _ = write!(svg, "<circle cx='{}' cy='{y}' r='4'/>", column(id));
-                label(svg, column(id) + 8, y + 4, "start", &action.to_string());
-            }
-            None => label(svg, MARGIN / 2, y + 4, "start", &action.to_string()),
-        },
+        Event::At(id) => {
+            let _ = write!(svg, "<circle cx='{}' cy='{y}' r='4'/>", column(id));
+            label(svg, column(id) + 8, y + 4, "start", &action.to_string());
+        }
+        Event::Elsewhere => label(svg, MARGIN / 2, y + 4, "start", &action.to_string()),
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use stateright::{Checker, Expectation, HasDiscoveries, Model, Property};
+use stateright::{Checker, CheckerBuilder, Expectation, HasDiscoveries, Model, Path, Property};
 
 use crate::check::{Report, Verdict};
 use crate::memo::Sizes;
@@ -115,6 +115,32 @@ impl<M: Model> Model for Witnessed<M> {
     }
 }
 
+/// A checker that ends at the first failure, or after so many generated states.
+fn search<M>(model: Witnessed<M>, states_max: Option<NonZeroUsize>) -> CheckerBuilder<Witnessed<M>>
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Hash + Send + Sync,
+{
+    let builder = model.checker().threads(1).finish_when(HasDiscoveries::AnyFailures);
+    match states_max {
+        Some(states_max) => builder.target_state_count(states_max.get()),
+        None => builder,
+    }
+}
+
+/// A shortest path to where this invariant breaks, or any if none is named. It is looked for breadth first, and not far: that
+/// there is none proves nothing.
+pub(crate) fn nearest_violation<M>(model: M, only: Option<&str>) -> Option<Path<M::State, M::Action>>
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Hash + Send + Sync + Clone + PartialEq,
+    M::Action: Send + Sync + Clone + PartialEq,
+{
+    let mut model = Witnessed::new(model);
+    model.invariants.retain(|invariant| only.is_none_or(|name| invariant.name == name));
+    search(model, NonZeroUsize::new(SHORTEN_STATES_MAX)).spawn_bfs().join().discovery(HOLDS)
+}
+
 /// Visits every reachable state of a model, which is made anew to look for a shorter way to a failure. A run
 /// that meets the bound `states_max` of generated states is truncated and never passes for exhausted.
 #[must_use]
@@ -141,13 +167,6 @@ where
     M::Action: Debug + Send + Sync + Clone + PartialEq,
 {
     let (resident_before, start) = (resident_bytes(), Instant::now());
-    let search = |model: Witnessed<M>, states_max: Option<NonZeroUsize>| {
-        let builder = model.checker().threads(1).finish_when(HasDiscoveries::AnyFailures);
-        match states_max {
-            Some(states_max) => builder.target_state_count(states_max.get()),
-            None => builder,
-        }
-    };
     let model = make();
     let pace = model.counters().pace.clone();
     let watched = watch.begin(name, expected, &pace);
@@ -169,10 +188,7 @@ where
     let verdict = match checker.discovery(HOLDS) {
         Some(path) => {
             let property = witnessed.broken(path.last_state()).expect("it was found there");
-            let mut only = Witnessed::new(make());
-            only.invariants.retain(|invariant| invariant.name == property);
-            let shorter = search(only, NonZeroUsize::new(SHORTEN_STATES_MAX)).spawn_bfs().join();
-            let path = shorter.discovery(HOLDS).unwrap_or(path);
+            let path = nearest_violation(make(), Some(property)).unwrap_or(path);
             let wrong = witnessed.model.wrong(path.last_state());
             let path =
                 path.into_actions().iter().map(|action| witnessed.model.format_action(action)).collect();

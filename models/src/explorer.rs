@@ -1,20 +1,24 @@
-//! Stateright's Explorer over a configuration: states as text, verdicts at the state shown, a sequence diagram
-//! of the path, and links to saved paths.
+//! Stateright's Explorer over a configuration or the actor model: states as text, verdicts at the state shown, a
+//! sequence diagram of the path, and links to saved paths.
 //!
 //! Left out: exhausting a configuration there; `cargo model check` does that a hundred times as fast.
 
 use std::fs;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::Path;
 
 use dkv::cluster::Shipped;
+use dkv::raft::Raft;
 use stateright::Model;
 
 use crate::bugs::{Bug, Injected, inject_everywhere, with_bug};
 use crate::commands::Subject;
 use crate::configurations::Configuration;
+use crate::diagram::Drawn;
+use crate::exhaust::nearest_violation;
 use crate::gallery::Gallery;
+use crate::layers::Layer;
 use crate::memo::Stepping;
 use crate::model::Replication;
 use crate::report::program;
@@ -59,8 +63,7 @@ pub fn serve(
     address: &str,
     say: impl Fn(&str),
 ) -> io::Result<()> {
-    // The server of the Explorer panics if it cannot listen, and keeps to itself which port it was given.
-    let address = TcpListener::bind(address)?.local_addr()?;
+    let address = free(address)?;
     match bug {
         None => {
             show_saved_paths(address, &say)?;
@@ -77,10 +80,46 @@ pub fn serve(
     Ok(())
 }
 
+/// [`serve`] for the actor model. No paths through it are saved, so that to a bug's violation is looked for first, for a few seconds
+/// at most.
+///
+/// # Errors
+/// The address has no meaning, or nothing can listen there.
+///
+/// # Panics
+/// The layer [has no replicas](Layer::has_replicas).
+pub fn serve_actors(layer: &Layer, bug: Option<Bug>, address: &str, say: impl Fn(&str)) -> io::Result<()> {
+    let name = layer.name;
+    let Some(bug) = bug else {
+        let address = free(address)?;
+        say(&format!("{name} at http://{address}"));
+        layer.actors::<Raft>().checker().serve(address);
+        return Ok(());
+    };
+    let model = || with_bug(Some(bug), || layer.actors::<Injected>());
+    let found = nearest_violation(model(), None);
+    let address = free(address)?;
+    say(&format!("{name} with {bug} at http://{address}: {}", bug.summary()));
+    say(&match found.and_then(|path| Some((path.last_state().broken()?, path.encode(&model())))) {
+        Some((property, choices)) => {
+            format!("{:<36} {property} http://{address}/#/steps/{choices}", bug.name())
+        }
+        None => format!("no short path shows it here; `{} explore --bug {bug}` says what does", program()),
+    });
+    model().checker().serve(address);
+    Ok(())
+}
+
+/// An address at which somebody can listen now. The server of the Explorer panics if it cannot, and keeps to itself which port it
+/// was given.
+fn free(address: impl ToSocketAddrs) -> io::Result<SocketAddr> {
+    TcpListener::bind(address)?.local_addr()
+}
+
 /// Serves the saved paths of all bugs beside, at any port that is free, and gives a link to each violation.
 fn show_saved_paths(beside: SocketAddr, say: impl Fn(&str)) -> io::Result<()> {
     let traces = saved_paths(Path::new(TRACES)).unwrap_or_default();
-    let address = TcpListener::bind((beside.ip(), 0))?.local_addr()?;
+    let address = free((beside.ip(), 0))?;
     let gallery = Gallery::new(traces.into_iter().map(|(_, trace)| trace));
     for (trace, fragment) in gallery.links() {
         let name = trace.bug.map_or("", Bug::name);

@@ -44,6 +44,14 @@ impl Budgets {
         budgets
             .try_fold(configuration, |configuration, (budget, number)| configuration.with(*budget, *number))
     }
+
+    /// That there are none, for a layer has bounds of its own.
+    pub(crate) fn refuse_for(&self, layer: &Layer) -> Result<(), String> {
+        match self.budgets.is_empty() {
+            true => Ok(()),
+            false => Err(format!("budgets are of the direct model, and {} is another", layer.name)),
+        }
+    }
 }
 
 /// Which configurations, and how many at a time.
@@ -82,10 +90,11 @@ impl Selection {
 
     /// The configurations of the direct model, or why there are none such.
     fn configurations(&self) -> Result<Vec<Configuration>, String> {
-        if let Some(layer) = self.configurations.iter().find_map(|name| layers::named(name))
-            && self.is_direct()
-        {
-            return Err(format!("bugs and budgets are of the direct model, and {} is another", layer.name));
+        for layer in self.layers() {
+            self.budgets.refuse_for(&layer)?;
+            if self.bug.is_some() && !layer.has_replicas() {
+                return Err(format!("bugs are planted in replicas that ship, and {} has none", layer.name));
+            }
         }
         // Each once, however often it is named.
         let is_wanted = |configuration: &Configuration| self.configurations.contains(&configuration.name);
@@ -96,21 +105,13 @@ impl Selection {
         wanted.into_iter().map(|configuration| self.budgets.change(configuration)).collect()
     }
 
-    /// The models beside the direct one.
+    /// The models beside the direct one. With a bug or other bounds a set has none of them.
     fn layers(&self) -> Vec<Layer> {
-        if self.is_direct() {
-            return Vec::new();
-        }
         let is_wanted = |layer: &Layer| match self.configurations.as_slice() {
-            [] => layer.set <= self.set(),
+            [] => layer.set <= self.set() && self.bug.is_none() && self.budgets.budgets.is_empty(),
             names => names.contains(&layer.name),
         };
         layers::ALL.into_iter().filter(is_wanted).collect()
-    }
-
-    /// Whether something is asked for that only the direct model has.
-    fn is_direct(&self) -> bool {
-        self.bug.is_some() || !self.budgets.budgets.is_empty()
     }
 
     fn threads(&self) -> NonZeroUsize {

@@ -3,13 +3,15 @@
 //!
 //! They are exhausted and reported as the [configurations](crate::configurations) of the direct model are.
 //!
-//! Left out: looking around in them. The Explorer shows the direct model.
+//! Left out: bugs and the Explorer for any of them but the actor model, whose states show the abstract cluster too.
 
 use std::num::NonZeroUsize;
 
 use dkv::raft::{Limits, Raft, Timer};
+use dkv::replica::Rules;
 
 use crate::actors::{Actors, Budgets};
+use crate::bugs::{self, Injected};
 use crate::check::{Report, Verdict};
 use crate::configurations::Set;
 use crate::exhaust::watched;
@@ -114,8 +116,23 @@ pub fn budgets(proposals: u8, partitions: u8, elections: u8, heartbeats: u8) -> 
 }
 
 impl Layer {
+    /// Whether it is of the actor model, whose replicas can have a bug and which the Explorer can show.
+    #[must_use]
+    pub fn has_replicas(&self) -> bool {
+        matches!(self.bounds, Bound::Actors(..))
+    }
+
+    /// The actor model within its bounds, with the bug that is active now if `R` has bugs. It must [have replicas](Layer::has_replicas).
+    pub(crate) fn actors<R: Rules>(&self) -> Actors<R> {
+        let Bound::Actors(proposals, partitions, elections, heartbeats) = self.bounds else {
+            panic!("{} is not of the actor model", self.name)
+        };
+        Actors::new(3, Limits::default(), budgets(proposals, partitions, elections, heartbeats))
+    }
+
     /// Visits every reachable state. `states_max` bounds the states that are generated, as for
-    /// [`check`](crate::check::check). An exhausted run with other than the frozen counts fails.
+    /// [`check`](crate::check::check). An exhausted run with other than the frozen counts fails. Replicas have the bug
+    /// that is active now.
     #[must_use]
     pub fn check(&self, states_max: Option<NonZeroUsize>, watch: &Watch) -> Report {
         let mut report = self.exhaust(states_max, watch);
@@ -132,12 +149,10 @@ impl Layer {
             Bound::Abstract(replicas, values) => {
                 watched(name, expected, states_max, watch, || Bounds::new(replicas, values))
             }
-            Bound::Actors(proposals, partitions, elections, heartbeats) => {
-                let budgets = budgets(proposals, partitions, elections, heartbeats);
-                watched(name, expected, states_max, watch, || {
-                    Actors::<Raft>::new(3, Limits::default(), budgets.clone())
-                })
-            }
+            Bound::Actors(..) => match bugs::active() {
+                None => watched(name, expected, states_max, watch, || self.actors::<Raft>()),
+                Some(_) => watched(name, expected, states_max, watch, || self.actors::<Injected>()),
+            },
             Bound::Sequences(length) => watched(name, expected, states_max, watch, || Sequences::new(length)),
             Bound::Trees(changes) => watched(name, expected, states_max, watch, || Trees::new(changes)),
         }

@@ -98,8 +98,8 @@ enum Command {
     },
     /// Serves stateright's Explorer, and says where a bug's saved path is.
     Explore {
-        /// The configuration to look at; that of the bug's saved path, or `replication`.
-        #[arg(value_name = "CONFIG", value_parser = names::direct)]
+        /// The configuration to look at, or `actors` for the actor model; unless told that of the bug's saved path, or `replication`.
+        #[arg(value_name = "CONFIG", value_parser = names::explorable)]
         configuration: Option<&'static str>,
         /// The replicas have this bug.
         #[arg(long, value_name = "NAME", value_parser = names::bug)]
@@ -294,14 +294,7 @@ fn main() -> ExitCode {
             ExitCode::from(hunt_all(bugs, json, save.as_deref(), threads.unwrap_or_else(cores)))
         }
         Command::Explore { configuration, bug, budgets, address } => {
-            let saved = bug.and_then(explorer::saved_path_of).map(|trace| trace.configuration);
-            let named = configuration.and_then(configurations::named);
-            let chosen = named.or(saved).or_else(|| configurations::named("replication"));
-            let served = budgets.change(chosen.expect("it is one of them")).and_then(|configuration| {
-                explorer::serve(configuration, bug, &address, say)
-                    .map_err(|error| format!("cannot serve at {address}: {error}"))
-            });
-            ExitCode::from(served.map_or_else(refuse, |()| 0))
+            ExitCode::from(explore(configuration, bug, &budgets, &address).map_or_else(refuse, |()| 0))
         }
         Command::Replay { files, window, shipped, states } => {
             ExitCode::from(saved::replay(&files, &window, shipped, states))
@@ -330,6 +323,20 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
     }
+}
+
+/// Serves the Explorer until the process ends.
+fn explore(name: Option<&str>, bug: Option<Bug>, budgets: &Budgets, address: &str) -> Result<(), String> {
+    let served = if let Some(layer) = name.and_then(layers::named) {
+        budgets.refuse_for(&layer)?;
+        explorer::serve_actors(&layer, bug, address, say)
+    } else {
+        let saved = bug.and_then(explorer::saved_path_of).map(|trace| trace.configuration);
+        let chosen =
+            name.and_then(configurations::named).or(saved).or_else(|| configurations::named("replication"));
+        explorer::serve(budgets.change(chosen.expect("it is one of them"))?, bug, address, say)
+    };
+    served.map_err(|error| format!("cannot serve at {address}: {error}"))
 }
 
 /// Says what is wrong with the arguments, and returns the exit status.

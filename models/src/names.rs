@@ -22,6 +22,15 @@ pub(crate) fn direct(wanted: &str) -> Result<&'static str, String> {
     configuration(wanted, &[])
 }
 
+/// The name of a configuration of the direct model, or of the actor model.
+pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
+    if layers::named(wanted).is_some_and(|layer| !layer.has_replicas()) {
+        return Err("the Explorer shows the direct model and the actor model; `check` takes it".to_owned());
+    }
+    let actors = layers::ALL.iter().filter(|layer| layer.has_replicas());
+    configuration(wanted, &actors.map(|layer| layer.name).collect::<Vec<_>>())
+}
+
 /// The name of a configuration that can be exhausted, or of a layer.
 pub(crate) fn exhaustible(wanted: &str) -> Result<&'static str, String> {
     if configurations::named(wanted).is_some_and(|configuration| configuration.set == Set::Simulation) {

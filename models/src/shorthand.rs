@@ -1,15 +1,31 @@
 //! Packets and entries in a few characters, for people who read states.
 
+use std::fmt;
+
 use dkv::raft::{Entry, Message, NodeId, Payload, RequestId};
-use dkv::replica::{Failure, Forward, Reply};
+use dkv::replica::{Failure, Forward, Packet, Reply};
 
 use crate::commands::{self, Command};
+use crate::diagram::Flight;
 use crate::local::Told;
 use crate::requests;
-use crate::state::Packet;
+
+/// A line for each link that carries something, and one for the directions that are cut, if any are.
+pub(crate) fn network<A>(
+    f: &mut fmt::Formatter<'_>,
+    flights: &[Flight<A>],
+    cuts: impl Iterator<Item = (usize, usize)>,
+) -> fmt::Result {
+    for link in flights.chunk_by(|one, next| (one.from, one.to) == (next.from, next.to)) {
+        let packets: Vec<String> = link.iter().map(|flight| packet(&flight.packet)).collect();
+        writeln!(f, "n{}→n{}: {}", link[0].from, link[0].to, packets.join(", "))?;
+    }
+    let cuts: Vec<String> = cuts.map(|(from, to)| format!("n{from}↛n{to}")).collect();
+    if cuts.is_empty() { Ok(()) } else { writeln!(f, "cut: {}", cuts.join(" ")) }
+}
 
 /// A packet: `Append(0@0 +[1@1=a] c0)`.
-pub(crate) fn packet(packet: &Packet) -> String {
+pub(crate) fn packet<A>(packet: &Packet<Command, A>) -> String {
     match packet {
         Packet::Raft { envelope, .. } => message(&envelope.message),
         Packet::Forward { forward: Forward::Propose { request, command, .. }, .. } => {

@@ -16,10 +16,12 @@ use dkv::raft::log::Log;
 use dkv::raft::{Durable, NodeId, RequestId, Vitals};
 use dkv::replica::{self, Replica};
 
+use crate::actions::Action;
 use crate::budgets::Counts;
 use crate::commands::{Command, Machine, Node, Subject};
 use crate::configurations::Configuration;
 use crate::converge;
+use crate::diagram::{Drawn, Event, Fate, Flight};
 use crate::interned::{Shared, content_hash, row_hash};
 use crate::links::{LinkSet, Queue};
 use crate::memo::{Memo, Stepping};
@@ -440,21 +442,11 @@ impl<P: Subject> fmt::Debug for State<P> {
             }
             writeln!(f)?;
         }
-        for (from, to) in self.directions() {
-            if let Some(queue) = self.queue(from, to) {
-                let packets: Vec<String> =
-                    queue.packets.iter().map(|packet| shorthand::packet(packet)).collect();
-                writeln!(f, "n{from}→n{to}: {}", packets.join(", "))?;
-            }
-        }
-        let cuts: Vec<String> = self
-            .directions()
-            .filter(|(from, to)| self.is_cut(*from, *to))
-            .map(|(from, to)| format!("n{from}↛n{to}"))
-            .collect();
-        if !cuts.is_empty() {
-            writeln!(f, "cut: {}", cuts.join(" "))?;
-        }
+        shorthand::network(
+            f,
+            &self.flights(),
+            self.directions().filter(|(from, to)| self.is_cut(*from, *to)),
+        )?;
         writeln!(f, "committed: {}", shorthand::entries(self.ledger().entries()))?;
         writeln!(f, "spent: {}", self.spent)?;
         // The Explorer has no room for long lines.
@@ -481,5 +473,38 @@ impl<P: Subject> fmt::Debug for State<P> {
             }
             Err(broken) => write!(f, "every property holds here:\n  {all}\nVIOLATED later, {broken}"),
         }
+    }
+}
+
+impl<P: Subject> Drawn for State<P> {
+    type Action = Action;
+    type Response = Response;
+
+    fn lifelines(&self) -> usize {
+        self.count()
+    }
+
+    fn flights(&self) -> Vec<Flight<Response>> {
+        let flights = self.directions().flat_map(|(from, to)| {
+            let packets = self.queue(from, to).into_iter().flat_map(|queue| &queue.packets);
+            packets.map(move |packet| Flight { from, to, packet: Packet::clone(packet) })
+        });
+        flights.collect()
+    }
+
+    fn event(&self, action: &Action) -> Event<Response> {
+        let (way, fate) = match *action {
+            Action::Deliver(way) => (way, Fate::Delivered),
+            Action::Duplicate(way) => (way, Fate::Duplicated),
+            Action::Drop(way) => (way, Fate::Dropped),
+            _ => return action.member().map_or(Event::Elsewhere, Event::At),
+        };
+        let mut link =
+            self.flights().into_iter().filter(|flight| (flight.from, flight.to) == (way.from, way.to));
+        link.nth(way.position.into()).map_or(Event::Elsewhere, |flight| Event::Packet(flight, fate))
+    }
+
+    fn broken(&self) -> Option<&'static str> {
+        self.violated.as_ref().map(|broken| broken.property)
     }
 }

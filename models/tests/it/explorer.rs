@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use dkv_models::actors::REFINES;
 use dkv_models::budgets::Budget;
 use dkv_models::bugs::Bug;
 use dkv_models::configurations::named;
@@ -55,11 +56,21 @@ fn get(port: u16, path: &str) -> Value {
 
 /// An Explorer of the bug at a port that it chooses, that port, and the choices that lead to the violation.
 fn explore() -> (Guest, u16, Vec<String>) {
-    explore_with(&[CONFIGURATION, "--bug", BUG])
+    explore_with(&[CONFIGURATION, "--bug", BUG], BUG)
 }
 
-/// The same with other arguments.
-fn explore_with(arguments: &[&str]) -> (Guest, u16, Vec<String>) {
+/// The same with other arguments, and the link that is printed for a bug.
+fn explore_with(arguments: &[&str], bug: &str) -> (Guest, u16, Vec<String>) {
+    let (guest, port, link) =
+        serve(arguments, |line| line.starts_with(&format!("{bug} ")) || line.contains(" path "));
+    let (_, choices) = link.split_once("/#/steps/").expect("it leads to a step");
+    let choices: Vec<String> = choices.split('/').map(str::to_owned).collect();
+    assert!(choices.len() > 5, "{link}");
+    (guest, port, choices)
+}
+
+/// An Explorer that listens, its port, and the line in which it said so.
+fn serve(arguments: &[&str], is_link: impl Fn(&String) -> bool) -> (Guest, u16, String) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_dkv-models"))
         .args([&["explore", "--address", "localhost:0"], arguments].concat())
         .stdout(Stdio::piped())
@@ -67,17 +78,12 @@ fn explore_with(arguments: &[&str]) -> (Guest, u16, Vec<String>) {
         .expect("the program starts");
     let output = BufReader::new(child.stdout.take().expect("it is piped"));
     let guest = Guest(child);
-    let link = output
-        .lines()
-        .map(|line| line.expect("it prints text"))
-        .find(|line| line.starts_with(&format!("{BUG} ")) || line.contains("saved path"))
-        .expect("it says where the saved path is");
-    let (address, choices) = link.split_once("/#/steps/").expect("it leads to a step");
-    let port = address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("it has a port");
-    let choices: Vec<String> = choices.split('/').map(str::to_owned).collect();
-    assert!(port > 0 && choices.len() > 5, "{link}");
+    let link =
+        output.lines().map(|line| line.expect("it prints text")).find(is_link).expect("it says where it is");
+    let port = link.rsplit(':').next().and_then(|rest| rest.split('/').next()?.parse().ok());
+    let port: u16 = port.filter(|port| *port > 0).unwrap_or_else(|| panic!("no port in {link}"));
     await_some("the Explorer listens", || TcpStream::connect(("localhost", port)).ok());
-    (guest, port, choices)
+    (guest, port, link)
 }
 
 #[test]
@@ -115,7 +121,7 @@ fn links_lead_to_what_is_served_and_commands_to_the_rest() {
 #[test]
 fn without_a_bug_there_is_a_link_to_every_kept_path() {
     let _alone = alone();
-    let (_guest, port, choices) = explore_with(&["quick"]);
+    let (_guest, port, choices) = explore_with(&["quick"], BUG);
     let worlds = get(port, "/.states");
     let worlds = worlds.as_array().expect("a list");
     let kept = saved_paths(Path::new(TRACES)).expect("they are there");
@@ -184,6 +190,45 @@ fn it_speaks_http() {
         let properties = status["properties"].as_array().expect("a list");
         properties.iter().find(|property| property[1] == PROPERTY)?[2].as_str().map(str::to_owned)
     });
+}
+
+#[test]
+fn actors_commit_while_one_is_cut_off_and_heal() {
+    let _alone = alone();
+    let (_guest, port, _) = serve(&["actors"], |line| line.starts_with("actors at "));
+    let mut path = "/.states/0".to_owned();
+    let mut take = |action: &str, expected: &[&str]| {
+        let steps = get(port, &path);
+        let step = steps.as_array().expect("a list").iter().find(|step| step["action"] == action);
+        let step = step.unwrap_or_else(|| panic!("no `{action}` among {steps}"));
+        let state = step["state"].as_str().expect("text").to_owned();
+        for line in expected.iter().chain(&["every property holds:"]) {
+            assert!(
+                state.lines().any(|shown| shown.trim() == *line),
+                "after `{action}` no `{line}` in\n{state}"
+            );
+        }
+        path = format!("{path}/{}", step["actionIndex"]);
+        (state, step["svg"].as_str().expect("text").to_owned())
+    };
+    take("propose a at n0", &["n0→n2: Append(0@0 +[1@1=a] c0)", "n0 prefix=0 known=0 tail=[1@1=a]"]);
+    take("partition n2", &["cut: n0↛n2 n1↛n2 n2↛n0 n2↛n1", "spent: 1 proposals, 1 partitions"]);
+    take("deliver n0→n1 Append(0@0 +[1@1=a] c0)", &["committed: []"]);
+    take("deliver n1→n0 Accepted(1)", &["committed: [1@1=a]", "n1 prefix=1 known=0 tail=[]"]);
+    let (state, svg) = take("heal", &["n2 prefix=0 known=0 tail=[]"]);
+    assert!(!state.contains("cut:") && !state.contains("n0→n2"), "what was on a cut link is lost: {state}");
+    assert_eq!(svg.matches("marker-end").count(), 2, "an arrow for each packet that arrived: {svg}");
+}
+
+#[test]
+fn a_person_sees_actors_take_a_step_that_the_abstract_cluster_does_not_have() {
+    let _alone = alone();
+    let Some(browser) = Browser::start() else { return };
+    let bug = Bug::ConflictKept.name();
+    let (_guest, port, choices) = explore_with(&["actors-quick", "--bug", bug], bug);
+    browser.open(&format!("http://localhost:{port}/#/steps/{}", choices.join("/")));
+    browser.await_text(&format!("VIOLATED {REFINES}"));
+    browser.await_text("commits what no majority holds");
 }
 
 #[test]

@@ -18,8 +18,8 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::fmt;
 use std::marker::PhantomData;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use dkv::raft::{Configuration as Members, Durable, Entry, Limits, NodeId, Payload, Raft, RequestId, Timer};
@@ -27,14 +27,17 @@ use dkv::replica::{self, Effects, Input, Replica, Request, Rules, SnapshotPolicy
 use stateright::actor::{
     Actor, ActorModel, ActorModelAction, ActorModelState, Id, Network, Out, model_timeout,
 };
-use stateright::{Model, Property};
+use stateright::{Model, Path, Property};
 
 use crate::bugs::{self, Bug, with_bug};
+use crate::diagram;
 use crate::exhaust::{Counters, Explored};
 use crate::guard::guarded;
 use crate::hashed::Hashed;
 use crate::refinement::{Shown, observe};
 use crate::spec;
+
+mod display;
 
 type Command = u8;
 type Response = u8;
@@ -151,8 +154,22 @@ impl Ghost {
     }
 }
 
-/// One moment of the whole system.
-pub type State<R> = ActorModelState<Member<R>, Ghost>;
+/// One moment of the whole system. It is stateright's but for how it is printed.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct State<R: Rules>(ActorModelState<Member<R>, Ghost>);
+
+impl<R: Rules> Deref for State<R> {
+    type Target = ActorModelState<Member<R>, Ghost>;
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl<R: Rules> DerefMut for State<R> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
+    }
+}
 
 /// Something that may happen next.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -173,25 +190,6 @@ impl Action {
             Action::Move(_) => 2,
             Action::Partition(_) => 3,
             Action::Heal => 4,
-        }
-    }
-}
-
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Action::Move(ActorModelAction::Deliver { src, dst, msg }) => {
-                write!(f, "deliver n{}→n{} {msg:?}", usize::from(*src), usize::from(*dst))
-            }
-            Action::Move(ActorModelAction::Timeout(id, timer)) => {
-                write!(f, "{timer:?} fires at n{}", usize::from(*id))
-            }
-            Action::Move(ActorModelAction::SelectRandom { actor, random, .. }) => {
-                write!(f, "propose {random} at n{}", usize::from(*actor))
-            }
-            Action::Move(other) => write!(f, "{other:?}"),
-            Action::Partition(id) => write!(f, "partition n{id}"),
-            Action::Heal => write!(f, "heal"),
         }
     }
 }
@@ -267,9 +265,9 @@ impl<R: Rules> Actors<R> {
 
     /// The actor model makes a move, and the abstract cluster follows.
     fn make(&self, state: &State<R>, moved: &Moved) -> Option<State<R>> {
-        let mut next = self.inner.next_state(state, moved.clone())?;
+        let mut next = State(self.inner.next_state(state, moved.clone())?);
         self.lose_cut(&mut next);
-        let Ghost { cluster, spent, violated } = &mut next.history;
+        let Ghost { cluster, spent, violated } = &mut next.0.history;
         let at = match moved {
             ActorModelAction::Deliver { dst, .. } => *dst,
             ActorModelAction::Timeout(id, timer) => {
@@ -284,7 +282,7 @@ impl<R: Rules> Actors<R> {
         };
         let at = usize::from(at);
         let before = &cluster.replicas[&at];
-        let shown = Shown::by_node(next.actor_states[at].node(), before.prefix + before.tail.len());
+        let shown = Shown::by_node(next.0.actor_states[at].node(), before.prefix + before.tail.len());
         match observe(cluster, at, shown) {
             Ok(None) => {}
             Ok(Some((_, after))) => *cluster = after.into(),
@@ -294,7 +292,7 @@ impl<R: Rules> Actors<R> {
     }
 
     /// What is sent over a link that is cut, or was on it, is lost.
-    fn lose_cut(&self, state: &mut State<R>) {
+    fn lose_cut(&self, State(state): &mut State<R>) {
         let cuts = &state.history.cluster.cuts;
         if let Network::Ordered(links) = &mut state.network
             && !cuts.is_empty()
@@ -309,7 +307,7 @@ impl<R: Rules + Send + Sync + 'static> Model for Actors<R> {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State<R>> {
-        with_bug(self.bug, || self.inner.init_states())
+        with_bug(self.bug, || self.inner.init_states()).into_iter().map(State).collect()
     }
 
     fn actions(&self, state: &State<R>, actions: &mut Vec<Action>) {
@@ -350,6 +348,10 @@ impl<R: Rules + Send + Sync + 'static> Model for Actors<R> {
 
     fn format_action(&self, action: &Action) -> String {
         action.to_string()
+    }
+
+    fn as_svg(&self, path: Path<State<R>, Action>) -> Option<String> {
+        Some(diagram::svg(&path.into_vec()))
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
