@@ -308,6 +308,13 @@ fn mistakes_in_arguments_are_answered_in_a_few_words() {
 }
 
 #[test]
+fn a_bug_is_planted_in_the_actor_model_by_its_name() {
+    let (status, output, error) = command(&["check", "--config", "actors-quick", "--bug", "conflict-kept"]);
+    assert_eq!(status, Some(1), "{error}");
+    assert!(output.contains("VIOLATED refines_the_abstract_cluster"), "{output}");
+}
+
+#[test]
 fn a_configuration_that_is_named_twice_runs_once() {
     let twice = ["check", "--json", "--config", "quick-transfer", "--config", "quick-transfer"];
     let (status, output, error) = command(&twice);

@@ -62,7 +62,6 @@ fn a_layer_is_checked_by_its_name() {
     };
     assert_eq!(status(&["check", "--config", "abstract-quick", "--config", "actors-quick"]), Some(0));
     assert_eq!(status(&["check", "--config", "actors-quick", "--states-max", "2000"]), Some(3));
-    assert_eq!(status(&["check", "--config", "actors-quick", "--bug", "conflict-kept"]), Some(1));
 }
 
 /// A bug, the property that it breaks, how, and after how many actions.
