@@ -87,7 +87,7 @@ pub struct Memo<P: Subject> {
     outcome: Outcome<P>,
     tables: Tables<P>,
     steps: Lookup<StepKey, Known<P>>,
-    verdicts: Lookup<VerdictKey, Learned>,
+    verdicts: Lookup<VerdictKey, Scene>,
     /// From where healed clusters were followed until all were equal.
     pub(crate) followed: Followed,
 }

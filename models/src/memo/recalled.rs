@@ -17,6 +17,8 @@ pub(super) struct Tables<P: Subject> {
     /// The hashes of a ledger and of the standings beside it.
     scenes: Table<(u64, [u64; MEMBERS_MAX])>,
     moves: Table<Move<P>>,
+    /// The hash of a move that tells somebody something, and what clients were promised before it.
+    answers: Table<(u64, u64)>,
     pub(super) pushes: Lookup<(u64, u64), Interned<Queue>>,
     pub(super) takes: Lookup<(u64, u8), Link>,
     pub(super) replay: Replay<kv::Shipped>,
@@ -75,25 +77,11 @@ pub(super) struct Move<P: Subject> {
     leader: Option<NodeId>,
 }
 
-#[derive(PartialEq, Eq, Hash)]
-pub(super) struct VerdictKey {
-    /// Of no account unless somebody is told something.
-    promises: u64,
-    scene: u64,
-    moved: u64,
-}
-
-impl VerdictKey {
-    /// Of a state that has not entered the next scene yet.
-    #[inline]
-    pub(super) fn new<P: Subject>(state: &State<P>, moved: Interned<Move<P>>) -> VerdictKey {
-        let promises = if moved.told.is_empty() { 0 } else { state.promises.word() };
-        VerdictKey { promises, scene: state.parts.row().scene().hash, moved: moved.content_hash() }
-    }
-}
+/// The hash of a scene, and that of a move with what else its verdict depends on. Of nothing else a memo has as many.
+pub(super) type VerdictKey = (u64, u64);
 
 /// The scene after a step that breaks nothing.
-pub(super) type Learned = Result<Scene, Box<Broken>>;
+pub(super) type Learned = Result<Scene, Broken>;
 
 impl<P: Subject> Default for Tables<P> {
     fn default() -> Tables<P> {
@@ -106,6 +94,7 @@ impl<P: Subject> Default for Tables<P> {
             ledgers: Table::default(),
             scenes: Table::default(),
             moves: Table::default(),
+            answers: Table::default(),
             pushes: Lookup::default(),
             takes: Lookup::default(),
             replay: Replay::default(),
@@ -139,6 +128,16 @@ impl<P: Subject> Tables<P> {
     ) -> Interned<Move<P>> {
         let leader = after.node().filter(|_| !told.is_empty()).and_then(|node| node.leader());
         self.moves.intern(Move { told, id, standing: after.standing.content_hash(), midway, leader })
+    }
+
+    /// Of a state that has not entered the next scene yet. Promises are of no account unless somebody is told something.
+    #[inline(always)]
+    fn verdict_key(&mut self, state: &State<P>, moved: Interned<Move<P>>) -> VerdictKey {
+        let cause = match moved.told.is_empty() {
+            true => moved.content_hash(),
+            false => self.answers.intern((moved.content_hash(), state.promises.word())).content_hash(),
+        };
+        (state.parts.row().scene().hash, cause)
     }
 
     /// Runs the shipped code.
@@ -213,11 +212,11 @@ impl<P: Subject> Tables<P> {
         let (Move { told, id, midway, .. }, mut ledger) = (&*moved, state.ledger().clone());
         let (before, midway) = (&before.standing, midway.as_deref());
         let verdict = judged(|| judge_step(before, midway, *id, state, told, &mut ledger, &mut self.replay));
-        let learned = verdict.map_err(Box::new).map(|()| {
+        let learned = verdict.map(|()| {
             let ledger = self.ledgers.intern(ledger);
             self.scene(state.parts.row().members(), ledger)
         });
-        (VerdictKey::new(state, moved), learned)
+        (self.verdict_key(state, moved), learned)
     }
 }
 
@@ -254,17 +253,11 @@ impl<P: Subject> Memo<P> {
         let Some(moved) = known.moved else {
             return Ok(before.content_hash() != known.member.content_hash() || !known.sent.is_empty());
         };
-        let key = VerdictKey::new(state, moved);
-        let verdict = loop {
-            match self.verdicts.get(&key) {
-                Some(Ok(scene)) => {
-                    state.parts.row_mut().enter(*scene);
-                    break Ok(());
-                }
-                Some(Err(broken)) => break Err(Broken::clone(broken)),
-                None => self.learn_verdict(before, moved, state)?,
-            }
+        let scene = match self.verdicts.get(&self.tables.verdict_key(state, moved)) {
+            Some(scene) => Ok(*scene),
+            None => self.learn_verdict(before, moved, state),
         };
+        let verdict = scene.map(|scene| state.parts.row_mut().enter(scene));
         conclude(&mut self.heard, state, verdict, &moved.told).map(|()| true)
     }
 
@@ -292,11 +285,13 @@ impl<P: Subject> Memo<P> {
         before: Interned<Member<P>>,
         moved: Interned<Move<P>>,
         state: &State<P>,
-    ) -> Result<(), Broken> {
-        self.verdicts.extend(with_bug(self.bug, || match self.tables.renamings {
+    ) -> Learned {
+        let mut images = with_bug(self.bug, || match self.tables.renamings {
             None => Ok(vec![self.tables.judge(&before, moved, state)]),
             Some(renamings) => self.tables.judge_images(renamings, before, moved.id, state, &moved.told),
-        })?);
-        Ok(())
+        })?;
+        // What breaks something ends a search, and is not worth its room.
+        self.verdicts.extend(images.iter().filter_map(|(key, scene)| Some((*key, *scene.as_ref().ok()?))));
+        images.swap_remove(0).1
     }
 }
