@@ -75,6 +75,10 @@ impl Space for Counting {
     fn fingerprint(&self, state: &[u8; COUNTERS]) -> u64 {
         content_hash(state)
     }
+
+    fn closes_a_cycle(&mut self, _: &[u8; COUNTERS], _: &usize) -> ControlFlow<()> {
+        unreachable!("counters only grow")
+    }
 }
 
 /// How fast that is.

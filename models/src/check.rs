@@ -156,6 +156,7 @@ fn run<P: Subject>(
         core_seconds,
         actions: Action::KINDS.into_iter().zip(clusters.actions).collect(),
         convergence: clusters.convergence,
+        cycles: clusters.cycles,
         memo: clusters.memo.sizes(),
         bytes,
         unspent: clusters.unspent.iter().map(|budget| budget.name()).collect(),
@@ -196,6 +197,8 @@ pub(crate) struct Clusters<'a, P: Subject> {
     represented: u64,
     /// Fair runs to judge convergence, and the most rounds that one took.
     convergence: (u64, u64),
+    /// Steps back onto the path, but for those that change nothing.
+    cycles: u64,
     /// What must be seen and was not yet.
     unseen: Vec<Witness>,
     /// Bounds that somebody changed, and of which nothing was used yet.
@@ -221,6 +224,7 @@ impl<'a, P: Subject> Clusters<'a, P> {
             actions: [0; Action::KINDS.len()],
             represented: 0,
             convergence: (0, 0),
+            cycles: 0,
             unseen: configuration.shows.to_vec(),
             unspent: configuration.raised(),
             spent_before: Counts::default(),
@@ -251,6 +255,11 @@ impl<'a, P: Subject> Clusters<'a, P> {
         if state.violated.is_some() || !converge::is_judged(state, number as u64) {
             return state.violated.is_none();
         }
+        self.converges(state)
+    }
+
+    /// Whether all become equal on a fair run from a state.
+    fn converges(&mut self, state: &State<P>) -> bool {
         let rounds = converge::healed(&mut self.memo, state);
         let (runs, most) = self.convergence;
         self.convergence = (runs + 1, most.max(rounds.as_ref().map_or(0, |rounds| u64::from(*rounds))));
@@ -297,8 +306,19 @@ impl<P: Subject> Space for Clusters<'_, P> {
         environment::step_into(&mut self.memo, state, *action, next);
     }
 
+    #[inline(always)]
     fn fingerprint(&self, state: &State<P>) -> u64 {
         state.fingerprint()
+    }
+
+    fn closes_a_cycle(&mut self, state: &State<P>, action: &Action) -> ControlFlow<()> {
+        // These spend a budget unless they change nothing, and no cycle spends any.
+        if matches!(action, Action::Fire { .. } | Action::Compact { .. }) {
+            return ControlFlow::Continue(());
+        }
+        self.cycles += 1;
+        self.is_broken = self.configuration.converge_every != 0 && !self.converges(state);
+        if self.is_broken { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
 
@@ -350,4 +370,29 @@ fn explain<P: Subject>(configuration: &Configuration, state: &State<P>) -> Broke
     let asymmetric = || configuration.symmetry.then(|| symmetry::asymmetric("a step does something else"));
     let unknown = || Broken { property: HOLDS, detail: format!("in configuration {}", configuration.name) };
     rounds.err().or_else(asymmetric).unwrap_or_else(unknown)
+}
+
+#[cfg(test)]
+mod tests {
+    use dkv::raft::Timer;
+
+    use super::*;
+    use crate::bugs::{Bug, Injected};
+    use crate::configurations::named;
+
+    #[test]
+    fn convergence_is_judged_where_a_cycle_closes_unless_a_timer_was_idle() {
+        let (quick, pace) = (named("quick").expect("it exists"), Pace::default());
+        let closed = |bug, action| {
+            with_bug(bug, || {
+                let mut clusters = Clusters::<Injected>::new(&quick, Stepping::Memoised, None, &pace);
+                let state = clusters.found();
+                (clusters.closes_a_cycle(&state, &action).is_break(), clusters.is_broken, clusters.cycles)
+            })
+        };
+        let (stuck, sync) = (Some(Bug::AcknowledgementIgnored), Action::Sync { id: 0, count: 1 });
+        assert_eq!(closed(stuck, sync), (true, true, 1));
+        assert_eq!(closed(None, sync), (false, false, 1));
+        assert_eq!(closed(stuck, Action::Fire { id: 0, timer: Timer::Election }), (false, false, 0));
+    }
 }

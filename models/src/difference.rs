@@ -102,7 +102,7 @@ impl States {
         let mut word = [0; size_of::<u64>()];
         for _ in 0..count {
             buffered.read_exact(&mut word)?;
-            visited.ask(u64::from_le_bytes(word)).into_iter().for_each(|asked| _ = visited.insert(asked));
+            visited.insert(u64::from_le_bytes(word));
         }
         Ok(States(visited))
     }

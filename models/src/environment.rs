@@ -139,7 +139,7 @@ impl Outlook {
 }
 
 /// What may become of the packets on a link. It depends on nothing but these and the outlook.
-#[inline]
+#[inline(always)]
 pub(crate) fn on_link<P: Subject>(
     state: &State<P>,
     outlook: &Outlook,
@@ -164,7 +164,7 @@ pub(crate) fn on_link<P: Subject>(
 }
 
 /// What may happen at a member. It depends on nothing but the member and the outlook.
-#[inline]
+#[inline(always)]
 pub(crate) fn at_member<P: Subject>(
     state: &State<P>,
     outlook: &Outlook,

@@ -209,6 +209,7 @@ where
         core_seconds,
         actions,
         convergence: (0, 0),
+        cycles: 0,
         memo: Sizes::default(),
         bytes,
         unspent: Vec::new(),

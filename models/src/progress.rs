@@ -17,7 +17,7 @@ use crate::search::Extent;
 pub struct Pace {
     /// States whose actions were asked for. If that is every distinct state, the run was exhaustive.
     pub expanded: AtomicU64,
-    /// Distinct states that the checker had met and not expanded, a moment ago.
+    /// States that waited for their turn, a moment ago.
     pub queue: AtomicU64,
     /// The length of the longest path that it had taken, a moment ago.
     pub depth: AtomicU64,
@@ -50,9 +50,9 @@ impl Pace {
 
     /// Notes how far a search is, and returns whether it is to go on.
     pub(crate) fn goes_on(&self, extent: &Extent) -> bool {
-        let Extent { distinct_states, expanded, depth, .. } = *extent;
+        let Extent { expanded, waiting, depth, .. } = *extent;
         self.expanded.store(expanded as u64, Ordering::Relaxed);
-        self.queue.store((distinct_states - expanded) as u64, Ordering::Relaxed);
+        self.queue.store(waiting as u64, Ordering::Relaxed);
         self.depth.store(depth as u64, Ordering::Relaxed);
         !self.stopped.load(Ordering::Relaxed)
     }

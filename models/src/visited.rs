@@ -23,7 +23,7 @@ pub(crate) struct Visited {
     len: usize,
     /// With more than so many, looking for a place takes long.
     room: usize,
-    /// The last of each place that were asked for.
+    /// The last of each place that were inserted.
     recent: Box<[u64]>,
 }
 
@@ -49,21 +49,23 @@ impl Visited {
         self.places.iter().copied().filter(|word| *word != 0)
     }
 
-    /// Asks for a fingerprint. Nothing is the answer if it was asked for a moment ago: whoever asks inserts it.
-    pub(crate) fn ask(&mut self, fingerprint: u64) -> Option<Asked> {
+    /// Whether a fingerprint may be a new one. Its place is then on its way from memory, and whoever does something else before
+    /// he inserts it does not wait.
+    #[inline]
+    pub(crate) fn ask(&self, fingerprint: u64) -> bool {
         let word = fingerprint.max(1);
-        #[allow(clippy::cast_possible_truncation)] // it is below the number of places
-        let recent = &mut self.recent[word as usize % RECENT];
-        let is_recent = std::mem::replace(recent, word) == word;
-        if is_recent {
-            return None;
+        let may_be_new = self.recent[among_recent(word)] != word;
+        if may_be_new {
+            prefetch_index(&self.places, nearest(&self.places, word));
         }
-        prefetch_index(&self.places, nearest(&self.places, word));
-        Some(Asked(word))
+        may_be_new
     }
 
-    /// Adds a fingerprint that was asked for. Returns whether it is a new one.
-    pub(crate) fn insert(&mut self, Asked(word): Asked) -> bool {
+    /// Adds a fingerprint. Returns whether it is a new one.
+    #[inline]
+    pub(crate) fn insert(&mut self, fingerprint: u64) -> bool {
+        let word = fingerprint.max(1);
+        self.recent[among_recent(word)] = word;
         if !place(&mut self.places, word) {
             return false;
         }
@@ -83,9 +85,11 @@ impl Visited {
     }
 }
 
-/// What was asked for and is on its way from memory. Whoever does something else before he inserts it does not wait.
-#[must_use = "what is asked for and not inserted is never met"]
-pub(crate) struct Asked(u64);
+#[inline]
+#[allow(clippy::cast_possible_truncation)] // only its low bits are used
+fn among_recent(word: u64) -> usize {
+    word as usize % RECENT
+}
 
 /// Two of three are taken at most.
 fn places_for(room: usize) -> usize {
@@ -136,7 +140,7 @@ mod tests {
         fn it_is_a_set_and_grows(fingerprints in fingerprints()) {
             let (mut visited, mut set) = (Visited::with_room_for(0), HashSet::new());
             for fingerprint in fingerprints {
-                let is_new = visited.ask(fingerprint).is_some_and(|asked| visited.insert(asked));
+                let is_new = visited.ask(fingerprint) && visited.insert(fingerprint);
                 prop_assert_eq!(is_new, set.insert(fingerprint));
                 prop_assert!(visited.contains(fingerprint));
                 let other = fingerprint.wrapping_add(7).max(1);
@@ -152,8 +156,7 @@ mod tests {
         let mut visited = Visited::with_room_for(2 * ROOM_MIN);
         let places = visited.places.len();
         for number in 1..=2 * ROOM_MIN as u64 {
-            let asked = visited.ask(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            assert!(asked.is_some_and(|asked| visited.insert(asked)));
+            assert!(visited.insert(number.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
         }
         assert_eq!(visited.places.len(), places);
     }

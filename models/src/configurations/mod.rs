@@ -58,6 +58,9 @@ pub enum Set {
 
 /// The number of the proposal by which convergence is shown to go on.
 pub const LAST_PROPOSAL: u8 = 15;
+/// A search that ends has judged [convergence](crate::converge) from every state, whatever its sample. That is for where it would
+/// not end, and for being quick to find what is broken, which the smaller sets are for.
+const DEEP_CONVERGE_EVERY: u64 = 1024;
 /// The most that a budget may be; the runs that judge convergence go on from there, and count what they do.
 const SPENT_MAX: u8 = 100;
 /// What it proposes.
@@ -337,6 +340,10 @@ pub fn all() -> Vec<Configuration> {
     all.extend(simulation::simulation());
     for configuration in &mut all {
         configuration.pinned = counts::reviewed(configuration.name);
+        if configuration.set == Set::Deep && configuration.converge_every > 1 && !configuration.one_stays_deaf
+        {
+            configuration.converge_every = DEEP_CONVERGE_EVERY;
+        }
     }
     all
 }

@@ -7,6 +7,7 @@ mod bounds;
 mod browser;
 mod bugs;
 mod convictions;
+mod cycles;
 mod difference;
 mod executions;
 mod explorer;

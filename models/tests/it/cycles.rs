@@ -1,0 +1,61 @@
+//! Members that keep each other busy for ever are noticed, though no state of theirs is wrong.
+
+use dkv::cluster::disk::FaithfulDisk;
+use dkv::cluster::links::FaithfulLinks;
+use dkv::cluster::{Policies, Shipped};
+use dkv::raft::Index;
+use dkv::{kv, raft, replica};
+use dkv_models::budgets::Budget;
+use dkv_models::check::{Verdict, check};
+use dkv_models::commands::Subject;
+use dkv_models::configurations::{Configuration, DiskSync, named};
+use dkv_models::local::{self, Event, Outcome};
+use dkv_models::properties::CONVERGENCE;
+use dkv_models::state::Member;
+
+/// A leader never backs up to the first entry. Whoever lacks that refuses, and is sent the same again at once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Stubborn;
+
+impl raft::Rules for Stubborn {
+    fn next_after(matched: Index) -> Index {
+        matched.max(Index(1)).next()
+    }
+}
+
+impl replica::Rules for Stubborn {}
+
+impl Policies for Stubborn {
+    type Rules = Stubborn;
+    type Disk = FaithfulDisk;
+    type Links = FaithfulLinks;
+}
+
+impl Subject for Stubborn {
+    type Store = kv::Shipped;
+
+    fn run(
+        world: &Configuration,
+        sync: DiskSync,
+        member: &mut Member<Self>,
+        event: &Event,
+        outcome: &mut Outcome<Self>,
+    ) {
+        local::run(world, sync, member, event, outcome);
+    }
+}
+
+#[test]
+fn an_endless_exchange_is_a_cycle_and_breaks_convergence() {
+    // A second leader, which has an entry that a follower lacks.
+    let quick =
+        named("quick-pre-vote").expect("it exists").with(Budget::Proposals, 1).expect("there is room");
+    let unjudged = Configuration { converge_every: 0, shows: &[], ..quick.clone() };
+    assert_eq!(check::<Shipped>(&unjudged, None).cycles, 0);
+    let report = check::<Stubborn>(&unjudged, None);
+    assert_eq!(report.verdict, Verdict::Holds, "no step breaks anything");
+    assert!(report.cycles > 0 && report.line().contains("cycles"), "{}", report.line());
+    let report = check::<Stubborn>(&quick, None);
+    let Verdict::Violated { broken, .. } = &report.verdict else { panic!("{}", report.line()) };
+    assert!(broken.property == CONVERGENCE && broken.detail.contains("messages never end"), "{broken}");
+}
