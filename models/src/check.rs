@@ -133,6 +133,9 @@ fn run<P: Subject>(
     let bytes = resident_bytes().zip(resident_before).map(|(after, before)| after.saturating_sub(before));
     let unseen = clusters.unseen();
     let verdict = match end {
+        Some((state, actions)) if let Some(last) = clusters.closes => {
+            endless(configuration, &state, actions, last)
+        }
         Some((state, actions)) if clusters.is_broken => violated(configuration, &state, actions),
         Some(_) => Verdict::Truncated,
         None if !unseen.is_empty() => Verdict::Vacuous(unseen),
@@ -156,7 +159,6 @@ fn run<P: Subject>(
         core_seconds,
         actions: Action::KINDS.into_iter().zip(clusters.actions).collect(),
         convergence: clusters.convergence,
-        cycles: clusters.cycles,
         memo: clusters.memo.sizes(),
         bytes,
         unspent: clusters.unspent.iter().map(|budget| budget.name()).collect(),
@@ -179,6 +181,12 @@ pub(crate) fn first_violation<P: Subject>(
     let founded = clusters.found();
     let (extent, end) = depth_first(&mut clusters, founded, &mut Visited::with_room_for(0));
     match end {
+        // No trace shows a cycle that a fair run leaves.
+        Some((state, _))
+            if clusters.closes.is_some() && converge::healed(&mut clusters.memo, &state).is_ok() =>
+        {
+            Err(Truncated)
+        }
         Some((_, actions)) if clusters.is_broken => Ok(Some((actions, extent.distinct_states))),
         Some(_) => Err(Truncated),
         None => Ok(None),
@@ -197,8 +205,6 @@ pub(crate) struct Clusters<'a, P: Subject> {
     represented: u64,
     /// Fair runs to judge convergence, and the most rounds that one took.
     convergence: (u64, u64),
-    /// Steps back onto the path, but for those that change nothing.
-    cycles: u64,
     /// What must be seen and was not yet.
     unseen: Vec<Witness>,
     /// Bounds that somebody changed, and of which nothing was used yet.
@@ -207,6 +213,8 @@ pub(crate) struct Clusters<'a, P: Subject> {
     spent_before: Counts,
     /// The state that the search ended at breaks something.
     is_broken: bool,
+    /// What leads from there back onto the path, if that is what is broken.
+    closes: Option<Action>,
 }
 
 impl<'a, P: Subject> Clusters<'a, P> {
@@ -224,11 +232,11 @@ impl<'a, P: Subject> Clusters<'a, P> {
             actions: [0; Action::KINDS.len()],
             represented: 0,
             convergence: (0, 0),
-            cycles: 0,
             unseen: configuration.shows.to_vec(),
             unspent: configuration.raised(),
             spent_before: Counts::default(),
             is_broken: false,
+            closes: None,
         }
     }
 
@@ -255,11 +263,6 @@ impl<'a, P: Subject> Clusters<'a, P> {
         if state.violated.is_some() || !converge::is_judged(state, number as u64) {
             return state.violated.is_none();
         }
-        self.converges(state)
-    }
-
-    /// Whether all become equal on a fair run from a state.
-    fn converges(&mut self, state: &State<P>) -> bool {
         let rounds = converge::healed(&mut self.memo, state);
         let (runs, most) = self.convergence;
         self.convergence = (runs + 1, most.max(rounds.as_ref().map_or(0, |rounds| u64::from(*rounds))));
@@ -311,14 +314,13 @@ impl<P: Subject> Space for Clusters<'_, P> {
         state.fingerprint()
     }
 
-    fn closes_a_cycle(&mut self, state: &State<P>, action: &Action) -> ControlFlow<()> {
+    fn closes_a_cycle(&mut self, _: &State<P>, action: &Action) -> ControlFlow<()> {
         // These spend a budget unless they change nothing, and no cycle spends any.
         if matches!(action, Action::Fire { .. } | Action::Compact { .. }) {
             return ControlFlow::Continue(());
         }
-        self.cycles += 1;
-        self.is_broken = self.configuration.converge_every != 0 && !self.converges(state);
-        if self.is_broken { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        (self.is_broken, self.closes) = (true, Some(*action));
+        ControlFlow::Break(())
     }
 }
 
@@ -336,6 +338,23 @@ fn violated<P: Subject>(configuration: &Configuration, state: &State<P>, actions
     let (configuration, property) = (configuration.clone(), broken.property.to_owned());
     let trace = Trace { configuration, bug: active(), property, actions };
     Verdict::Violated { broken, path, trace: Some(Box::new(trace)) }
+}
+
+/// What is said of a cycle, which `last` closes. It can be played again if a fair run gets into it too, since a trace ends with one.
+fn endless<P: Subject>(
+    configuration: &Configuration,
+    state: &State<P>,
+    actions: Vec<Action>,
+    last: Action,
+) -> Verdict {
+    let detail =
+        "members can keep each other busy for ever: the last step leads to an earlier state".to_owned();
+    let path = actions.iter().chain([&last]).map(Action::to_string).collect();
+    let trace = converge::healed(&mut Memo::new(Stepping::Plain), state).err().map(|broken| {
+        let (configuration, property) = (configuration.clone(), broken.property.to_owned());
+        Box::new(Trace { configuration, bug: active(), property, actions })
+    });
+    Verdict::Violated { broken: Broken { property: CONVERGENCE, detail }, path, trace }
 }
 
 /// Looks breadth first for the shortest way to break a property. One that a step breaks is looked for
@@ -370,29 +389,4 @@ fn explain<P: Subject>(configuration: &Configuration, state: &State<P>) -> Broke
     let asymmetric = || configuration.symmetry.then(|| symmetry::asymmetric("a step does something else"));
     let unknown = || Broken { property: HOLDS, detail: format!("in configuration {}", configuration.name) };
     rounds.err().or_else(asymmetric).unwrap_or_else(unknown)
-}
-
-#[cfg(test)]
-mod tests {
-    use dkv::raft::Timer;
-
-    use super::*;
-    use crate::bugs::{Bug, Injected};
-    use crate::configurations::named;
-
-    #[test]
-    fn convergence_is_judged_where_a_cycle_closes_unless_a_timer_was_idle() {
-        let (quick, pace) = (named("quick").expect("it exists"), Pace::default());
-        let closed = |bug, action| {
-            with_bug(bug, || {
-                let mut clusters = Clusters::<Injected>::new(&quick, Stepping::Memoised, None, &pace);
-                let state = clusters.found();
-                (clusters.closes_a_cycle(&state, &action).is_break(), clusters.is_broken, clusters.cycles)
-            })
-        };
-        let (stuck, sync) = (Some(Bug::AcknowledgementIgnored), Action::Sync { id: 0, count: 1 });
-        assert_eq!(closed(stuck, sync), (true, true, 1));
-        assert_eq!(closed(None, sync), (false, false, 1));
-        assert_eq!(closed(stuck, Action::Fire { id: 0, timer: Timer::Election }), (false, false, 0));
-    }
 }

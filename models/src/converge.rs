@@ -10,9 +10,9 @@
 //!
 //! **From every state.** Healing, starting, syncing, working and delivering cost no budget. So whatever they make of a state of an
 //! exhausted configuration is one too, and in whatever order they happen, they end in one that is healed and quiet, or go round a
-//! cycle. A [check](mod@crate::check) makes the run from each that is healed and quiet, and from each at which its search closes a
-//! cycle: that judges all states. It counts those cycles; with none, every order comes to rest. The runs from a sample of the other
-//! states are for what this leaves out: messages that multiply, so that no search ends, and the member that stays deaf.
+//! cycle. A [check](mod@crate::check) makes the run from each that is healed and quiet, and fails at any cycle: that judges all
+//! states. The runs from a sample of the others are for what this leaves out: messages that multiply, so that no search ends, and the
+//! member that stays deaf.
 //!
 //! **Nothing waits for a timer** while the first leader leads and nothing was ever lost: all are equal as soon as everything has
 //! arrived.

@@ -209,7 +209,6 @@ where
         core_seconds,
         actions,
         convergence: (0, 0),
-        cycles: 0,
         memo: Sizes::default(),
         bytes,
         unspent: Vec::new(),

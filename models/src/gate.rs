@@ -202,12 +202,16 @@ pub(crate) fn check(
         if !json {
             say(&report.line());
         }
-        if let Verdict::Violated { trace: Some(trace), .. } = &report.verdict
+        if let Verdict::Violated { trace, .. } = &report.verdict
             && let Some(folder) = save
         {
-            match trace.save(folder, report.name) {
-                Ok(path) => tell!("`{} replay {}` tells it step by step", program(), path.display()),
-                Err(error) => tell!("the path is not kept: {error}"),
+            match trace.as_ref().map(|trace| trace.save(folder, report.name)) {
+                Some(Ok(path)) => tell!("`{} replay {}` tells it step by step", program(), path.display()),
+                Some(Err(error)) => tell!("the path is not kept: {error}"),
+                None => tell!(
+                    "the path through {} is not kept: `replay` could not show what it breaks",
+                    report.name
+                ),
             }
         }
     });

@@ -59,7 +59,7 @@ enum Command {
         /// Stop a configuration after this many generated states, one for each transition; it is then truncated.
         #[arg(long, value_name = "COUNT", value_parser = names::count)]
         states_max: Option<NonZeroUsize>,
-        /// Keep the path to each violation in this folder, as CONFIG.trace, for `replay`.
+        /// Keep the path to each violation of the direct model in this folder, as CONFIG.trace, for `replay`.
         #[arg(long, value_name = "FOLDER")]
         save: Option<PathBuf>,
     },

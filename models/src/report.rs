@@ -65,9 +65,6 @@ pub struct Report {
     pub actions: Vec<(&'static str, u64)>,
     /// Fair runs that judged convergence, and the most rounds that one took.
     pub convergence: (u64, u64),
-    /// Steps back onto the path by which members keep each other busy. Where the direct model has none, every run without
-    /// clients, timers and faults comes to rest, from every state and in every order.
-    pub cycles: u64,
     /// What was remembered.
     pub memo: Sizes,
     /// By how much the process grew, where the system tells it. Of several runs in one process only the
@@ -134,14 +131,8 @@ impl Report {
             [_, ..] if self.is_exhausted() => format!("; never possible: {}", self.unspent.join(", ")),
             _ => String::new(),
         };
-        let cycles = match self.cycles {
-            1.. if self.is_exhausted() => {
-                format!("; cycles of members that keep each other busy: {}", self.cycles)
-            }
-            _ => String::new(),
-        };
         format!(
-            "{:<24} {:>10} {:>11} {:>6} {:>8.2} {:>8.2} {:>9}  {verdict}{unspent}{cycles}",
+            "{:<24} {:>10} {:>11} {:>6} {:>8.2} {:>8.2} {:>9}  {verdict}{unspent}",
             self.name,
             self.distinct_states,
             self.transitions,
@@ -191,7 +182,6 @@ impl Report {
             "actions": actions,
             "convergence_runs": self.convergence.0,
             "convergence_rounds_max": self.convergence.1,
-            "cycles": self.cycles,
             "bytes": self.bytes,
             "never_possible": self.unspent,
             "memo": {

@@ -113,7 +113,7 @@ pub struct Configuration {
     pub opening: Vec<Action>,
     /// What an exhausted run must have met.
     pub shows: &'static [Witness],
-    /// Convergence is judged from every healed and quiet state, and from one of this many others; 0 judges none.
+    /// Convergence is judged from every healed and quiet state, and from one of this many others; 0 makes no run.
     pub converge_every: u64,
     /// The distinct states and the transitions of an exhausted run, as they were last [reviewed](counts).
     pub pinned: Option<counts::Pinned>,

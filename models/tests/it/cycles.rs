@@ -12,6 +12,7 @@ use dkv_models::configurations::{Configuration, DiskSync, named};
 use dkv_models::local::{self, Event, Outcome};
 use dkv_models::properties::CONVERGENCE;
 use dkv_models::state::Member;
+use dkv_models::trace::End;
 
 /// A leader never backs up to the first entry. Whoever lacks that refuses, and is sent the same again at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,16 +47,18 @@ impl Subject for Stubborn {
 }
 
 #[test]
-fn an_endless_exchange_is_a_cycle_and_breaks_convergence() {
+fn an_endless_exchange_is_found_without_any_fair_run() {
     // A second leader, which has an entry that a follower lacks.
-    let quick =
+    let world =
         named("quick-pre-vote").expect("it exists").with(Budget::Proposals, 1).expect("there is room");
-    let unjudged = Configuration { converge_every: 0, shows: &[], ..quick.clone() };
-    assert_eq!(check::<Shipped>(&unjudged, None).cycles, 0);
-    let report = check::<Stubborn>(&unjudged, None);
-    assert_eq!(report.verdict, Verdict::Holds, "no step breaks anything");
-    assert!(report.cycles > 0 && report.line().contains("cycles"), "{}", report.line());
-    let report = check::<Stubborn>(&quick, None);
-    let Verdict::Violated { broken, .. } = &report.verdict else { panic!("{}", report.line()) };
-    assert!(broken.property == CONVERGENCE && broken.detail.contains("messages never end"), "{broken}");
+    let world = Configuration { converge_every: 0, ..world };
+    assert_eq!(check::<Shipped>(&world, None).verdict, Verdict::Holds);
+    let report = check::<Stubborn>(&world, None);
+    let Verdict::Violated { broken, path, trace: Some(trace) } = &report.verdict else {
+        panic!("{}", report.line())
+    };
+    assert_eq!((broken.property, report.status(), report.convergence.0), (CONVERGENCE, 1, 0));
+    assert!(path.last().is_some_and(|last| last.starts_with("deliver Append")), "{}", report.line());
+    let End::Broken(played) = trace.play::<Stubborn>().end else { panic!("{trace}") };
+    assert!(played.detail.contains("messages never end"), "{played}");
 }

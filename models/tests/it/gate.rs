@@ -41,7 +41,6 @@ fn quick_configurations_are_exhausted_with_their_pinned_counts() {
         assert_eq!(counts(&first), counts(&second), "{name}: two runs differ");
         assert_eq!(first.actions, second.actions, "{name}: two runs differ");
         assert_eq!(first.convergence, second.convergence, "{name}: two runs differ");
-        assert_eq!(first.cycles, 0, "{name}: members can keep each other busy for ever");
         if configuration.converge_every == 1 {
             let every = first.distinct_states as u64;
             assert_eq!(first.convergence.0, every, "{name}: convergence is judged from every state");
