@@ -267,7 +267,7 @@ pub(crate) fn step<P: Subject>(memo: &mut Memo<P>, state: &State<P>, action: Act
 }
 
 /// [`step`] in place of another state.
-#[inline]
+#[inline(always)]
 pub(crate) fn step_into<P: Subject>(
     memo: &mut Memo<P>,
     state: &State<P>,
@@ -279,19 +279,36 @@ pub(crate) fn step_into<P: Subject>(
 }
 
 /// Carries out one action on the copy of a state. What it breaks, a panic too, is in that afterwards.
-#[inline]
+#[inline(always)]
 pub(crate) fn go_on<P: Subject>(memo: &mut Memo<P>, state: &State<P>, action: Action, next: &mut State<P>) {
-    if let Err(broken) = act(memo, state.configuration.sync, next, action) {
-        if broken.property == NO_PANIC {
-            // What a panic leaves behind is no state of anything.
-            next.clone_from(state);
-        }
-        next.violated = Some(Arc::new(broken));
+    if let Err(broken) = carry_out(memo, state.configuration.sync, next, action) {
+        note_broken(state, broken, next);
     }
+}
+
+/// The step from `state` to `next` has broken something.
+#[cold]
+fn note_broken<P: Subject>(state: &State<P>, broken: Broken, next: &mut State<P>) {
+    if broken.property == NO_PANIC {
+        // What a panic leaves behind is no state of anything.
+        next.clone_from(state);
+    }
+    next.violated = Some(Arc::new(broken));
 }
 
 /// Carries out one action on a state.
 pub(crate) fn act<P: Subject>(
+    memo: &mut Memo<P>,
+    sync: DiskSync,
+    state: &mut State<P>,
+    action: Action,
+) -> Result<(), Broken> {
+    carry_out(memo, sync, state, action)
+}
+
+/// [`act`], for the one caller that cannot afford a call.
+#[inline(always)]
+fn carry_out<P: Subject>(
     memo: &mut Memo<P>,
     sync: DiskSync,
     state: &mut State<P>,

@@ -70,11 +70,11 @@ impl<P: Subject> Clone for Parts<P> {
     }
 
     /// In place: a search makes a state of another for each step.
-    #[inline]
+    #[inline(always)]
     fn clone_from(&mut self, source: &Parts<P>) {
         match (self, source) {
-            (Parts::Interned(row), Parts::Interned(source)) => *row = *source,
-            (parts, source) => *parts = source.clone(),
+            (Parts::Interned(row), Parts::Interned(source)) => row.copy_from(source),
+            (parts, source) => parts.replace_by(source),
         }
     }
 }
@@ -91,6 +91,19 @@ impl<P: Subject> Row<P> {
         let mut row = Row { sum, busy: LinkSet::NONE, scene, members: [None; MEMBERS_MAX], links };
         members.iter().enumerate().for_each(|(id, member)| row.place(id, *member));
         row
+    }
+
+    /// Becomes equal to another row. Links that are idle in both need no copy, and the rest of a row of three members is short
+    /// enough to be copied without a call.
+    #[inline(always)]
+    fn copy_from(&mut self, source: &Row<P>) {
+        const OF_THREE: usize = 3 * 2;
+        let Row { sum, busy, scene, members, links } = source;
+        if (self.busy.0 | busy.0) >> OF_THREE != 0 {
+            self.links[OF_THREE..].copy_from_slice(&links[OF_THREE..]);
+        }
+        self.links[..OF_THREE].copy_from_slice(&links[..OF_THREE]);
+        (self.sum, self.busy, self.scene, self.members) = (*sum, *busy, *scene, *members);
     }
 
     /// What a place adds to the sum is another hash from now on.
@@ -191,6 +204,12 @@ impl<P: Subject> Owned<P> {
 const REMEMBERED: &str = "only what is interned is remembered";
 
 impl<P: Subject> Parts<P> {
+    #[cold] // no search that is to be fast has parts of its own
+    #[inline(never)]
+    fn replace_by(&mut self, source: &Parts<P>) {
+        *self = source.clone();
+    }
+
     /// The hash of all of them.
     #[inline]
     pub(crate) fn content_hash(&self) -> u64 {

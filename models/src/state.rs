@@ -230,7 +230,7 @@ impl<P: Subject> Clone for State<P> {
     }
 
     /// In place: a search makes a state of another for each step.
-    #[inline]
+    #[inline(always)]
     fn clone_from(&mut self, source: &State<P>) {
         let State { configuration, count, cut, parts, spent, promises, violated } = source;
         self.configuration = configuration;
