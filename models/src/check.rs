@@ -49,7 +49,7 @@ pub enum Order {
     SmallestFirst,
 }
 
-/// A transition of a layer, in which nothing is remembered, takes about as long as so many of a configuration.
+/// A transition of a layer takes about as long as so many of a configuration.
 const LAYER_COST: usize = 20;
 
 /// Checks configurations and layers side by side, so many at a time. Each report is handed on

@@ -25,6 +25,16 @@ impl<T: Hash> From<T> for Hashed<T> {
     }
 }
 
+impl<T: Clone + Hash> Hashed<T> {
+    /// A copy, to which this is done where it will stay.
+    #[must_use]
+    pub fn changed(&self, change: impl FnOnce(&mut T)) -> Hashed<T> {
+        let mut value = Arc::clone(&self.value);
+        change(Arc::make_mut(&mut value));
+        Hashed { hash: content_hash(&value), value }
+    }
+}
+
 impl<T> Deref for Hashed<T> {
     type Target = T;
     fn deref(&self) -> &T {

@@ -127,7 +127,9 @@ impl Layer {
         let Bound::Actors(proposals, partitions, elections, heartbeats) = self.bounds else {
             panic!("{} is not of the actor model", self.name)
         };
-        Actors::new(3, Limits::default(), budgets(proposals, partitions, elections, heartbeats))
+        let actors = Actors::new(3, Limits::default(), budgets(proposals, partitions, elections, heartbeats));
+        // The others stay a check on everything that remembers (decision 0016).
+        if self.set == Set::Deep { actors.remembering() } else { actors }
     }
 
     /// Visits every reachable state. `states_max` bounds the states that are generated, as for

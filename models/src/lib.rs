@@ -110,6 +110,7 @@ pub mod promises;
 pub mod properties;
 pub mod recorded;
 pub mod refinement;
+mod remembered;
 pub mod report;
 pub mod requests;
 mod search;

@@ -29,6 +29,7 @@ use stateright::{Model, Property};
 use crate::exhaust::{Counters, Explored};
 use crate::guard::guarded;
 use crate::meaning::Meaning;
+use crate::remembered::Remembered;
 
 /// A session that two entries do not name is over with the next.
 const TTL_ENTRIES: u64 = 2;
@@ -283,10 +284,10 @@ where
 
     /// Tells the next command, asks what has become of it, and restores the store from its snapshot: an empty one, and one that
     /// lacks only this command.
-    fn judge(&mut self, line: &Line, questions: &Line) -> Result<(), String> {
+    fn judge(&mut self, line: &Line, sequences: &Sequences) -> Result<(), String> {
         let behind = self.store.clone();
         self.tell(line)?;
-        self.clone().tell(questions)?;
+        sequences.answered.of(self, || self.clone().tell(&sequences.questions))?;
         let noted = self.store.members();
         if !noted.iter().eq(self.meaning.notes().iter().map(|(member, note)| (*member, note))) {
             return Err(format!("{noted:?} is noted, and {:?} was said", self.meaning.notes()));
@@ -312,6 +313,8 @@ pub struct Sequences {
     length: u64,
     commands: Vec<Line>,
     questions: Line,
+    /// Whether a store answers them as it should. Many sequences lead to one store.
+    answered: Remembered<Result<(), String>>,
     counters: Counters,
 }
 
@@ -321,8 +324,8 @@ impl Sequences {
     pub fn new(length: u8) -> Sequences {
         let mut commands: Vec<Line> = commands().into_iter().map(Line::new).collect();
         commands.push(Line::passed_over());
-        let questions = Line::new(questions());
-        Sequences { length: u64::from(length), commands, questions, counters: Counters::default() }
+        let (questions, answered) = (Line::new(questions()), Remembered::everything());
+        Sequences { length: u64::from(length), commands, questions, answered, counters: Counters::default() }
     }
 }
 
@@ -344,7 +347,7 @@ impl Model for Sequences {
 
     fn next_state(&self, told: &Told, action: usize) -> Option<Told> {
         let mut next = told.clone();
-        let verdict = guarded(|| next.judge(&self.commands[action], &self.questions));
+        let verdict = guarded(|| next.judge(&self.commands[action], self));
         next.wrong = verdict.and_then(|verdict| verdict).err();
         self.counters.count(0);
         Some(next)
@@ -387,15 +390,14 @@ mod tests {
             || length > 0
                 && sequences.commands.iter().any(|line| {
                     let mut next = told.clone();
-                    next.wrong = next.judge(line, &sequences.questions).err();
+                    next.wrong = next.judge(line, sequences).err();
                     is_convicted(&next, sequences, length - 1)
                 })
     }
 
     #[test]
     fn sequences_of_two_commands_convict_wrong_stores() {
-        let sequences = Sequences::new(2);
-        let convicted = |bug| with_bug(bug, || is_convicted(&Told::begin(), &sequences, 2));
+        let convicted = |bug| with_bug(bug, || is_convicted(&Told::begin(), &Sequences::new(2), 2));
         assert!(!convicted(None));
         let bugs = [
             Bug::RetriesApplied,

@@ -9,23 +9,22 @@
 //! Every transition is [observed](crate::refinement) on the abstract cluster, which is part of the state too: a
 //! step that it does not have leads to a state that says so and has no successors.
 //!
-//! Nothing here is memoised: every transition runs the shipped code and is observed. That is the point, since the
-//! [direct model](crate::model) looks its steps up, and a test compares the two. Only what a step leaves alone is
-//! [not hashed again](crate::hashed).
+//! Every transition runs the shipped code and is observed. That is the point, since the [direct model](crate::model)
+//! looks its steps up, and a test compares the two. Only what a step leaves alone is [not hashed again](crate::hashed). The
+//! longest run is [told to remember](Actors::remembering) what it has computed.
 //!
 //! Left out: crashes and disks (an actor's storage and messages leave it together, so nothing can come between
 //! them), one-way cuts, answers to clients, reads, changes of members; the direct model has those.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use dkv::raft::{Configuration as Members, Durable, Entry, Limits, NodeId, Payload, Raft, RequestId, Timer};
 use dkv::replica::{self, Effects, Input, Replica, Request, Rules, SnapshotPolicy};
 use stateright::actor::{
-    Actor, ActorModel, ActorModelAction, ActorModelState, Id, Network, Out, model_timeout,
+    self, Actor, ActorModel, ActorModelAction, ActorModelState, Id, Network, Out, model_timeout,
 };
 use stateright::{Model, Path, Property};
 
@@ -35,6 +34,7 @@ use crate::exhaust::{Counters, Explored};
 use crate::guard::guarded;
 use crate::hashed::Hashed;
 use crate::refinement::{Shown, observe};
+use crate::remembered::Remembered;
 use crate::spec;
 
 mod display;
@@ -43,6 +43,7 @@ type Command = u8;
 type Response = u8;
 type Packet = replica::Packet<Command, Response>;
 type Moved = ActorModelAction<Hashed<Packet>, Timer, Command>;
+type Abstract = Hashed<spec::Cluster<Entry<Command>>>;
 
 /// How often something may happen in one run, beside packets that arrive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,22 +57,58 @@ pub struct Budgets {
 }
 
 /// A replica that ships, whose disk and state machine take no time.
-#[derive(Clone, Debug)]
-pub struct Member<R> {
+pub struct Member<R: Rules> {
     founding: Members,
     limits: Limits,
-    rules: PhantomData<R>,
+    steps: Remembered<Arc<Step<R>>>,
+}
+
+/// What happens to a member.
+#[derive(Hash)]
+enum Event {
+    Packet(Hashed<Packet>),
+    Timeout(Timer),
+    /// A client proposes a command, under a request of its number.
+    Propose(Command),
+}
+
+/// What becomes of a member, and what it does.
+struct Step<R: Rules> {
+    replica: Hashed<Replica<Command, Response, R>>,
+    out: Out<Member<R>>,
 }
 
 impl<R: Rules> Member<R> {
-    fn step(state: &mut Cow<<Self as Actor>::State>, input: Input<Command, Response>, out: &mut Out<Self>) {
-        let (mut replica, mut reports) = (Replica::clone(state), VecDeque::new());
-        let mut first = Some(input);
-        while let Some(input) = first.take().or_else(|| reports.pop_front()) {
-            let effects = replica.step(input);
-            Self::carry_out(&replica, effects, &mut reports, out);
+    /// The member takes a step, or does again what it did then.
+    fn take(&self, state: &mut Cow<<Self as Actor>::State>, event: &Event, out: &mut Out<Self>) {
+        let step = self.steps.of(&(&*state, event), || Arc::new(Self::step(state, event)));
+        for command in step.out.iter() {
+            match command {
+                actor::Command::Send(to, packet) => out.send(*to, packet.clone()),
+                actor::Command::SetTimer(timer, _) => out.set_timer(*timer, model_timeout()),
+                actor::Command::CancelTimer(timer) => out.cancel_timer(*timer),
+                _ => unreachable!("a member neither chooses nor saves"),
+            }
         }
-        *state = Cow::Owned(replica.into());
+        *state = Cow::Owned(step.replica.clone());
+    }
+
+    fn step(before: &<Self as Actor>::State, event: &Event) -> Step<R> {
+        let mut first = Some(match event {
+            Event::Packet(packet) => Input::Packet(Packet::clone(packet)),
+            Event::Timeout(timer) => Input::Timeout(*timer),
+            Event::Propose(command) => {
+                Input::Request(Request::Propose(vec![(RequestId(u64::from(*command)), *command)]))
+            }
+        });
+        let (mut reports, mut out) = (VecDeque::new(), Out::new());
+        let replica = before.changed(|replica| {
+            while let Some(input) = first.take().or_else(|| reports.pop_front()) {
+                let effects = replica.step(input);
+                Self::carry_out(replica, effects, &mut reports, &mut out);
+            }
+        });
+        Step { replica, out }
     }
 
     fn carry_out(
@@ -119,17 +156,15 @@ impl<R: Rules> Actor for Member<R> {
     }
 
     fn on_msg(&self, _: Id, state: &mut Cow<Self::State>, _: Id, packet: Self::Msg, out: &mut Out<Self>) {
-        Self::step(state, Input::Packet(Packet::clone(&packet)), out);
+        self.take(state, &Event::Packet(packet), out);
     }
 
     fn on_timeout(&self, _: Id, state: &mut Cow<Self::State>, timer: &Timer, out: &mut Out<Self>) {
-        Self::step(state, Input::Timeout(*timer), out);
+        self.take(state, &Event::Timeout(*timer), out);
     }
 
-    /// A client proposes a command, under a request of its number.
     fn on_random(&self, _: Id, state: &mut Cow<Self::State>, command: &Command, out: &mut Out<Self>) {
-        let propose = Request::Propose(vec![(RequestId(u64::from(*command)), *command)]);
-        Self::step(state, Input::Request(propose), out);
+        self.take(state, &Event::Propose(*command), out);
     }
 }
 
@@ -141,7 +176,7 @@ fn id_of(id: NodeId) -> Id {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ghost {
     /// The abstract cluster, with the cuts, which are the real ones as well.
-    pub cluster: Hashed<spec::Cluster<Entry<Command>>>,
+    pub cluster: Abstract,
     /// What is spent of the budgets.
     pub spent: Budgets,
     /// The property that the step into this state broke, and how. Such a state has no successors.
@@ -198,6 +233,10 @@ impl Action {
 pub struct Actors<R: Rules = Raft> {
     inner: ActorModel<Member<R>, (), Ghost>,
     budgets: Budgets,
+    /// The abstract cluster after a member's step, unless that stutters; or why it cannot follow.
+    observed: Remembered<Result<Option<Abstract>, Arc<str>>>,
+    /// The abstract cluster after a partition or a heal.
+    relinked: Remembered<Abstract>,
     counters: Counters,
     bug: Option<Bug>,
 }
@@ -212,12 +251,21 @@ impl<R: Rules> Actors<R> {
     #[must_use]
     pub fn new(members: usize, limits: Limits, budgets: Budgets) -> Actors<R> {
         let founding = Members::of_voters((0..members as u64).map(NodeId));
-        let member = Member { founding, limits, rules: PhantomData };
+        let member = |_| Member { founding: founding.clone(), limits, steps: Remembered::default() };
         let ghost =
             Ghost { cluster: spec::Cluster::new(members).into(), spent: Budgets::default(), violated: None };
-        let inner =
-            ActorModel::new((), ghost).actors(vec![member; members]).init_network(Network::new_ordered([]));
-        Actors { inner, budgets, counters: Counters::default(), bug: bugs::active() }
+        let inner = ActorModel::new((), ghost)
+            .actors((0..members).map(member))
+            .init_network(Network::new_ordered([]));
+        let (observed, relinked) = Default::default();
+        Actors { inner, budgets, observed, relinked, counters: Counters::default(), bug: bugs::active() }
+    }
+
+    /// The same model, in which each distinct step of a member or of the abstract cluster is computed once.
+    #[must_use]
+    pub fn remembering(mut self) -> Actors<R> {
+        self.inner.actors.iter_mut().for_each(|member| member.steps = Remembered::everything());
+        Actors { observed: Remembered::everything(), relinked: Remembered::everything(), ..self }
     }
 
     fn members(&self) -> usize {
@@ -250,15 +298,20 @@ impl<R: Rules> Actors<R> {
     }
 
     fn act(&self, state: &State<R>, action: Action) -> Option<State<R>> {
-        let change = match action {
+        let cut_off = match action {
             Action::Move(moved) => return self.make(state, &moved),
-            Action::Partition(id) => spec::Action::Cut(self.around(id).collect()),
-            Action::Heal => spec::Action::Restore(state.history.cluster.cuts.clone()),
+            Action::Partition(id) => Some(id),
+            Action::Heal => None,
         };
-        let (mut next, mut cluster) = (state.clone(), spec::Cluster::clone(&state.history.cluster));
-        next.history.spent.partitions += u8::from(matches!(change, spec::Action::Cut(_)));
-        cluster.step(change).expect("links may always fail and work again");
-        next.history.cluster = cluster.into();
+        let (mut next, before) = (state.clone(), &state.history.cluster);
+        next.history.spent.partitions += u8::from(cut_off.is_some());
+        next.history.cluster = self.relinked.of(&(before, cut_off), || {
+            let change = match cut_off {
+                Some(id) => spec::Action::Cut(self.around(id).collect()),
+                None => spec::Action::Restore(before.cuts.clone()),
+            };
+            before.changed(|cluster| cluster.step(change).expect("links may always fail and work again"))
+        });
         self.lose_cut(&mut next);
         Some(next)
     }
@@ -281,12 +334,16 @@ impl<R: Rules> Actors<R> {
             _ => unreachable!("nothing crashes here"),
         };
         let at = usize::from(at);
-        let before = &cluster.replicas[&at];
-        let shown = Shown::by_node(next.0.actor_states[at].node(), before.prefix + before.tail.len());
-        match observe(cluster, at, shown) {
+        let member = &next.0.actor_states[at];
+        let observed = self.observed.of(&(&*cluster, member), || {
+            let before = &cluster.replicas[&at];
+            let shown = Shown::by_node(member.node(), before.prefix + before.tail.len());
+            Ok(observe(cluster, at, shown)?.map(|(_, after)| after.into()))
+        });
+        match observed {
             Ok(None) => {}
-            Ok(Some((_, after))) => *cluster = after.into(),
-            Err(detail) => *violated = Some((REFINES, detail.into())),
+            Ok(Some(after)) => *cluster = after,
+            Err(detail) => *violated = Some((REFINES, detail)),
         }
         Some(next)
     }
@@ -318,7 +375,7 @@ impl<R: Rules + Send + Sync + 'static> Model for Actors<R> {
         if violated.is_some() {
             return;
         }
-        let mut offered = Vec::with_capacity(self.members() * (self.members() + Timer::ALL.len()));
+        let mut offered = Vec::with_capacity(self.members() * Timer::ALL.len());
         self.inner.actions(state, &mut offered);
         actions.extend(offered.into_iter().filter(|moved| self.allows(state, moved)).map(Action::Move));
         for (id, member) in state.actor_states.iter().enumerate() {

@@ -89,6 +89,17 @@ fn a_bug_takes_a_step_that_the_abstract_cluster_does_not_have() {
 }
 
 #[test]
+fn what_is_remembered_changes_no_count_and_no_verdict() {
+    for bug in FOUND.iter().map(|(bug, ..)| Some(*bug)).chain([None]) {
+        let make = || Actors::<Injected>::new(3, Limits::default(), budgets(1, 1, 1, 0));
+        let computed = with_bug(bug, || exhaust("actors", None, make));
+        let remembered = with_bug(bug, || exhaust("actors", None, || make().remembering()));
+        assert_eq!(counts(&remembered), counts(&computed), "{bug:?}");
+        assert_eq!((remembered.actions, remembered.verdict), (computed.actions, computed.verdict), "{bug:?}");
+    }
+}
+
+#[test]
 fn without_a_bug_the_same_rules_explore_the_same_states() {
     let injected =
         exhaust("actors", None, || Actors::<Injected>::new(3, Limits::default(), budgets(1, 1, 1, 0)));
