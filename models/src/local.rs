@@ -293,8 +293,8 @@ impl<P: Subject> Running<'_, '_, P> {
             let disk = self.executor.disk().synced();
             check_step(&before.vitals, replica.node())?;
             before.judge(replica, effects)?;
-            effects.messages.iter().try_for_each(|left| leaves_only_durable(left, disk))?;
-            applies_only_durable(id, replica.node().term(), effects.apply, disk)
+            effects.messages.iter().try_for_each(|left| leaves_only_durable(replica.node(), left, disk))?;
+            applies_only_durable(replica.node(), effects.apply, disk)
         };
         if let Err(violation) = judge()
             && self.outcome.verdict.is_ok()

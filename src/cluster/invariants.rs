@@ -330,7 +330,11 @@ fn configuration_of<C>(entry: &Entry<C>) -> Option<&Arc<Configuration>> {
 ///
 /// # Errors
 /// The violation.
-pub fn leaves_only_durable<C: Command>(envelope: &Envelope<C>, disk: &Durable<C>) -> Verdict {
+pub fn leaves_only_durable<C: Command, R: Rules>(
+    node: &Node<C, R>,
+    envelope: &Envelope<C>,
+    disk: &Durable<C>,
+) -> Verdict {
     let Envelope { from, to, term, message } = envelope;
     let sworn = disk.hard_state;
     ensure(*term <= sworn.term, Invariant::TermMonotonic, || {
@@ -354,24 +358,40 @@ pub fn leaves_only_durable<C: Command>(envelope: &Envelope<C>, disk: &Durable<C>
     };
     ensure(vouched <= disk.last().index, Invariant::CommittedOnQuorum, || {
         format!("{from} vouches for {vouched}, and its disk ends at {}", disk.last())
+    })?;
+    // A later leader may have replaced what was vouched for while the message waited.
+    ensure(*term < node.term() || is_written(node, vouched, disk), Invariant::CommittedOnQuorum, || {
+        format!("{from} vouches for {vouched}, and its disk has another entry there")
     })
 }
 
-/// Nothing is applied that a crash could take back: a store is never ahead of its own log, nor of the `term` in which its
+/// Whether a node's disk has the entry that its log has at an index, if that has one. A disk that is long enough may still hold what
+/// was replaced.
+fn is_written<C: Command, R: Rules>(node: &Node<C, R>, index: Index, disk: &Durable<C>) -> bool {
+    node.log().id_at(index).is_none_or(|entry| disk.covers(entry))
+}
+
+/// Nothing is applied that a crash could take back: a store is never ahead of its own log, nor of the term in which its
 /// entries are known to be committed (`state_machine_safety` across a restart).
 ///
 /// # Errors
 /// The violation.
-pub fn applies_only_durable<C: Command>(
-    id: NodeId,
-    term: Term,
+pub fn applies_only_durable<C: Command, R: Rules>(
+    node: &Node<C, R>,
     apply: Committed,
     disk: &Durable<C>,
 ) -> Verdict {
-    ensure(apply.is_empty() || apply.to <= disk.last().index, Invariant::StateMachineSafety, || {
+    if apply.is_empty() {
+        return Ok(());
+    }
+    let (id, term) = (node.id(), node.term());
+    ensure(apply.to <= disk.last().index, Invariant::StateMachineSafety, || {
         format!("{id} applies up to {}, and its disk ends at {}", apply.to, disk.last())
     })?;
-    ensure(apply.is_empty() || term <= disk.hard_state.term, Invariant::StateMachineSafety, || {
+    ensure(is_written(node, apply.to, disk), Invariant::StateMachineSafety, || {
+        format!("{id} applies up to {}, and its disk has another entry there", apply.to)
+    })?;
+    ensure(term <= disk.hard_state.term, Invariant::StateMachineSafety, || {
         format!("{id} applies in term {term}, and its disk is in term {}", disk.hard_state.term)
     })
 }
@@ -420,6 +440,36 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::Limits;
+
+    #[test]
+    fn a_disk_that_still_has_what_was_replaced_is_not_enough() {
+        let (leader, follower) = (NodeId(0), NodeId(1));
+        let disk_with = |term| Durable::<u8> {
+            hard_state: HardState { term: Term(3), voted_for: None },
+            entries: [Entry { id: EntryId::new(Term(term), Index(1)), payload: Payload::Noop }].into(),
+            ..Durable::genesis(leader, Configuration::of_voters([leader, follower]))
+        };
+        let (replaced, written) = (disk_with(1), disk_with(2));
+        let (node, _) = Node::<u8>::restore(follower, Limits::default(), &written, Index::ZERO);
+        let broken = |verdict: Verdict| verdict.err().map(|violation| violation.invariant);
+
+        let apply = Committed { after: Index::ZERO, to: Index(1) };
+        assert_eq!(broken(applies_only_durable(&node, apply, &written)), None);
+        assert_eq!(
+            broken(applies_only_durable(&node, apply, &replaced)),
+            Some(Invariant::StateMachineSafety)
+        );
+
+        let vouches = |term, disk| {
+            let message = Message::AppendAccepted { matched: Index(1) };
+            let envelope = Envelope { from: follower, to: leader, term: Term(term), message };
+            broken(leaves_only_durable(&node, &envelope, disk))
+        };
+        assert_eq!(vouches(3, &written), None);
+        assert_eq!(vouches(3, &replaced), Some(Invariant::CommittedOnQuorum));
+        assert_eq!(vouches(1, &replaced), None, "it was true when it was said");
+    }
 
     #[test]
     fn a_request_that_takes_effect_twice_is_told() {

@@ -320,8 +320,10 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
             });
         let disk = members[&id].disk.synced();
         let verdict = verdict
-            .and_then(|()| effects.messages.iter().try_for_each(|left| leaves_only_durable(left, disk)))
-            .and_then(|()| applies_only_durable(id, replica.node().term(), effects.apply, disk))
+            .and_then(|()| {
+                effects.messages.iter().try_for_each(|left| leaves_only_durable(replica.node(), left, disk))
+            })
+            .and_then(|()| applies_only_durable(replica.node(), effects.apply, disk))
             .and_then(|()| before.judge(replica, effects));
         self.judge(verdict);
     }

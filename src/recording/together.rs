@@ -163,8 +163,8 @@ impl<R: Rules> Together<R> {
                 ledger.observe_step(Some(&before.vitals), replica.node(), appended, others, disks)?;
             }
         }
-        effects.messages.iter().try_for_each(|left| leaves_only_durable(left, disk))?;
-        applies_only_durable(id, replica.node().term(), effects.apply, disk)?;
+        effects.messages.iter().try_for_each(|left| leaves_only_durable(replica.node(), left, disk))?;
+        applies_only_durable(replica.node(), effects.apply, disk)?;
         before.judge(replica, effects)
     }
 
