@@ -26,7 +26,8 @@ impl<V: Clone> Remembered<V> {
         Remembered(Some(Mutex::default()))
     }
 
-    /// What `compute` returns, which must depend on nothing but `arguments`. If it panics, nothing is kept.
+    /// What `compute` returns, which must depend on nothing but `arguments`. It does on the [bug](crate::bugs) that is active, so a
+    /// model serves one bug or none. If it panics, nothing is kept.
     pub(crate) fn of(&self, arguments: &impl Hash, compute: impl FnOnce() -> V) -> V {
         let Some(results) = &self.0 else { return compute() };
         let key = content_hash(arguments);
