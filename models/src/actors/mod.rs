@@ -9,9 +9,9 @@
 //! Every transition is [observed](crate::refinement) on the abstract cluster, which is part of the state too: a
 //! step that it does not have leads to a state that says so and has no successors.
 //!
-//! Every transition runs the shipped code and is observed. That is the point, since the [direct model](crate::model)
-//! looks its steps up, and a test compares the two. Only what a step leaves alone is [not hashed again](crate::hashed). The
-//! longest run is [told to remember](Actors::remembering) what it has computed.
+//! Unless it is [told to remember](Actors::remembering), as the longest run is, every transition runs the shipped code anew. That
+//! is the point, since the [direct model](crate::model) looks its steps up, and a test compares the two. Only what a step leaves
+//! alone is [not hashed again](crate::hashed).
 //!
 //! Left out: crashes and disks (an actor's storage and messages leave it together, so nothing can come between
 //! them), one-way cuts, answers to clients, reads, changes of members; the direct model has those.
@@ -79,7 +79,7 @@ struct Step<R: Rules> {
 }
 
 impl<R: Rules> Member<R> {
-    /// The member takes a step, or does again what it did then.
+    /// The member takes a step. One that is remembered is not computed again.
     fn take(&self, state: &mut Cow<<Self as Actor>::State>, event: &Event, out: &mut Out<Self>) {
         let step = self.steps.of(&(&*state, event), || Arc::new(Self::step(state, event)));
         for command in step.out.iter() {
