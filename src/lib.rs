@@ -30,6 +30,8 @@ extern crate std;
 pub mod api;
 #[cfg(feature = "std")]
 pub mod cli;
+#[cfg(feature = "std")]
+mod client;
 pub mod cluster;
 pub mod codec;
 #[cfg(any(feature = "std", loom, shuttle, threads))]
@@ -43,3 +45,5 @@ pub mod replica;
 pub mod sim;
 #[cfg(feature = "std")]
 pub mod tls;
+#[cfg(feature = "std")]
+mod tools;

@@ -1,10 +1,8 @@
-//! The settings that say which certificates are shown and believed: of a member, under etcd's names, and of whoever asks one,
-//! under `etcdctl`'s.
+//! A member's TLS flags, under etcd's names.
 
 use std::path::PathBuf;
 
 use clap::ArgAction::Set;
-use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 use crate::tls::{Credentials, Files};
 
@@ -82,44 +80,5 @@ impl OfMember {
         let asks = peer_client_cert_auth || peer_cert_file.is_some();
         let files = files("peer-", peer_cert_file, peer_key_file, peer_trusted_ca_file, asks)?;
         files.map(|files| Credentials::read(files, &[])).transpose()
-    }
-}
-
-/// A client's.
-#[derive(clap::Args, Debug, Clone, Default)]
-pub(super) struct OfClient {
-    /// Whose certificates members have, in PEM; with it TLS is spoken with them
-    #[arg(long, value_name = "FILE")]
-    cacert: Option<PathBuf>,
-    /// The certificate to show them
-    #[arg(long = "cert", value_name = "FILE", requires_all = ["shown_key", "cacert"])]
-    shown: Option<PathBuf>,
-    /// The key of that
-    #[arg(long = "key", value_name = "FILE", requires = "shown")]
-    shown_key: Option<PathBuf>,
-}
-
-fn read(path: &PathBuf) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
-}
-
-impl OfClient {
-    /// What may be wrong if a member ends a connection without a word: that it asked for a certificate is found out too late to be
-    /// told.
-    pub(super) fn hint(&self) -> &str {
-        let shows_none = self.cacert.is_some() && self.shown.is_none();
-        if shows_none { "; perhaps a certificate is asked for: --cert and --key" } else { "" }
-    }
-
-    /// What TLS needs to know, if it is to be spoken.
-    pub(super) fn config(&self) -> Result<Option<ClientTlsConfig>, String> {
-        let Some(authorities) = &self.cacert else { return Ok(None) };
-        let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(authorities)?));
-        Ok(Some(match (&self.shown, &self.shown_key) {
-            (Some(certificate), Some(key)) => {
-                config.identity(Identity::from_pem(read(certificate)?, read(key)?))
-            }
-            _ => config,
-        }))
     }
 }

@@ -4,20 +4,23 @@
 
 mod bench;
 mod cert;
-mod client;
 mod credentials;
+mod del;
 mod demo;
 mod doctor;
-mod links;
+mod get;
 mod log;
 mod member;
+mod put;
 mod recover;
 mod replay;
+mod request;
 mod scenario;
 mod serve;
 mod settings;
 mod sim;
 mod snapshot;
+mod status;
 mod torture;
 mod txn;
 mod up;
@@ -59,15 +62,15 @@ enum Command {
     /// Do once more what a member recorded, and compare
     Replay(replay::Arguments),
     /// Set a key
-    Put(client::Put),
+    Put(put::Put),
     /// Print a key and its value
-    Get(client::Get),
+    Get(get::Get),
     /// Remove keys
-    Del(client::Keys),
+    Del(request::Keys),
     /// Compare keys, then do one thing or the other, all at once
     Txn(txn::Arguments),
     /// Ask members how they are
-    Status(client::Asking),
+    Status(request::Asking),
     /// See who takes part in a cluster, and change that while it runs
     Member(member::Arguments),
     /// Have another member lead
@@ -99,11 +102,11 @@ pub fn run() -> ExitCode {
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Replay(arguments) => replay::run(&arguments),
-        Command::Put(arguments) => client::put(&arguments),
-        Command::Get(arguments) => client::get(&arguments),
-        Command::Del(arguments) => client::del(&arguments),
+        Command::Put(arguments) => put::put(&arguments),
+        Command::Get(arguments) => get::get(&arguments),
+        Command::Del(arguments) => del::del(&arguments),
         Command::Txn(arguments) => txn::txn(&arguments),
-        Command::Status(arguments) => client::status(&arguments),
+        Command::Status(arguments) => status::status(&arguments),
         Command::Member(arguments) => member::member(&arguments),
         Command::MoveLeader(arguments) => member::move_leader(&arguments),
         Command::Bench(arguments) => bench::run(&arguments),

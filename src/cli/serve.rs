@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use tracing::Level;
 
-use super::{FAILED, USAGE, credentials, doctor, fail, log, print, settings};
+use super::{FAILED, USAGE, credentials, fail, log, print, settings};
 use crate::api::{self, Api, Port};
 use crate::node::Pace;
 use crate::node::disk::{Directory, Disk};
@@ -33,6 +33,9 @@ use crate::node::wal::SEGMENT_BYTES;
 use crate::raft::{NodeId, Raft};
 use crate::replica::{Rules, SnapshotPolicy};
 use crate::tls::Credentials;
+use crate::tools::doctor;
+pub(super) use crate::tools::up::DEFAULT_TOKEN;
+use crate::tools::up::SERVES;
 
 /// How many entries behind a snapshot stay in the log, for members that lag a little; as many as etcd keeps.
 const KEEP_ENTRIES: u64 = 5_000;
@@ -42,12 +45,6 @@ const LOG_BYTES: u64 = 64 << 20;
 
 /// As many connections wait to be taken, unless the system allows fewer.
 const WAITING_CONNECTIONS_MAX: u32 = 4096;
-
-/// The token of clusters that nobody gave another one.
-pub(super) const DEFAULT_TOKEN: &str = "dkv";
-
-/// What a member says, after its name, as soon as it does.
-pub(super) const SERVES: &str = "serves clients on";
 
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct Arguments {

@@ -6,17 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::time::Duration;
 
-use http::uri::PathAndQuery;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
-use tonic::transport::Channel;
-use tonic::{Request, Response, Status, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::Streaming;
 
-use super::client::{Endpoints, Reachable, TIMEOUT, ask, run as run_request};
+use super::request::run as run_request;
 use super::{FAILED, USAGE, fail, print, serve};
-use crate::api::messages::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse};
+use crate::api::messages::{SnapshotResponse, StatusRequest, StatusResponse};
+use crate::client::{Endpoints, Reachable, TIMEOUT, ask, stream};
 use crate::kv::{EngineError, KeyRange, View};
 use crate::node::SharedEngine;
 use crate::node::backup::{self, Backup};
@@ -150,15 +148,6 @@ async fn begin(members: &Endpoints) -> Result<(&String, Streaming<SnapshotRespon
             Err(_) => reachable.leave_out(address),
         }
     }
-}
-
-/// Has a member send a backup.
-pub(super) async fn stream(channel: Channel) -> Result<Streaming<SnapshotResponse>, Status> {
-    let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
-    client.ready().await.map_err(|error| Status::from_error(error.into()))?;
-    let codec: ProstCodec<SnapshotRequest, SnapshotResponse> = ProstCodec::default();
-    let method = PathAndQuery::from_static("/etcdserverpb.Maintenance/Snapshot");
-    client.server_streaming(Request::new(SnapshotRequest {}), method, codec).await.map(Response::into_inner)
 }
 
 fn verify(Verify { file, json }: &Verify) -> ExitCode {

@@ -19,12 +19,13 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use super::client::{Endpoints, ask, key_object, prefix_range, run};
+use super::request::{key_object, run};
 use super::{USAGE, fail};
 use crate::api::messages::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp,
     Response, TargetUnion, TxnRequest, TxnResponse,
 };
+use crate::client::{Endpoints, ask, prefix_range};
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Example: dkv txn if 'version(lock) = 0' then 'put lock me' else 'get lock'\n

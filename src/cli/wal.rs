@@ -13,14 +13,13 @@ use serde_json::{Value, json};
 use super::{FAILED, USAGE, fail, print};
 use crate::codec::from_bytes;
 use crate::kv::{self, KeyRange, Op};
-use crate::node::committed;
 use crate::node::damage::{Damage, Kind, REPLACE};
 use crate::node::disk::Directory;
 use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
-use crate::node::snapshots::Snapshots;
-use crate::node::wal::{self, Batch, OpenError, Summary};
-use crate::raft::{Bytes, Durable, Entry, EntryId, Index, Payload, Write};
+use crate::node::wal::{self, Batch, OpenError};
+use crate::raft::{Bytes, Entry, Index, Payload, Write};
+use crate::tools::inspect::{Content, look, read};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -54,15 +53,6 @@ struct Repair {
     /// Say what would be done, and do nothing
     #[arg(long)]
     dry_run: bool,
-}
-
-/// What a member's directory holds.
-pub(super) struct Content {
-    pub(super) member: Option<Record>,
-    pub(super) log: Summary,
-    pub(super) durable: Durable<Bytes>,
-    /// The last entry that is known to be committed.
-    pub(super) committed: EntryId,
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
@@ -124,37 +114,9 @@ fn refuse(Place { directory, json }: &Place, error: &OpenError) -> ExitCode {
     fail(status, &format_args!("{place}: {error}"))
 }
 
-/// Looks until the same is found twice, or nothing is wrong.
-pub(super) fn look<T>(mut read: impl FnMut() -> Result<T, OpenError>) -> Result<T, OpenError> {
-    let mut seen = None;
-    loop {
-        match read() {
-            Err(error) if seen.as_ref() != Some(&error.to_string()) => seen = Some(error.to_string()),
-            outcome => return outcome,
-        }
-    }
-}
-
 fn directory(path: &Path) -> Result<Directory, Ended> {
     let none = |error| Ended::Output(fail(USAGE, &format_args!("{}: {error}", path.display())));
     Directory::look_at(path).map_err(none)
-}
-
-pub(super) fn read(disk: &Directory) -> Result<Content, OpenError> {
-    let known = committed::Found::read(disk);
-    let (log, durable) = wal::inspect(disk, |_| ())?;
-    let known = known.in_log(log.log);
-    committed::is_reached(known, &durable, log.last_file(), log.end_bytes).map_err(|damage| {
-        // What it had is still there, in part.
-        let kind = if log.is_torn || log.is_cut { Kind::Altered } else { damage.kind };
-        OpenError::Damaged(Damage { kind, ..damage })
-    })?;
-    // Without the end of its log it names a snapshot that was replaced since.
-    if durable.snapshot.last.index > Index::ZERO {
-        Snapshots::new(disk).verify(&durable.snapshot)?;
-    }
-    let committed = durable.committed_up_to(known).last().map_or(durable.snapshot.last, |entry| entry.id);
-    Ok(Content { member: Record::read(disk)?, log, durable, committed })
 }
 
 fn verify(Place { directory: path, json }: &Place) -> Result<(), Ended> {

@@ -17,11 +17,38 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("recording", &["raft", "kv", "codec", "replica", "cluster"]),
     ("node", &["raft", "kv", "codec", "replica", "cluster", "recording", "handoff", "tls"]),
     ("api", &["raft", "kv", "codec", "replica", "node", "tls"]),
-    ("cli", &["raft", "kv", "codec", "replica", "cluster", "sim", "recording", "node", "api", "tls"]),
+    ("client", &["api", "tls"]),
+    ("tools", &["raft", "kv", "codec", "replica", "cluster", "sim", "node", "api", "tls", "client"]),
+    (
+        "cli",
+        &[
+            "raft",
+            "kv",
+            "codec",
+            "replica",
+            "cluster",
+            "sim",
+            "recording",
+            "node",
+            "api",
+            "tls",
+            "client",
+            "tools",
+        ],
+    ),
 ];
 
 /// What has clocks, files, sockets and threads, beside the program itself.
-const SHELL: &[&str] = &["src/cli/", "src/node/", "src/api/", "src/tls/", "src/main.rs", "src/lib.rs"];
+const SHELL: &[&str] = &[
+    "src/cli/",
+    "src/client/",
+    "src/tools/",
+    "src/node/",
+    "src/api/",
+    "src/tls/",
+    "src/main.rs",
+    "src/lib.rs",
+];
 
 /// The one file of the library that names locks and threads, and those who explore them.
 const SHARED_MEMORY: &str = "src/handoff/sync.rs";

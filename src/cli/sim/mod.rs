@@ -1,34 +1,19 @@
-//! `dkv sim`: seeded worlds by the thousand, each a cluster with clients in which everything goes wrong
-//! that may, and a failing one again, step by step.
-//!
-//! What a seed does is decided by [`sim`](crate::sim) alone. Here it is run: [`trial`] is one seed,
-//! [`campaign`] many of them on all cores, [`replay`] one in full view, [`logs`] some with the log of a server under
-//! them, [`bench`] the speed of it all.
+//! `dkv sim`: runs seeded simulations with fault injection, or replays one seed.
 
 mod bench;
-mod campaign;
-mod interrupt;
 mod logs;
-mod observed;
-mod progress;
 mod replay;
-mod scenario_file;
-mod seen;
-mod stopwatch;
-mod summary;
-mod trial;
-mod words;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
 
-use self::campaign::Campaign;
 use self::replay::Replay;
-use self::summary::Finding;
 use super::{FAILED, USAGE, fail, print};
 use crate::cluster::Shipped;
 use crate::sim::BriefSessions;
+use crate::tools::campaign::summary::{self, Finding};
+use crate::tools::campaign::{Campaign, interrupt, scenario_file};
 
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]

@@ -2,10 +2,6 @@
 
 use std::process::ExitCode;
 
-use super::campaign::Total;
-use super::observed::{Observed, Outcomes};
-use super::trial::{SLICE_STEPS, Trial};
-use super::{interrupt, summary, words};
 use crate::cli::{FAILED, fail, print};
 use crate::cluster::{Member, Policies, Shipped};
 use crate::kv;
@@ -13,6 +9,9 @@ use crate::raft::NodeId;
 use crate::replica::StateMachine;
 use crate::sim::BriefSessions;
 use crate::sim::world::StoreOf;
+use crate::tools::campaign::observed::{Observed, Outcomes};
+use crate::tools::campaign::trial::{SLICE_STEPS, Trial};
+use crate::tools::campaign::{Total, format, interrupt, summary};
 
 /// What is to be run again, and how much of it is shown.
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +65,7 @@ impl Replay {
             let (actions, lines) = trial.take_lines();
             for action in &actions {
                 told += 1;
-                output.push_str(&format!("#{told} {}\n", words::action(action)));
+                output.push_str(&format!("#{told} {}\n", format::action(action)));
             }
             output.push_str(&indented(&lines));
             if output.len() > OUTPUT_BYTES {

@@ -1,0 +1,46 @@
+//! Reads and verifies a data directory without writing to it, for `dkv wal` and `dkv doctor`.
+
+use crate::node::committed;
+use crate::node::damage::{Damage, Kind};
+use crate::node::disk::Directory;
+use crate::node::member::Record;
+use crate::node::snapshots::Snapshots;
+use crate::node::wal::{self, OpenError, Summary};
+use crate::raft::{Bytes, Durable, EntryId, Index};
+
+/// What a member's directory holds.
+pub(crate) struct Content {
+    pub(crate) member: Option<Record>,
+    pub(crate) log: Summary,
+    pub(crate) durable: Durable<Bytes>,
+    /// The last entry that is known to be committed.
+    pub(crate) committed: EntryId,
+}
+
+/// Looks until the same is found twice, or nothing is wrong.
+pub(crate) fn look<T>(mut read: impl FnMut() -> Result<T, OpenError>) -> Result<T, OpenError> {
+    let mut seen = None;
+    loop {
+        match read() {
+            Err(error) if seen.as_ref() != Some(&error.to_string()) => seen = Some(error.to_string()),
+            outcome => return outcome,
+        }
+    }
+}
+
+pub(crate) fn read(disk: &Directory) -> Result<Content, OpenError> {
+    let known = committed::Found::read(disk);
+    let (log, durable) = wal::inspect(disk, |_| ())?;
+    let known = known.in_log(log.log);
+    committed::is_reached(known, &durable, log.last_file(), log.end_bytes).map_err(|damage| {
+        // What it had is still there, in part.
+        let kind = if log.is_torn || log.is_cut { Kind::Altered } else { damage.kind };
+        OpenError::Damaged(Damage { kind, ..damage })
+    })?;
+    // Without the end of its log it names a snapshot that was replaced since.
+    if durable.snapshot.last.index > Index::ZERO {
+        Snapshots::new(disk).verify(&durable.snapshot)?;
+    }
+    let committed = durable.committed_up_to(known).last().map_or(durable.snapshot.last, |entry| entry.id);
+    Ok(Content { member: Record::read(disk)?, log, durable, committed })
+}

@@ -1,0 +1,12 @@
+//! The programs around the server: they start clusters, test them, measure them and diagnose them.
+//!
+//! `cli` parses the arguments, calls a tool and prints its result. No tool imports `cli`.
+
+pub(crate) mod bench;
+pub(crate) mod campaign;
+pub(crate) mod certificates;
+pub(crate) mod doctor;
+pub(crate) mod inspect;
+mod proxy;
+pub(crate) mod torture;
+pub(crate) mod up;

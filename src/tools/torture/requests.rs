@@ -1,0 +1,160 @@
+//! Operations as requests of etcd's API, and its answers back.
+//!
+//! What has a request of its own is asked by that: a put, a delete, each with what was there before, and a read. The rest
+//! are transactions. Every answer tells the revision of the store, so that the order of all changes is known.
+
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::api::messages::{
+    self, Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, Request, RequestOp, ResponseHeader, TargetUnion,
+    TxnRequest, TxnResponse,
+};
+use crate::client::{call, stream};
+use crate::raft::Bytes;
+use crate::sim::history::{Call, Doing, Found, Return, Step};
+
+/// What is answered to a request that has no effect and never will (`docs/operations.md`).
+const REFUSALS: [&str; 4] = [
+    "etcdserver: too many requests",
+    "etcdserver: mvcc: database space exceeded",
+    "etcdserver: no leader",
+    "etcdserver: leader changed",
+];
+
+/// A SHA-256.
+const HASH_BYTES: usize = 32;
+
+/// A member, by where it serves clients.
+pub(super) fn endpoint(place: &str) -> Endpoint {
+    Endpoint::from_shared(format!("http://{place}")).expect("it is an address of this machine")
+}
+
+/// Whether a request that failed like this has no effect. Of any other nobody knows.
+pub(super) fn is_refusal(status: &Status) -> bool {
+    REFUSALS.contains(&status.message())
+}
+
+fn found(kv: &KeyValue) -> Found {
+    Found {
+        value: Bytes::from(kv.value.as_slice()),
+        create_revision: kv.create_revision.cast_unsigned(),
+        mod_revision: kv.mod_revision.cast_unsigned(),
+        version: kv.version.cast_unsigned(),
+    }
+}
+
+fn revision(header: Option<ResponseHeader>) -> Option<u64> {
+    header.map(|header| header.revision.cast_unsigned())
+}
+
+fn range(key: &Bytes, serializable: bool) -> RangeRequest {
+    RangeRequest { key: key.to_vec(), serializable, ..RangeRequest::default() }
+}
+
+fn operation(request: Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+fn step(step: &Step) -> RequestOp {
+    operation(match step {
+        Step::Get(key) => Request::Range(range(key, false)),
+        Step::Put(key, value) => {
+            Request::Put(PutRequest { key: key.to_vec(), value: value.to_vec(), ..PutRequest::default() })
+        }
+        Step::Delete(key) => {
+            Request::DeleteRange(DeleteRangeRequest { key: key.to_vec(), ..DeleteRangeRequest::default() })
+        }
+    })
+}
+
+/// That a key has a value, or does not exist.
+fn compare((key, value): &(Bytes, Option<Bytes>)) -> Compare {
+    let (target, union) = match value {
+        Some(value) => (CompareTarget::Value, TargetUnion::Value(value.to_vec())),
+        None => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
+    };
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: target.into(),
+        key: key.to_vec(),
+        target_union: Some(union),
+        range_end: Vec::new(),
+    }
+}
+
+/// All keys, and the revision of the store. If it is `serializable`, they are as the member has them, which may be an earlier
+/// state.
+///
+/// # Errors
+/// The member does not answer.
+pub(super) async fn read_all(
+    channel: Channel,
+    serializable: bool,
+) -> Result<(u64, Vec<(Bytes, Found)>), Status> {
+    let everything =
+        RangeRequest { key: vec![0], range_end: vec![0], serializable, ..RangeRequest::default() };
+    let answer: RangeResponse = call(channel, "/etcdserverpb.KV/Range", everything).await?;
+    let keys = answer.kvs.iter().map(|kv| (Bytes::from(kv.key.as_slice()), found(kv)));
+    Ok((revision(answer.header).unwrap_or_default(), keys.collect()))
+}
+
+/// The hash with which a backup of a member ends: it is of all that the member holds, and of the last entry that it has applied.
+pub(super) async fn hash_of_all(channel: Channel) -> Result<Vec<u8>, Status> {
+    let (mut messages, mut end) = (stream(channel).await?, Vec::new());
+    while let Some(message) = messages.message().await? {
+        end.extend(message.blob);
+        end.drain(..end.len().saturating_sub(HASH_BYTES));
+    }
+    Ok(end)
+}
+
+/// Has a member do what is asked for.
+///
+/// # Errors
+/// It says that it did not, or says nothing.
+pub(super) async fn carry_out(channel: Channel, asked: &Call) -> Result<Return, Status> {
+    let plain = |header, found| Return { succeeded: true, revision: revision(header), found };
+    let (compares, then, otherwise) = match asked {
+        Call::Read(keys) => match &keys[..] {
+            [key] => {
+                let answer: RangeResponse =
+                    call(channel, "/etcdserverpb.KV/Range", range(key, false)).await?;
+                return Ok(plain(answer.header, vec![(key.clone(), answer.kvs.first().map(found))]));
+            }
+            keys => (&[][..], keys.iter().map(|key| step(&Step::Get(key.clone()))).collect(), Vec::new()),
+        },
+        Call::Write { compares, then, otherwise } => match &then[..] {
+            [Step::Get(read), Step::Put(key, value)] if compares.is_empty() && read == key => {
+                let (key_bytes, value) = (key.to_vec(), value.to_vec());
+                let put = PutRequest { key: key_bytes, value, prev_kv: true, ..PutRequest::default() };
+                let answer: PutResponse = call(channel, "/etcdserverpb.KV/Put", put).await?;
+                return Ok(plain(answer.header, vec![(key.clone(), answer.prev_kv.as_ref().map(found))]));
+            }
+            [Step::Get(read), Step::Delete(key)] if compares.is_empty() && read == key => {
+                let delete = DeleteRangeRequest { key: key.to_vec(), range_end: Vec::new(), prev_kv: true };
+                let answer: DeleteRangeResponse =
+                    call(channel, "/etcdserverpb.KV/DeleteRange", delete).await?;
+                return Ok(plain(answer.header, vec![(key.clone(), answer.prev_kvs.first().map(found))]));
+            }
+            then => (
+                &compares[..],
+                then.iter().map(step).collect(),
+                otherwise.iter().map(step).collect::<Vec<_>>(),
+            ),
+        },
+    };
+    let compare = compares.iter().map(compare).collect();
+    let txn = TxnRequest { compare, success: then, failure: otherwise };
+    let answer: TxnResponse = call(channel, "/etcdserverpb.KV/Txn", txn).await?;
+    let gets = asked.steps(answer.succeeded).zip(&answer.responses).filter_map(|(step, response)| {
+        match (step, &response.response) {
+            (Doing::Get(key), Some(messages::Response::Range(range))) => {
+                Some((key.clone(), range.kvs.first().map(found)))
+            }
+            _ => None,
+        }
+    });
+    Ok(Return { succeeded: answer.succeeded, revision: revision(answer.header), found: gets.collect() })
+}
