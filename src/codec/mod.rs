@@ -31,8 +31,10 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::fmt;
 
+pub use self::crc::{Crc32c, crc32c};
 use crate::raft::types::{Bytes, EntryId, Index, NodeId, RequestId, Term};
 
+mod crc;
 pub mod kv;
 pub mod packet;
 pub mod raft;
@@ -445,94 +447,6 @@ impl<T: Wire + Ord> Wire for BTreeSet<T> {
     }
 }
 
-/// The polynomial, bit-reversed, because the algorithm shifts to the right.
-const POLYNOMIAL_REFLECTED: u32 = 0x82F6_3B78;
-
-/// `TABLES[k][b]` is the remainder of byte `b` followed by `k` zero bytes, so that eight bytes can be
-/// folded in one round of independent look-ups ("slicing by eight").
-static TABLES: [[u32; 256]; 8] = tables();
-
-const fn tables() -> [[u32; 256]; 8] {
-    let mut tables = [[0; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut remainder = byte as u32;
-        let mut bit = 0;
-        while bit < 8 {
-            let low = remainder & 1;
-            remainder = (remainder >> 1) ^ (low * POLYNOMIAL_REFLECTED);
-            bit += 1;
-        }
-        tables[0][byte] = remainder;
-        byte += 1;
-    }
-    let mut zeros = 1;
-    while zeros < 8 {
-        let mut byte = 0;
-        while byte < 256 {
-            let shorter = tables[zeros - 1][byte];
-            tables[zeros][byte] = (shorter >> 8) ^ tables[0][(shorter & 0xff) as usize];
-            byte += 1;
-        }
-        zeros += 1;
-    }
-    tables
-}
-
-/// A CRC-32C (Castagnoli) under construction: polynomial 0x1EDC6F41, reflected, all ones at the start
-/// and inverted at the end, as in RFC 3720 §B.4. How the input is split into pieces does not matter.
-/// It finds damage; it is no protection against an adversary.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Crc32c {
-    inverted: u32,
-}
-
-impl Default for Crc32c {
-    fn default() -> Crc32c {
-        Crc32c::new()
-    }
-}
-
-impl Crc32c {
-    /// The checksum of nothing so far.
-    #[must_use]
-    pub const fn new() -> Crc32c {
-        Crc32c { inverted: u32::MAX }
-    }
-
-    /// With `bytes` appended to the input.
-    #[must_use]
-    pub fn update(self, bytes: &[u8]) -> Crc32c {
-        let mut remainder = self.inverted;
-        let (blocks, tail) = bytes.as_chunks::<8>();
-        for block in blocks {
-            let [a, b, c, d, e, f, g, h] = *block;
-            let [a, b, c, d] = (u32::from_le_bytes([a, b, c, d]) ^ remainder).to_le_bytes();
-            let bytes = [a, b, c, d, e, f, g, h];
-            remainder = 0;
-            for (table, byte) in TABLES.iter().rev().zip(bytes) {
-                remainder ^= table[usize::from(byte)];
-            }
-        }
-        for byte in tail {
-            remainder = (remainder >> 8) ^ TABLES[0][usize::from(remainder as u8 ^ byte)];
-        }
-        Crc32c { inverted: remainder }
-    }
-
-    /// The checksum.
-    #[must_use]
-    pub const fn finish(self) -> u32 {
-        !self.inverted
-    }
-}
-
-/// The CRC-32C of `bytes`.
-#[must_use]
-pub fn crc32c(bytes: &[u8]) -> u32 {
-    Crc32c::new().update(bytes).finish()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -606,25 +520,5 @@ mod tests {
         assert_eq!(reader.tag(6), Ok(5));
         assert_eq!(reader.take(3), Ok(&[0, 0, 0][..]));
         assert_eq!(reader.finish().expect_err("refused").offset, 5);
-    }
-
-    #[test]
-    fn crc32c_has_the_published_values() {
-        assert_eq!(crc32c(b""), 0);
-        assert_eq!(crc32c(b"123456789"), 0xE306_9283);
-        // RFC 3720 §B.4, as little-endian words.
-        assert_eq!(crc32c(&[0; 32]), 0x8A91_36AA);
-        assert_eq!(crc32c(&[0xff; 32]), 0x62A8_AB43);
-        let ascending: [u8; 32] = core::array::from_fn(|i| i as u8);
-        assert_eq!(crc32c(&ascending), 0x46DD_794E);
-    }
-
-    #[test]
-    fn crc32c_of_pieces_of_any_size_is_the_checksum_of_the_whole() {
-        let bytes: [u8; 67] = core::array::from_fn(|i| (i * 37) as u8);
-        for split in 0..=bytes.len() {
-            let (front, back) = bytes.split_at(split);
-            assert_eq!(Crc32c::new().update(front).update(back).finish(), crc32c(&bytes), "{split}");
-        }
     }
 }
