@@ -1,39 +1,47 @@
-//! What a member counts, as text that Prometheus reads, under etcd's names wherever they mean the same.
+//! `/metrics`: a member's metrics for Prometheus, under etcd's names wherever they mean the same.
 //!
-//! Most of it is what the server [publishes](crate::node::client::Standing) or [counts](crate::node::metrics) by itself. Calls
-//! are counted here, by method and outcome.
+//! A scrape reads what the server [publishes](crate::node::client::Standing) and [counts](crate::node::metrics),
+//! and `prometheus-client` encodes it. Only gRPC calls are counted here.
 //!
-//! Left out: how long calls take, which [the log](super::log) tells of each.
+//! The response is in the Prometheus text format 0.0.4, like etcd's. The library is written for OpenMetrics,
+//! which differs in two ways that matter here: it ends with `# EOF`, and it declares a counter without the
+//! `_total` of its samples. So the end marker is omitted, and [`Exporter::family`] keeps counter names whole.
+//!
+//! Left out: request latencies, which the [request log](super::log) has.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write};
-use std::fs;
-use std::sync::Mutex;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
+use std::{fmt, fs};
 
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeValLike;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
 use tonic::Code;
 
 use super::errors::code_name;
 use super::{Api, ETCD_VERSION};
 use crate::kv::View;
+use crate::node::client::Client;
 use crate::node::metrics::{Counter, Times};
+use crate::raft::NodeId;
 
-/// The format: one line for each value, version 0.0.4.
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Of clients and their calls.
+/// Counters of gRPC calls.
 #[derive(Debug)]
 pub(super) struct Calls {
-    /// How many calls of each method began.
+    /// Started calls by method.
     started: Mutex<BTreeMap<String, u64>>,
-    /// How many calls of each method ended with which code.
+    /// Finished calls by method and status code.
     handled: Mutex<BTreeMap<String, BTreeMap<i32, u64>>>,
     pub(super) received_bytes: Counter,
     pub(super) sent_bytes: Counter,
-    /// When the server was made.
+    /// When the server started.
     start: SystemTime,
 }
 
@@ -50,19 +58,19 @@ impl Default for Calls {
 }
 
 impl Calls {
-    /// Counts a call that begins.
+    /// Counts the start of a call. `path` is a served method, such as `/etcdserverpb.KV/Put`.
     pub(super) fn began(&self, path: &str) {
-        let mut started = self.started.lock().expect("nobody panics with it");
+        let mut started = self.started.lock().expect("the lock is not poisoned");
         match started.get_mut(path) {
             Some(count) => *count += 1,
             None => drop(started.insert(path.to_owned(), 1)),
         }
     }
 
-    /// Counts a call of a method that is served, `/etcdserverpb.KV/Put` for example.
+    /// Counts the end of a call.
     pub(super) fn ended(&self, path: &str, code: Code) {
-        let mut handled = self.handled.lock().expect("nobody panics with it");
-        // Only the first call of a method needs a place for it.
+        let mut handled = self.handled.lock().expect("the lock is not poisoned");
+        // Only the first call of a method allocates.
         let codes = match handled.get_mut(path) {
             Some(codes) => codes,
             None => handled.entry(path.to_owned()).or_default(),
@@ -71,243 +79,276 @@ impl Calls {
     }
 }
 
-/// Values and what they mean, in Prometheus's format.
-#[derive(Default)]
-struct Page(String);
-
-impl Page {
-    /// Begins the values of this name.
-    fn name(&mut self, name: &'static str, kind: &str, help: &str) -> Values<'_> {
-        writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("a text has room");
-        Values { page: self, name }
-    }
-
-    fn gauge(&mut self, name: &'static str, help: &str, value: impl Display) {
-        self.name(name, "gauge", help).add("", "", value);
-    }
-
-    fn counter(&mut self, name: &'static str, help: &str, value: impl Display) {
-        self.name(name, "counter", help).add("", "", value);
-    }
-}
-
-struct Values<'a> {
-    page: &'a mut Page,
-    name: &'static str,
-}
-
-impl Values<'_> {
-    /// Adds a value. Labels are written as they stand, so what is in them must be letters, digits and the like.
-    fn add(&mut self, suffix: &str, labels: &str, value: impl Display) -> &mut Self {
-        let name = self.name;
-        let labels = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
-        writeln!(self.page.0, "{name}{suffix}{labels} {value}").expect("a text has room");
-        self
-    }
-
-    /// Adds a histogram.
-    fn times(&mut self, labels: &str, times: &Times) {
-        let comma = if labels.is_empty() { "" } else { "," };
-        let mut count = 0;
-        for (bound, up_to) in times.counts() {
-            let bound = bound.map_or("+Inf".to_owned(), |bound| bound.as_secs_f64().to_string());
-            self.add("_bucket", &format!("{labels}{comma}le=\"{bound}\""), up_to);
-            count = up_to;
-        }
-        self.add("_sum", labels, times.total().as_secs_f64()).add("_count", labels, count);
-    }
-}
-
 impl Api {
-    /// All that there is to tell.
+    /// The body of `/metrics`.
     pub(super) fn metrics(&self) -> String {
-        let mut page = Page::default();
-        self.of_consensus(&mut page);
-        self.of_members(&mut page);
-        self.of_calls(&mut page);
-        of_process(&mut page, self.intake.calls.start);
-        page.0
-    }
-
-    fn of_consensus(&self, page: &mut Page) {
-        let (standing, view, counted) = (self.client.standing(), self.client.view(), self.client.metrics());
-        let position = view.position();
-        let (id, leads) = (standing.id, standing.leader == Some(standing.id));
-        let is_learner = !standing.configuration.is_voter(id);
-        page.name("etcd_server_id", "gauge", "Which member it is.").add(
-            "",
-            &format!("server_id=\"{:x}\"", id.0),
-            1,
-        );
-        page.name("etcd_server_version", "gauge", "The version of etcd whose API this is.").add(
-            "",
-            &format!("server_version=\"{ETCD_VERSION}\""),
-            1,
-        );
-        page.name("dkv_build_info", "gauge", "The version of dkv.").add(
-            "",
-            &format!("version=\"{}\"", env!("CARGO_PKG_VERSION")),
-            1,
-        );
-        page.gauge(
-            "etcd_server_has_leader",
-            "Whether it knows a leader.",
-            u8::from(standing.leader.is_some()),
-        );
-        page.gauge("etcd_server_is_leader", "Whether it leads.", u8::from(leads));
-        page.gauge("etcd_server_is_learner", "Whether it has no vote.", u8::from(is_learner));
-        page.counter(
-            "etcd_server_leader_changes_seen_total",
-            "How often it saw that somebody leads who did not lead before.",
-            counted.leader_changes.get(),
-        );
-        page.gauge("dkv_raft_term", "Its term.", standing.term.0);
-        page.gauge(
-            "etcd_server_proposals_committed_total",
-            "The last entry that it knows to be committed.",
-            standing.commit.0,
-        );
-        page.gauge(
-            "etcd_server_proposals_applied_total",
-            "The last entry that is applied to its store.",
-            position.applied.index.0,
-        );
-        let ended = counted.proposals_ended.get();
-        page.gauge(
-            "etcd_server_proposals_pending",
-            "Commands of its clients that are under way.",
-            counted.proposals.get().saturating_sub(ended),
-        );
-        page.counter(
-            "etcd_server_proposals_failed_total",
-            "Commands of its clients that were refused or lost, or of which nobody knows.",
-            counted.proposals_failed.get(),
-        );
-        page.gauge("etcd_debugging_mvcc_current_revision", "The revision of its store.", position.revision.0);
-        for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
-            page.gauge(name, "How much memory its keys and values take.", view.size_bytes());
-        }
-        page.gauge(
-            "etcd_server_quota_backend_bytes",
-            "How much memory its keys and values may take.",
-            self.client.quota_bytes(),
-        );
-        page.gauge(
-            "dkv_disk_has_room",
-            "Whether its disk has room for what clients write.",
-            u8::from(self.client.has_room()),
-        );
-        page.name(
-            "etcd_disk_wal_fsync_duration_seconds",
-            "histogram",
-            "How long the disk took to make a batch of the log durable.",
-        )
-        .times("", &counted.log_syncs);
-    }
-
-    fn of_members(&self, page: &mut Page) {
-        let traffic = self.client.metrics().traffic();
-        let mut sent =
-            page.name("etcd_network_peer_sent_bytes_total", "counter", "Bytes that went to another member.");
-        for (member, with) in &traffic {
-            sent.add("", &format!("To=\"{:x}\"", member.0), with.sent_bytes.get());
-        }
-        let mut received = page.name(
-            "etcd_network_peer_received_bytes_total",
-            "counter",
-            "Bytes that came from another member.",
-        );
-        for (member, with) in &traffic {
-            received.add("", &format!("From=\"{:x}\"", member.0), with.received_bytes.get());
-        }
-        let standing = self.client.standing();
-        if standing.leader == Some(standing.id) {
-            let mut answers = page.name(
-                "dkv_peer_answers",
-                "gauge",
-                "Whether another member answers this one, which leads.",
-            );
-            for member in standing.configuration.members().filter(|member| *member != standing.id) {
-                let is_silent =
-                    traffic.get(&member).is_some_and(|with| with.is_silent.load(Ordering::Relaxed));
-                answers.add("", &format!("To=\"{:x}\"", member.0), u8::from(!is_silent));
-            }
-        }
-        let mut round_trips = page.name(
-            "etcd_network_peer_round_trip_time_seconds",
-            "histogram",
-            "How long another member took to answer a heartbeat, while this one led.",
-        );
-        for (member, with) in &traffic {
-            round_trips.times(&format!("To=\"{:x}\"", member.0), &with.round_trips);
-        }
-    }
-
-    fn of_calls(&self, page: &mut Page) {
-        let Calls { started, handled, received_bytes, sent_bytes, .. } = &*self.intake.calls;
-        page.counter(
-            "etcd_network_client_grpc_received_bytes_total",
-            "Bytes of messages that came from clients.",
-            received_bytes.get(),
-        );
-        page.counter(
-            "etcd_network_client_grpc_sent_bytes_total",
-            "Bytes of messages that went to clients.",
-            sent_bytes.get(),
-        );
-        let of_method = |path: &str| {
-            let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
-            format!("grpc_type=\"unary\",grpc_service=\"{service}\",grpc_method=\"{method}\"")
-        };
-        let mut calls = page.name("grpc_server_started_total", "counter", "Calls that began.");
-        for (path, count) in &*started.lock().expect("nobody panics with it") {
-            calls.add("", &of_method(path), count);
-        }
-        let mut calls =
-            page.name("grpc_server_handled_total", "counter", "Calls that ended, by their outcome.");
-        for (path, codes) in &*handled.lock().expect("nobody panics with it") {
-            for (code, count) in codes {
-                let code = code_name(Code::from_i32(*code));
-                calls.add("", &format!("{},grpc_code=\"{code}\"", of_method(path)), count);
-            }
-        }
+        render(Box::new(MemberMetrics { client: self.client.clone(), calls: Arc::clone(&self.intake.calls) }))
     }
 }
 
-/// What is known of every process, under the names that all programs have for it. What the system does not tell is left out.
-fn of_process(page: &mut Page, start: SystemTime) {
+fn render(collector: Box<dyn Collector>) -> String {
+    let (mut registry, mut body) = (Registry::default(), String::new());
+    registry.register_collector(collector);
+    text::encode_registry(&mut body, &registry).expect("writing to a string cannot fail");
+    body
+}
+
+type Labels = Vec<(&'static str, String)>;
+
+/// A label whose value is a member id, in hexadecimal as in etcd.
+fn member_label(name: &'static str, member: NodeId) -> Labels {
+    vec![(name, format!("{member:x}"))]
+}
+
+fn method_labels(path: &str) -> Labels {
+    let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
+    vec![("grpc_type", "unary".into()), ("grpc_service", service.into()), ("grpc_method", method.into())]
+}
+
+/// Passes metrics to the library's encoder.
+struct Exporter<'a>(DescriptorEncoder<'a>);
+
+impl Exporter<'_> {
+    /// Exports a counter or gauge with one sample per label set.
+    fn family(
+        &mut self,
+        kind: MetricType,
+        name: &str,
+        help: &str,
+        samples: Vec<(Labels, impl EncodeGaugeValue)>,
+    ) -> fmt::Result {
+        let mut metric = self.0.encode_descriptor(name, help, None, kind)?;
+        // `encode_counter` would append a second `_total` to the declared name. `encode_gauge` appends nothing.
+        samples.iter().try_for_each(|(labels, value)| {
+            if labels.is_empty() {
+                metric.encode_gauge(value)
+            } else {
+                metric.encode_family(labels)?.encode_gauge(value)
+            }
+        })
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
+        self.family(MetricType::Gauge, name, help, vec![(Labels::new(), value)])
+    }
+
+    fn counter(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
+        self.family(MetricType::Counter, name, help, vec![(Labels::new(), value)])
+    }
+
+    /// Exports a gauge that is always 1 and carries its information in labels.
+    fn info(&mut self, name: &str, help: &str, labels: Labels) -> fmt::Result {
+        self.family(MetricType::Gauge, name, help, vec![(labels, 1u64)])
+    }
+
+    fn histograms(&mut self, name: &str, help: &str, samples: Vec<(Labels, &Times)>) -> fmt::Result {
+        let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        samples.iter().try_for_each(|(labels, times)| {
+            if labels.is_empty() {
+                times.encode(&mut metric)
+            } else {
+                times.encode(&mut metric.encode_family(labels)?)
+            }
+        })
+    }
+}
+
+/// Collects the metrics of one member.
+struct MemberMetrics {
+    client: Client,
+    calls: Arc<Calls>,
+}
+
+impl fmt::Debug for MemberMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemberMetrics").finish_non_exhaustive()
+    }
+}
+
+impl Collector for MemberMetrics {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let out = &mut Exporter(encoder);
+        self.consensus(out)?;
+        self.storage(out)?;
+        self.peers(out)?;
+        self.grpc(out)?;
+        process(out, self.calls.start)
+    }
+}
+
+impl MemberMetrics {
+    fn consensus(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let (status, metrics) = (self.client.standing(), self.client.metrics());
+        let (id, leader) = (status.id, status.leader);
+        out.info("etcd_server_id", "The id of this member.", member_label("server_id", id))?;
+        let version = vec![("server_version", ETCD_VERSION.into())];
+        out.info("etcd_server_version", "The version of etcd whose API is served.", version)?;
+        let version = vec![("version", env!("CARGO_PKG_VERSION").into())];
+        out.info("dkv_build_info", "The version of dkv.", version)?;
+        out.gauge("etcd_server_has_leader", "Whether a leader is known.", u64::from(leader.is_some()))?;
+        out.gauge("etcd_server_is_leader", "Whether this member leads.", u64::from(leader == Some(id)))?;
+        let is_learner = !status.configuration.is_voter(id);
+        out.gauge("etcd_server_is_learner", "Whether this member is a learner.", u64::from(is_learner))?;
+        let changes = metrics.leader_changes.get();
+        out.counter("etcd_server_leader_changes_seen_total", "Leader changes seen.", changes)?;
+        out.gauge("dkv_raft_term", "The current term.", status.term.0)?;
+        out.gauge("etcd_server_proposals_committed_total", "The commit index.", status.commit.0)?;
+        let applied = self.client.view().position().applied.index;
+        out.gauge("etcd_server_proposals_applied_total", "The applied index.", applied.0)?;
+        let ended = metrics.proposals_ended.get();
+        let pending = metrics.proposals.get().saturating_sub(ended);
+        out.gauge("etcd_server_proposals_pending", "Client proposals in progress.", pending)?;
+        out.counter(
+            "etcd_server_proposals_failed_total",
+            "Client proposals that failed or whose outcome is unknown.",
+            metrics.proposals_failed.get(),
+        )
+    }
+
+    fn storage(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let (client, view) = (&self.client, self.client.view());
+        let revision = view.position().revision;
+        out.gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", revision.0)?;
+        for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
+            out.gauge(name, "Memory used by keys and values.", view.size_bytes())?;
+        }
+        out.gauge("etcd_server_quota_backend_bytes", "The quota for keys and values.", client.quota_bytes())?;
+        out.gauge(
+            "dkv_disk_has_room",
+            "Whether the disk has space for writes.",
+            u64::from(client.has_room()),
+        )?;
+        out.histograms(
+            "etcd_disk_wal_fsync_duration_seconds",
+            "The time to sync one batch of the log.",
+            vec![(Labels::new(), &client.metrics().log_syncs)],
+        )
+    }
+
+    fn peers(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let (status, traffic) = (self.client.standing(), self.client.metrics().traffic());
+        out.family(
+            MetricType::Counter,
+            "etcd_network_peer_sent_bytes_total",
+            "Bytes sent to a peer.",
+            traffic.iter().map(|(id, peer)| (member_label("To", *id), peer.sent_bytes.get())).collect(),
+        )?;
+        out.family(
+            MetricType::Counter,
+            "etcd_network_peer_received_bytes_total",
+            "Bytes received from a peer.",
+            traffic.iter().map(|(id, peer)| (member_label("From", *id), peer.received_bytes.get())).collect(),
+        )?;
+        if status.leader == Some(status.id) {
+            let is_silent = |id| traffic.get(&id).is_some_and(|peer| peer.is_silent.load(Ordering::Relaxed));
+            let peers = status.configuration.members().filter(|id| *id != status.id);
+            out.family(
+                MetricType::Gauge,
+                "dkv_peer_answers",
+                "Whether a peer answers this leader.",
+                peers.map(|id| (member_label("To", id), u64::from(!is_silent(id)))).collect(),
+            )?;
+        }
+        out.histograms(
+            "etcd_network_peer_round_trip_time_seconds",
+            "Heartbeat round-trip times while this member leads.",
+            traffic.iter().map(|(id, peer)| (member_label("To", *id), &peer.round_trips)).collect(),
+        )
+    }
+
+    fn grpc(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let calls = &*self.calls;
+        let (received, sent) = (calls.received_bytes.get(), calls.sent_bytes.get());
+        out.counter(
+            "etcd_network_client_grpc_received_bytes_total",
+            "Bytes received from clients.",
+            received,
+        )?;
+        out.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", sent)?;
+        let started = calls.started.lock().expect("the lock is not poisoned").clone();
+        let started = started.into_iter().map(|(path, count)| (method_labels(&path), count)).collect();
+        out.family(MetricType::Counter, "grpc_server_started_total", "Calls started.", started)?;
+        let mut handled = Vec::new();
+        for (path, codes) in &*calls.handled.lock().expect("the lock is not poisoned") {
+            for (code, count) in codes {
+                let mut labels = method_labels(path);
+                labels.push(("grpc_code", code_name(Code::from_i32(*code)).into()));
+                handled.push((labels, *count));
+            }
+        }
+        out.family(
+            MetricType::Counter,
+            "grpc_server_handled_total",
+            "Calls finished, by status code.",
+            handled,
+        )
+    }
+}
+
+/// Exports the standard process metrics, except those that the operating system does not provide.
+fn process(out: &mut Exporter<'_>, start: SystemTime) -> fmt::Result {
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
         let micros = usage.user_time().num_microseconds() + usage.system_time().num_microseconds();
         let seconds = Duration::from_micros(micros.unsigned_abs()).as_secs_f64();
-        page.counter("process_cpu_seconds_total", "Processor time that it has used.", seconds);
+        out.counter("process_cpu_seconds_total", "User and system CPU time.", seconds)?;
     }
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
     if let Some(kibibytes) = resident.and_then(|number| number.parse::<u64>().ok()) {
-        page.gauge("process_resident_memory_bytes", "Memory that it holds.", kibibytes << 10);
+        out.gauge("process_resident_memory_bytes", "Resident memory.", kibibytes << 10)?;
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        page.gauge("process_open_fds", "Files and connections that it has open.", open.count());
+        out.gauge("process_open_fds", "Open file descriptors.", open.count() as u64)?;
     }
-    if let Ok((most, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        page.gauge("process_max_fds", "As many it may have open.", most);
+    if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        out.gauge("process_max_fds", "The limit on open file descriptors.", limit)?;
     }
     if let Ok(start) = start.duration_since(SystemTime::UNIX_EPOCH) {
-        page.gauge("process_start_time_seconds", "When it started.", start.as_secs_f64());
+        out.gauge(
+            "process_start_time_seconds",
+            "The start time, since the Unix epoch.",
+            start.as_secs_f64(),
+        )?;
     }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::metrics::Traffic;
+
+    #[derive(Debug)]
+    struct Sample(fn(&mut Exporter<'_>) -> fmt::Result);
+
+    impl Collector for Sample {
+        fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+            self.0(&mut Exporter(encoder))
+        }
+    }
 
     #[test]
-    fn values_stand_below_what_they_mean() {
-        let mut page = Page::default();
-        page.name("a_total", "counter", "How many.").add("", "of=\"b\"", 1).add("", "", 2.5);
-        assert_eq!(
-            page.0,
-            "# HELP a_total How many.\n# TYPE a_total counter\na_total{of=\"b\"} 1\na_total 2.5\n"
-        );
+    fn samples_have_the_declared_name_and_no_end_marker_follows() {
+        let body = render(Box::new(Sample(|out| {
+            out.family(MetricType::Counter, "a_total", "A.", vec![(member_label("To", NodeId(26)), 1u64)])?;
+            out.gauge("b_total", "B.", 2.5)
+        })));
+        let expected = "# HELP a_total A.\n# TYPE a_total counter\na_total{To=\"1a\"} 1\n\
+                        # HELP b_total B.\n# TYPE b_total gauge\nb_total 2.5\n";
+        assert_eq!(body, expected);
+    }
+
+    #[test]
+    fn buckets_are_cumulative_and_have_the_bounds_of_etcd() {
+        let body = render(Box::new(Sample(|out| {
+            let times = Traffic::default().round_trips;
+            [100, 300, 4_000_000].into_iter().for_each(|micros| times.add(Duration::from_micros(micros)));
+            out.histograms("h", "H.", vec![(Labels::new(), &times)])
+        })));
+        let lines: Vec<_> = body.lines().collect();
+        assert_eq!(lines[1..4], ["# TYPE h histogram", "h_sum 4.0004", "h_count 3"]);
+        let bucket = |bound, count| format!("h_bucket{{le=\"{bound}\"}} {count}");
+        assert_eq!(lines[4..7], [bucket("0.0001", 1), bucket("0.0002", 1), bucket("0.0004", 2)]);
+        assert_eq!(lines[19..], [bucket("3.2768", 2), bucket("+Inf", 3)]);
     }
 }

@@ -1,89 +1,106 @@
-//! What a server counts while it works, for whoever looks after it.
+//! The counters and histograms that a server's threads update.
 //!
-//! These are atomic counters that all threads share. Nothing is decided by them, so no order between two of them matters, and
-//! counting costs an addition. What a server [publishes](super::client::Client::standing) anyway is not counted again.
+//! They are relaxed atomics: no decision depends on them, so the order of two updates does not matter. Values
+//! that the server [publishes](crate::node::client::Client::standing) anyway are not counted again.
+//! `api::metrics` exports both to Prometheus.
 //!
-//! Left out: rates, averages and what belongs to a time. Whoever collects the counts makes these of them.
+//! Left out: rates and averages, which the monitoring system derives.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
+
 use crate::raft::NodeId;
 
-/// Something that is counted, since the server started.
+/// A counter that starts at zero with the server.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Counts so many more.
+    /// Adds `count`.
     pub fn add(&self, count: u64) {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// How many there were.
+    /// The current value.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// How long something took each time, sorted into intervals of which each is twice as long as the one before.
+/// A histogram of durations. Each bucket's upper bound is twice the previous one.
+///
+/// It keeps its own counts because the histogram of `prometheus-client` cannot be read back.
 #[derive(Debug)]
 pub struct Times {
-    /// The first interval ends there.
+    /// The upper bound of the first bucket.
     first: Duration,
-    /// The last one has no end.
+    /// Observations per bucket. The last bucket has no upper bound.
     counts: Vec<Counter>,
     total_micros: Counter,
 }
 
 impl Times {
-    /// With so many intervals that end somewhere, the first one there.
-    fn new(first: Duration, intervals: usize) -> Times {
-        let counts = (0..=intervals).map(|_| Counter::default()).collect();
+    /// A histogram with `bounded` buckets that have an upper bound, and one that has none.
+    fn new(first: Duration, bounded: usize) -> Times {
+        let counts = (0..=bounded).map(|_| Counter::default()).collect();
         Times { first, counts, total_micros: Counter::default() }
     }
 
-    /// Counts one that took so long.
+    /// Records one observation.
     pub fn add(&self, time: Duration) {
         let last = self.counts.len() - 1;
-        let interval = (0..last).find(|interval| time <= self.upper_bound(*interval));
-        self.counts[interval.unwrap_or(last)].add(1);
+        let bucket = (0..last).find(|bucket| time <= self.upper_bound(*bucket));
+        self.counts[bucket.unwrap_or(last)].add(1);
         self.total_micros.add(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
     }
 
-    fn upper_bound(&self, interval: usize) -> Duration {
-        self.first * (1 << interval)
+    fn upper_bound(&self, bucket: usize) -> Duration {
+        self.first * (1 << bucket)
     }
 
-    /// Upper bounds, each with how many took no longer; the last one is of all, and has no bound.
+    /// Each upper bound with its cumulative count. The last item has no bound and counts all observations.
     pub fn counts(&self) -> impl Iterator<Item = (Option<Duration>, u64)> {
         let (mut count, last) = (0, self.counts.len() - 1);
-        self.counts.iter().enumerate().map(move |(interval, of_interval)| {
-            count += of_interval.get();
-            ((interval < last).then(|| self.upper_bound(interval)), count)
+        self.counts.iter().enumerate().map(move |(bucket, in_bucket)| {
+            count += in_bucket.get();
+            ((bucket < last).then(|| self.upper_bound(bucket)), count)
         })
     }
 
-    /// How long all of them took together.
+    /// The sum of all observations.
     #[must_use]
     pub fn total(&self) -> Duration {
         Duration::from_micros(self.total_micros.get())
     }
+
+    /// Exports the histogram in seconds.
+    pub(crate) fn encode(&self, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
+        let mut count = 0;
+        let buckets = self.counts().map(|(bound, cumulative)| {
+            let in_bucket = cumulative - std::mem::replace(&mut count, cumulative);
+            (bound.map_or(f64::INFINITY, |bound| bound.as_secs_f64()), in_bucket)
+        });
+        let buckets: Vec<_> = buckets.collect();
+        encoder.encode_histogram::<NoLabelSet>(self.total().as_secs_f64(), count, &buckets, None)
+    }
 }
 
-/// What went to another member, and what came from it.
+/// The traffic between this member and one peer.
 #[derive(Debug)]
 pub struct Traffic {
-    /// In bytes.
+    /// Bytes sent to the peer.
     pub sent_bytes: Counter,
-    /// In bytes.
+    /// Bytes received from the peer.
     pub received_bytes: Counter,
-    /// How long it took to answer heartbeats, while this one leads: from 0.1 ms to 3.3 s, as in etcd.
+    /// Heartbeat round-trip times while this member leads. Buckets range from 0.1 ms to 3.3 s, as in etcd.
     pub round_trips: Times,
-    /// It has not answered for a while, as far as this one leads.
+    /// Whether this member leads and the peer has not answered recently.
     pub is_silent: AtomicBool,
 }
 
@@ -98,18 +115,18 @@ impl Default for Traffic {
     }
 }
 
-/// All that a server counts.
+/// All counters of one server.
 #[derive(Debug)]
 pub struct Metrics {
-    /// Somebody else led than before, or somebody after nobody.
+    /// How often this member learned of a new leader.
     pub leader_changes: Counter,
-    /// Commands that clients of this server had for the cluster.
+    /// Commands that this server's clients proposed.
     pub proposals: Counter,
-    /// Those of them of which something became, or of which nobody waits to know it.
+    /// Proposals that finished, or that the client abandoned.
     pub proposals_ended: Counter,
-    /// Those of them that were not carried out, or of which nobody knows.
+    /// Proposals that failed, or whose outcome is unknown.
     pub proposals_failed: Counter,
-    /// How long the disk took to make a batch of the log durable: from 1 ms to 8.2 s, as in etcd.
+    /// The time to sync one batch of the log. Buckets range from 1 ms to 8.2 s, as in etcd.
     pub log_syncs: Times,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
 }
@@ -128,26 +145,26 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// What is exchanged with this member.
+    /// The traffic counters for one peer, created on first use.
     ///
     /// # Panics
-    /// A thread has panicked here.
+    /// Another thread panicked while it held the lock.
     #[must_use]
     pub fn traffic_with(&self, member: NodeId) -> Arc<Traffic> {
-        Arc::clone(self.traffic.lock().expect("nobody panics with it").entry(member).or_default())
+        Arc::clone(self.traffic.lock().expect("the lock is not poisoned").entry(member).or_default())
     }
 
-    /// What is exchanged with each member that there was something for, or from.
+    /// The traffic counters of all peers seen so far.
     ///
     /// # Panics
-    /// A thread has panicked here.
+    /// Another thread panicked while it held the lock.
     #[must_use]
     pub fn traffic(&self) -> BTreeMap<NodeId, Arc<Traffic>> {
-        self.traffic.lock().expect("nobody panics with it").clone()
+        self.traffic.lock().expect("the lock is not poisoned").clone()
     }
 
-    /// Counts a proposal, which has ended when what is returned is dropped.
-    pub(super) fn begin_proposal(&self) -> impl Drop {
+    /// Counts a proposal. Dropping the returned guard counts its end.
+    pub(crate) fn begin_proposal(&self) -> impl Drop {
         self.proposals.add(1);
         Proposal(&self.proposals_ended)
     }
@@ -166,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_sorted_into_intervals() {
+    fn observations_are_sorted_into_buckets() {
         let times = Times::new(Duration::from_millis(1), 14);
         [0, 1, 2, 5, 9_000].into_iter().for_each(|millis| times.add(Duration::from_millis(millis)));
         let counts: Vec<_> = times.counts().collect();
@@ -177,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_ends_when_nobody_waits_any_more() {
+    fn a_proposal_ends_when_its_guard_is_dropped() {
         let metrics = Metrics::default();
         let pending = metrics.begin_proposal();
         assert_eq!((metrics.proposals.get(), metrics.proposals_ended.get()), (1, 0));
