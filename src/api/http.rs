@@ -19,11 +19,13 @@ use std::time::Duration;
 
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
+use serde::Serialize;
 use tokio::time::timeout;
 use tonic::body::Body;
 
 use super::{Api, ETCD_VERSION, errors};
-use crate::kv::{KeyRange, View};
+use crate::kv::{EngineError, KeyRange, View};
+use crate::replica::Failure;
 
 /// A member that cannot read so fast is not ready. Programs that ask give up about then.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,6 +53,39 @@ impl Check {
             Check::NonLearner => "non_learner",
         }
     }
+}
+
+/// Why a check failed.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error(transparent)]
+    Engine(EngineError),
+    #[error("etcdserver: no leader")]
+    NoLeader,
+    #[error("{}", errors::failed(*.0).message())]
+    Read(Failure),
+    #[error("no quorum confirmed the read within {READ_TIMEOUT:?}")]
+    Timeout,
+    #[error("the member has no vote")]
+    Learner,
+}
+
+/// The body of `/health`. As in etcd, `health` is a string.
+#[derive(Serialize)]
+struct Health {
+    health: &'static str,
+    reason: &'static str,
+}
+
+/// The body of `/version`.
+#[derive(Serialize)]
+struct Version {
+    etcdserver: &'static str,
+    etcdcluster: &'static str,
+}
+
+fn json(status: StatusCode, body: &impl Serialize) -> Response<Body> {
+    text(status, JSON, serde_json::to_string(body).expect("the body has only string keys"))
 }
 
 /// An answer of text, of this type.
@@ -83,10 +118,7 @@ impl Api {
         match request.uri().path() {
             "/health" => self.health(query),
             "/metrics" => text(StatusCode::OK, super::metrics::CONTENT_TYPE, self.metrics()),
-            "/version" => {
-                let version = format!("{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"3.5.0\"}}");
-                text(StatusCode::OK, JSON, version)
-            }
+            "/version" => json(StatusCode::OK, &Version { etcdserver: ETCD_VERSION, etcdcluster: "3.5.0" }),
             path => match checks(path) {
                 Some(checks) => self.examine(&checks, query).await,
                 None => self.browse(path).await,
@@ -100,10 +132,9 @@ impl Api {
         } else if self.client.standing().leader.is_none() {
             "RAFT NO LEADER"
         } else {
-            return text(StatusCode::OK, JSON, r#"{"health":"true","reason":""}"#);
+            return json(StatusCode::OK, &Health { health: "true", reason: "" });
         };
-        let said = format!(r#"{{"health":"false","reason":"{reason}"}}"#);
-        text(StatusCode::SERVICE_UNAVAILABLE, JSON, said)
+        json(StatusCode::SERVICE_UNAVAILABLE, &Health { health: "false", reason })
     }
 
     /// Makes the checks that the query does not exclude.
@@ -129,20 +160,20 @@ impl Api {
         text(StatusCode::OK, TEXT, if is_verbose { told + "ok\n" } else { "ok\n".to_owned() })
     }
 
-    async fn check_one(&self, check: Check) -> Result<(), String> {
+    async fn check_one(&self, check: Check) -> Result<(), CheckError> {
         let standing = self.client.standing();
         match check {
             Check::SerializableRead => {
                 let first = self.client.view().range(&KeyRange::all()).next();
-                first.transpose().map(drop).map_err(|error| error.to_string())
+                first.transpose().map(drop).map_err(CheckError::Engine)
             }
-            Check::LinearizableRead if standing.leader.is_none() => Err("etcdserver: no leader".to_owned()),
+            Check::LinearizableRead if standing.leader.is_none() => Err(CheckError::NoLeader),
             Check::LinearizableRead => match timeout(READ_TIMEOUT, self.client.read()).await {
-                Ok(read) => read.map(drop).map_err(|failure| errors::failed(failure).message().to_owned()),
-                Err(_) => Err(format!("nobody has confirmed it within {READ_TIMEOUT:?}")),
+                Ok(read) => read.map(drop).map_err(CheckError::Read),
+                Err(_) => Err(CheckError::Timeout),
             },
             Check::NonLearner if standing.configuration.is_voter(standing.id) => Ok(()),
-            Check::NonLearner => Err("the member has no vote".to_owned()),
+            Check::NonLearner => Err(CheckError::Learner),
         }
     }
 }

@@ -4,9 +4,9 @@
 //!
 //! Left out: lists of revoked certificates, and keys that are not in files.
 
+mod error;
 mod turns;
 
-use std::error::Error;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -19,11 +19,10 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{
-    self, AlertDescription, CertificateError, ClientConfig, InvalidMessage, RootCertStore, ServerConfig,
-};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+pub use self::error::{CredentialsError, EXPIRED, HandshakeError, explain};
 use self::turns::Turns;
 
 /// No file of certificates is longer.
@@ -83,12 +82,19 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Reads the files. `protocols` are what is spoken over the connections, if whoever connects wants to agree on that first.
+    /// [`Credentials::load`], with the error as a message.
     ///
     /// # Errors
-    /// A file cannot be read or holds something else, or a certificate and a key do not belong together. The text names the
-    /// file.
+    /// As for [`Credentials::load`].
     pub fn read(files: Files, protocols: &'static [&'static [u8]]) -> Result<Credentials, String> {
+        Credentials::load(files, protocols).map_err(|error| error.to_string())
+    }
+
+    /// Loads the files. `protocols` are offered in ALPN.
+    ///
+    /// # Errors
+    /// A file is unreadable or malformed, or the key does not match the certificate.
+    pub fn load(files: Files, protocols: &'static [&'static [u8]]) -> Result<Credentials, CredentialsError> {
         let configs = files.read(protocols)?;
         let (turns, read) = (Turns::default(), Mutex::new((configs, Instant::now())));
         Ok(Credentials { files, protocols, renewal: RENEWAL, turns, read })
@@ -142,54 +148,60 @@ fn provider() -> CryptoProvider {
 }
 
 /// The content of a file, of which there must not be too much.
-fn content(path: &Path) -> Result<Vec<u8>, String> {
+fn content(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|error| format!("{}: {error}", path.display()))?;
+    read.map_err(|source| CredentialsError::Read { path: path.to_owned(), source })?;
     Ok(bytes)
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content(path)?).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
-        _ => Err(format!("{} holds no certificate in PEM", path.display())),
+        _ => Err(CredentialsError::NoCertificate(path.to_owned())),
     }
 }
 
 impl Files {
-    fn read(&self, protocols: &[&[u8]]) -> Result<Configs, String> {
+    fn read(&self, protocols: &[&[u8]]) -> Result<Configs, CredentialsError> {
         let chain = certificates(&self.certificate)?;
         let key = PrivateKeyDer::from_pem_slice(&content(&self.key)?)
-            .map_err(|_| format!("{} holds no key in PEM", self.key.display()))?;
-        let mut believed = RootCertStore::empty();
+            .map_err(|_| CredentialsError::NoKey(self.key.clone()))?;
+        let invalid_authority =
+            |path: &Path, source| CredentialsError::InvalidAuthority { path: path.to_owned(), source };
+        let mut roots = RootCertStore::empty();
         if let Some(path) = &self.authorities {
             for authority in certificates(path)? {
-                believed.add(authority).map_err(|error| format!("{}: {error}", path.display()))?;
+                roots.add(authority).map_err(|error| invalid_authority(path, error.into()))?;
             }
         }
-        let believed = Arc::new(believed);
-        let unfit = |error: rustls::Error| {
-            format!("{} with {}: {error}", self.certificate.display(), self.key.display())
+        let roots = Arc::new(roots);
+        let invalid_pair = |source| CredentialsError::InvalidKeyPair {
+            certificate: self.certificate.clone(),
+            key: self.key.clone(),
+            source,
         };
 
         let provider = Arc::new(provider());
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider));
-        let server = server.with_safe_default_protocol_versions().map_err(unfit)?;
-        let server = if self.authorities.is_some() {
+        let server = server.with_safe_default_protocol_versions().map_err(invalid_pair)?;
+        let server = if let Some(path) = &self.authorities {
             let verifier =
-                WebPkiClientVerifier::builder_with_provider(Arc::clone(&believed), Arc::clone(&provider));
-            server.with_client_cert_verifier(verifier.build().map_err(|error| error.to_string())?)
+                WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+            server.with_client_cert_verifier(
+                verifier.build().map_err(|error| invalid_authority(path, error.into()))?,
+            )
         } else {
             server.with_no_client_auth()
         };
-        let mut server = server.with_single_cert(chain.clone(), key.clone_key()).map_err(unfit)?;
+        let mut server = server.with_single_cert(chain.clone(), key.clone_key()).map_err(invalid_pair)?;
         server.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
 
         let client = ClientConfig::builder_with_provider(provider);
-        let client = client.with_safe_default_protocol_versions().map_err(unfit)?;
+        let client = client.with_safe_default_protocol_versions().map_err(invalid_pair)?;
         let client =
-            client.with_root_certificates(believed).with_client_auth_cert(chain, key).map_err(unfit)?;
+            client.with_root_certificates(roots).with_client_auth_cert(chain, key).map_err(invalid_pair)?;
         Ok(Configs { server: Arc::new(server), client: Arc::new(client) })
     }
 }
@@ -213,37 +225,6 @@ pub fn is_same_authority(one: &str, other: &str) -> bool {
         store.roots.pop()
     };
     authority(one).is_some_and(|found| Some(found) == authority(other))
-}
-
-/// What [`explain`] says of a certificate that was valid once: of the other end's, and of the one that was shown there.
-pub const EXPIRED: [&str; 2] =
-    ["its certificate has expired", "the certificate that it was shown has expired"];
-
-/// Why a connection could not be encrypted, if that is what went wrong.
-#[must_use]
-pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        let within = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        let within = within.and_then(|error| error.downcast_ref::<rustls::Error>());
-        if let Some(error) = within.or_else(|| error.downcast_ref()) {
-            return Some(match error {
-                rustls::Error::InvalidMessage(
-                    InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
-                ) => "plain text is spoken there, and not TLS".to_owned(),
-                rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
-                    "a certificate is asked for there".to_owned()
-                }
-                rustls::Error::InvalidCertificate(
-                    CertificateError::Expired | CertificateError::ExpiredContext { .. },
-                ) => EXPIRED[0].to_owned(),
-                rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => EXPIRED[1].to_owned(),
-                error => error.to_string(),
-            });
-        }
-        next = error.source();
-    }
-    None
 }
 
 #[cfg(test)]
@@ -304,6 +285,8 @@ mod tests {
         talk(&server, &new).await.expect("the last one that made sense is used");
         let error = Credentials::read(files.clone(), &[]).err().expect("there is no key");
         assert!(error.ends_with("holds no key in PEM"), "{error}");
+        let error = Credentials::load(files.clone(), &[]).err();
+        assert!(matches!(error, Some(CredentialsError::NoKey(path)) if path == files.key));
         fs::remove_dir_all(directory).expect("it is there");
     }
 

@@ -21,7 +21,8 @@ use hyper::body::Frame;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use prost::bytes::Bytes;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -30,7 +31,7 @@ use tonic::body::Body;
 
 use super::{Reporter, file};
 use crate::api::http::{TEXT, text};
-use crate::tls::{self, Credentials, Stream};
+use crate::tls::{Credentials, HandshakeError, Stream};
 
 /// Between two questions to a member.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -87,7 +88,7 @@ impl Viewers {
         };
         let (events, waiting) = mpsc::channel(WAITING_EVENTS_MAX);
         let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
-        events.try_send(event("members", &json!(names))).expect("it is the first");
+        events.try_send(event("members", &names)).expect("it is the first");
         let asking = members.into_iter().map(|member| follow(member, events.clone())).collect();
         file("text/event-stream", "").map(|_| Body::new(Events { waiting, _asking: asking, _seat: seat }))
     }
@@ -112,29 +113,54 @@ impl hyper::body::Body for Events {
     }
 }
 
-/// An event as it is on the wire. JSON has no line breaks outside of texts, and none in them either.
-fn event(kind: &str, data: &Value) -> Bytes {
+/// Encodes a server-sent event. Compact JSON has no line breaks, so the data fits on one line.
+fn event(kind: &str, data: &impl Serialize) -> Bytes {
+    let data = serde_json::to_string(data).expect("an event is valid JSON");
     format!("event: {kind}\ndata: {data}\n\n").into()
 }
 
+/// The data of a `member` event.
+#[derive(PartialEq, Serialize)]
+#[serde(untagged)]
+enum MemberEvent<'a> {
+    /// The status is passed on unparsed, because the member may run another version.
+    Status {
+        name: &'a str,
+        status: Value,
+    },
+    Fault {
+        name: &'a str,
+        fault: String,
+    },
+}
+
+/// Why a member's status is unavailable. The page shows the message after the member's name.
+#[derive(Debug, thiserror::Error)]
+enum StatusError {
+    #[error("is overloaded")]
+    Overloaded,
+    #[error("cannot be reached: {}", describe(.0))]
+    Unreachable(#[source] io::Error),
+    #[error("does not answer")]
+    Timeout,
+}
+
+fn describe(error: &io::Error) -> String {
+    HandshakeError::find(error).map_or_else(|| error.to_string(), |handshake| handshake.to_string())
+}
+
 impl Source {
-    /// How the member is, as `/status` has it, or what keeps it from saying so.
-    async fn status(&self, way: &mut Option<Way>) -> Result<Value, String> {
+    /// Fetches the member's `/status`.
+    async fn status(&self, way: &mut Option<Way>) -> Result<Value, StatusError> {
         let answer = timeout(ANSWER_TIMEOUT, async {
             match self {
-                Source::Here(reporter) => {
-                    reporter.report().await.ok_or_else(|| "has too much to do".to_owned())
-                }
+                Source::Here(reporter) => reporter.report().await.ok_or(StatusError::Overloaded),
                 Source::There { urls, credentials } => {
-                    let answer = ask(urls, credentials.as_deref(), way).await;
-                    answer.map_err(|error| {
-                        let reason = tls::explain(&error).unwrap_or_else(|| error.to_string());
-                        format!("cannot be reached: {reason}")
-                    })
+                    ask(urls, credentials.as_deref(), way).await.map_err(StatusError::Unreachable)
                 }
             }
         });
-        answer.await.unwrap_or_else(|_| Err("does not answer".to_owned()))
+        answer.await.unwrap_or(Err(StatusError::Timeout))
     }
 }
 
@@ -156,10 +182,10 @@ async fn follow(Place { name, source }: Place, events: mpsc::Sender<Bytes>) {
     loop {
         period.tick().await;
         let now = match source.status(&mut way).await {
-            Ok(status) => json!({ "name": name, "status": status }),
+            Ok(status) => MemberEvent::Status { name: &name, status },
             Err(fault) => {
                 way = None;
-                json!({ "name": name, "fault": fault })
+                MemberEvent::Fault { name: &name, fault: fault.to_string() }
             }
         };
         if told.as_ref() != Some(&now) {

@@ -13,8 +13,11 @@
 
 pub mod events;
 
+use std::collections::BTreeMap;
+
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use tonic::body::Body;
 
 use self::events::{Place, Source};
@@ -25,6 +28,7 @@ use crate::node::client::Client;
 use crate::node::digest::Digests;
 use crate::node::notes::Listed;
 use crate::node::quota::Filling;
+use crate::node::status::Follower;
 
 /// Nothing but what a page's own server has may be loaded by it, and no other page may hold it.
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
@@ -60,7 +64,43 @@ pub fn files(path: &str) -> Option<Response<Body>> {
     })
 }
 
-/// One member, to be asked how it is.
+/// The body of `/status`.
+#[derive(Serialize)]
+struct MemberStatus {
+    id: u64,
+    role: String,
+    votes: bool,
+    term: u64,
+    leader: Option<u64>,
+    last: u64,
+    commit: u64,
+    applied: u64,
+    snapshot: u64,
+    revision: u64,
+    /// The terms of the last entries, up to index `last`.
+    terms: Vec<u64>,
+    /// By member id. Empty unless this member leads.
+    followers: BTreeMap<u64, FollowerStatus>,
+    has_room: bool,
+    is_store_full: bool,
+    hash: Option<StoreHash>,
+}
+
+#[derive(Serialize)]
+struct FollowerStatus {
+    matched: u64,
+    heard: bool,
+    takes_snapshot: bool,
+}
+
+/// The hash of all keys and values at an applied index.
+#[derive(Serialize)]
+struct StoreHash {
+    applied: u64,
+    keys: u32,
+}
+
+/// Reports the status of the local member.
 #[derive(Clone)]
 pub struct Reporter {
     client: Client,
@@ -72,37 +112,33 @@ impl Reporter {
         Reporter { digests: Digests::start(client.clone()), client }
     }
 
-    /// How the member is. Nothing if it stops, or has too much to do.
+    /// The member's [`MemberStatus`], or `None` if the member is stopping or overloaded.
     async fn report(&self) -> Option<Value> {
         let status = self.client.status().await?;
         let position = self.client.view().position();
         let (hashed, hash) = self.digests.latest(position.applied.index);
         let followers = status.followers.iter().map(|(id, follower)| {
-            let seen = json!({
-                "matched": follower.matched.0,
-                "heard": follower.heard,
-                "takes_snapshot": follower.takes_snapshot,
-            });
-            (id.0.to_string(), seen)
+            let Follower { matched, heard, takes_snapshot } = *follower;
+            (id.0, FollowerStatus { matched: matched.0, heard, takes_snapshot })
         });
-        Some(json!({
-            "id": status.id.0,
-            "role": status.role,
-            "votes": status.configuration.is_voter(status.id),
-            "term": status.term.0,
-            "leader": status.leader.map(|leader| leader.0),
-            "last": status.last.index.0,
-            "commit": status.commit.0,
-            "applied": position.applied.index.0,
-            "snapshot": status.snapshot.0,
-            "revision": position.revision.0,
-            // The terms of the entries that end with the last one.
-            "terms": status.listed.iter().map(|id| id.term.0).collect::<Vec<_>>(),
-            "followers": followers.collect::<Map<_, _>>(),
-            "has_room": self.client.has_room(),
-            "is_store_full": self.client.filling() == Filling::Full,
-            "hash": hash.map(|hash| json!({ "applied": hashed.0, "keys": hash })),
-        }))
+        let report = MemberStatus {
+            id: status.id.0,
+            role: status.role,
+            votes: status.configuration.is_voter(status.id),
+            term: status.term.0,
+            leader: status.leader.map(|leader| leader.0),
+            last: status.last.index.0,
+            commit: status.commit.0,
+            applied: position.applied.index.0,
+            snapshot: status.snapshot.0,
+            revision: position.revision.0,
+            terms: status.listed.iter().map(|id| id.term.0).collect(),
+            followers: followers.collect(),
+            has_room: self.client.has_room(),
+            is_store_full: self.client.filling() == Filling::Full,
+            hash: hash.map(|keys| StoreHash { applied: hashed.0, keys }),
+        };
+        Some(serde_json::to_value(report).expect("a status is valid JSON"))
     }
 }
 

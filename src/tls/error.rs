@@ -1,0 +1,109 @@
+//! The errors of loading certificates and of TLS handshakes.
+
+use std::error::Error;
+use std::io;
+use std::path::PathBuf;
+
+use tokio_rustls::rustls::{self, AlertDescription, CertificateError, InvalidMessage};
+
+/// Why [`Credentials`](super::Credentials) could not be loaded.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CredentialsError {
+    /// A file cannot be read.
+    #[error("{}: {source}", path.display())]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The file holds no certificate, or a malformed one.
+    #[error("{} holds no certificate in PEM", .0.display())]
+    NoCertificate(PathBuf),
+    /// The file holds no private key.
+    #[error("{} holds no key in PEM", .0.display())]
+    NoKey(PathBuf),
+    /// The certificates in a file cannot be used as certificate authorities.
+    #[error("{}: {source}", path.display())]
+    InvalidAuthority {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: Box<dyn Error + Send + Sync>,
+    },
+    /// The key does not match the certificate, or one of them is not supported.
+    #[error("{} with {}: {source}", certificate.display(), key.display())]
+    InvalidKeyPair {
+        /// The certificate file.
+        certificate: PathBuf,
+        /// The key file.
+        key: PathBuf,
+        /// The cause.
+        source: rustls::Error,
+    },
+}
+
+/// The messages of [`HandshakeError::PeerCertificateExpired`] and [`HandshakeError::OwnCertificateExpired`].
+pub const EXPIRED: [&str; 2] =
+    ["its certificate has expired", "the certificate that it was shown has expired"];
+
+/// Why a TLS handshake failed. The messages describe the peer.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum HandshakeError {
+    /// The peer does not use TLS.
+    #[error("it uses plain text, not TLS")]
+    PlainText,
+    /// The peer requires a client certificate and got none.
+    #[error("it requires a client certificate")]
+    CertificateRequired,
+    /// The peer's certificate has expired.
+    #[error("{}", EXPIRED[0])]
+    PeerCertificateExpired,
+    /// The peer rejected this end's certificate as expired.
+    #[error("{}", EXPIRED[1])]
+    OwnCertificateExpired,
+    /// Any other TLS error.
+    #[error(transparent)]
+    Other(rustls::Error),
+}
+
+impl HandshakeError {
+    /// Finds the TLS error among `error` and its sources, if there is one.
+    #[must_use]
+    pub fn find(error: &(dyn Error + 'static)) -> Option<HandshakeError> {
+        let found = std::iter::successors(Some(error), |&error| error.source()).find_map(|error| {
+            // The `source` of an `io::Error` skips the error that it wraps.
+            let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+            wrapped.and_then(|error| error.downcast_ref::<rustls::Error>()).or_else(|| error.downcast_ref())
+        });
+        Some(match found? {
+            rustls::Error::InvalidMessage(
+                InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
+            ) => HandshakeError::PlainText,
+            rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
+                HandshakeError::CertificateRequired
+            }
+            rustls::Error::InvalidCertificate(
+                CertificateError::Expired | CertificateError::ExpiredContext { .. },
+            ) => HandshakeError::PeerCertificateExpired,
+            rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => {
+                HandshakeError::OwnCertificateExpired
+            }
+            other => HandshakeError::Other(other.clone()),
+        })
+    }
+
+    /// Whether the certificate of either end has expired.
+    #[must_use]
+    pub fn is_expired(&self) -> bool {
+        matches!(self, HandshakeError::PeerCertificateExpired | HandshakeError::OwnCertificateExpired)
+    }
+}
+
+/// [`HandshakeError::find`], as a message.
+#[must_use]
+pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
+    HandshakeError::find(error).map(|error| error.to_string())
+}
