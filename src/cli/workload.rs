@@ -19,7 +19,7 @@ pub(super) struct Arguments {
     #[arg(long)]
     keys: u64,
     /// default, partition, normal or fault
-    #[arg(long)]
+    #[arg(long, value_parser = Scenario::from_name)]
     scenario: Scenario,
     /// Also write the snapshot bytes to this file
     #[arg(long, value_name = "FILE")]

@@ -1,14 +1,14 @@
 //! The frozen exam projections: views of a member for hashing, in the byte formats that other languages
 //! share. Not to be mixed up with the snapshots that replicas install. Offsets are in `docs/formats.md`.
 
-use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::fmt;
 
 use super::{Member, Policies};
 use crate::codec::from_bytes;
-use crate::kv::{BTreeEngine, Command, KeyRange, Op, Range, Rules, Store};
-use crate::raft::{Bytes, NodeId, Payload};
+use crate::kv::{BTreeEngine, Command, EngineError, KeyRange, Op, Range, Rules, Store};
+use crate::raft::{Bytes, EntryId, NodeId, Payload};
 
 /// A member whose store may run under other rules than those that ship.
 type MemberOf<K, P> = Member<Store<BTreeEngine, K>, P>;
@@ -18,12 +18,67 @@ const INTEGER_MAGIC: &[u8; 8] = b"DSEDIST2";
 const PUT: u8 = 0;
 const DEL: u8 = 1;
 
+/// Why a member's state cannot be written in an exam format.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ExamError {
+    /// The member is down.
+    MemberDown,
+    /// The format needs the whole log, and a prefix was compacted.
+    LogCompacted,
+    /// The member's id does not fit in one byte.
+    IdTooLarge(NodeId),
+    /// The entry is not a put or delete of one integer key.
+    NotAnOperation(EntryId),
+    /// A key or value is not an 8-byte integer.
+    NotAnInteger,
+    /// A length or count does not fit in 32 bits.
+    CountTooLarge(usize),
+    /// The storage engine failed.
+    Engine(EngineError),
+}
+
+impl fmt::Display for ExamError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ExamError::MemberDown => f.write_str("a member that is down has no snapshot"),
+            ExamError::LogCompacted => f.write_str("the log was compacted, and this format needs all of it"),
+            ExamError::IdTooLarge(id) => write!(f, "the id of {id} does not fit in one byte"),
+            ExamError::NotAnOperation(id) => write!(f, "entry {id} is not an operation of this format"),
+            ExamError::NotAnInteger => f.write_str("a key or value is not an integer"),
+            ExamError::CountTooLarge(count) => write!(f, "the count {count} does not fit in 32 bits"),
+            ExamError::Engine(error) => error.fmt(f),
+        }
+    }
+}
+
+impl core::error::Error for ExamError {}
+
+/// [`try_string_snapshot`], with the error as a message.
+///
+/// # Errors
+/// As for [`try_string_snapshot`].
+pub fn string_snapshot<P: Policies, K: Rules>(member: &MemberOf<K, P>) -> Result<Vec<u8>, String> {
+    try_string_snapshot(member).map_err(|error| error.to_string())
+}
+
+/// [`try_integer_snapshot`], with the error as a message.
+///
+/// # Errors
+/// As for [`try_integer_snapshot`].
+pub fn integer_snapshot<P: Policies, K: Rules>(
+    id: NodeId,
+    member: &MemberOf<K, P>,
+) -> Result<Vec<u8>, String> {
+    try_integer_snapshot(id, member).map_err(|error| error.to_string())
+}
+
 /// The five-replica system: commit index, term, and the live keys ascending by bytes.
 ///
 /// # Errors
 /// The member is down, or its engine failed.
-pub fn string_snapshot<P: Policies, K: Rules>(member: &MemberOf<K, P>) -> Result<Vec<u8>, String> {
-    let node = member.replica().ok_or("a member that is down has no snapshot")?.node();
+pub fn try_string_snapshot<P: Policies, K: Rules>(member: &MemberOf<K, P>) -> Result<Vec<u8>, ExamError> {
+    let node = member.replica().ok_or(ExamError::MemberDown)?.node();
     let live = live_keys(member)?;
     let mut out = Vec::new();
     out.extend_from_slice(STRING_MAGIC);
@@ -44,26 +99,25 @@ pub fn string_snapshot<P: Policies, K: Rules>(member: &MemberOf<K, P>) -> Result
 ///
 /// # Errors
 /// The member is down, its log was compacted, or an entry is none of this system's operations.
-pub fn integer_snapshot<P: Policies, K: Rules>(
+pub fn try_integer_snapshot<P: Policies, K: Rules>(
     id: NodeId,
     member: &MemberOf<K, P>,
-) -> Result<Vec<u8>, String> {
-    let node = member.replica().ok_or("a member that is down has no snapshot")?.node();
+) -> Result<Vec<u8>, ExamError> {
+    let node = member.replica().ok_or(ExamError::MemberDown)?.node();
     if node.log().purged().index.0 > 0 {
-        return Err("the log was compacted, and this format holds all of it".to_string());
+        return Err(ExamError::LogCompacted);
     }
     let mut out = Vec::new();
     out.extend_from_slice(INTEGER_MAGIC);
-    out.push(u8::try_from(id.0).map_err(|_| "node ids are one byte in this format")?);
+    out.push(u8::try_from(id.0).map_err(|_| ExamError::IdTooLarge(id))?);
     out.extend_from_slice(&node.term().0.to_le_bytes());
     out.extend_from_slice(&node.commit_index().0.to_le_bytes());
     out.extend_from_slice(&count(node.log().entries().len())?);
     for entry in node.log().entries() {
         let Payload::Command(command) = &entry.payload else {
-            return Err(format!("entry {} is no operation", entry.id));
+            return Err(ExamError::NotAnOperation(entry.id));
         };
-        let (kind, key, value) =
-            operation(command).ok_or_else(|| format!("entry {} is no operation", entry.id))?;
+        let (kind, key, value) = operation(command).ok_or(ExamError::NotAnOperation(entry.id))?;
         out.extend_from_slice(&entry.id.term.0.to_le_bytes());
         out.extend_from_slice(&entry.id.index.0.to_le_bytes());
         out.push(kind);
@@ -74,7 +128,7 @@ pub fn integer_snapshot<P: Policies, K: Rules>(
     out.extend_from_slice(&count(live.len())?);
     for (key, value) in live {
         let (key, value) = (integer_of_key(&key), integer_of_value(&value));
-        let (key, value) = key.zip(value).ok_or("a key or value is no integer")?;
+        let (key, value) = key.zip(value).ok_or(ExamError::NotAnInteger)?;
         out.extend_from_slice(&key.to_le_bytes());
         out.extend_from_slice(&value.to_le_bytes());
     }
@@ -109,11 +163,11 @@ fn operation(command: &[u8]) -> Option<(u8, i64, i64)> {
     }
 }
 
-fn live_keys<P: Policies, K: Rules>(member: &MemberOf<K, P>) -> Result<Vec<(Bytes, Bytes)>, String> {
-    let all = member.machine().range(&Range::new(KeyRange::all())).map_err(|error| error.to_string())?;
+fn live_keys<P: Policies, K: Rules>(member: &MemberOf<K, P>) -> Result<Vec<(Bytes, Bytes)>, ExamError> {
+    let all = member.machine().range(&Range::new(KeyRange::all())).map_err(ExamError::Engine)?;
     Ok(all.kvs.into_iter().map(|kv| (Bytes::from(kv.key.as_slice()), kv.record.value)).collect())
 }
 
-fn count(count: usize) -> Result<[u8; 4], String> {
-    Ok(u32::try_from(count).map_err(|_| "this format counts in 32 bits")?.to_le_bytes())
+fn count(count: usize) -> Result<[u8; 4], ExamError> {
+    Ok(u32::try_from(count).map_err(|_| ExamError::CountTooLarge(count))?.to_le_bytes())
 }

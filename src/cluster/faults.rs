@@ -2,7 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::disk::{Disk, DiskRules};
@@ -83,7 +83,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
             member.disk = *found;
         }
         member.disk.begin_generation();
-        match member.restart(id, self.options.limits, self.options.snapshots) {
+        match member.try_restart(id, self.options.limits, self.options.snapshots) {
             Ok(effects) => {
                 let restored = member.replica.as_ref().expect("just started").node().hard_state();
                 self.note_given(id, || Given::Start);
@@ -93,7 +93,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
                 }
                 self.started(id, effects);
             }
-            Err(fault) => member.fault = Some(fault),
+            Err(fault) => member.fault = Some(fault.to_string()),
         }
     }
 

@@ -4,11 +4,12 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::fmt;
 
 use super::backlog::{Backlog, Work, Worker};
 use super::disk::{Disk, SnapshotFile};
 use super::{Packet, Policies, ReplicaPacket};
-use crate::codec::{self, crc32c};
+use crate::codec::{self, DecodeError, crc32c};
 use crate::raft::{Bytes, Configuration, Entry, EntryId, Index, Limits, Message, NodeId, Payload, Timer};
 use crate::replica::{Effects, Input, Replica, SnapshotPolicy, StateMachine};
 
@@ -18,6 +19,40 @@ type EffectsOf<M> = Effects<<M as StateMachine>::Command, <M as StateMachine>::R
 /// The replica that a cluster of `M` under the policies `P` runs.
 pub type ReplicaOf<M, P> =
     Replica<<M as StateMachine>::Command, <M as StateMachine>::Response, <P as Policies>::Rules>;
+
+/// Why a member stopped or cannot restart. `F` is the state machine's [`Fault`](StateMachine::Fault).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MemberError<F> {
+    /// The state machine failed.
+    Machine(F),
+    /// The disk has no file for the snapshot that ends at this entry.
+    SnapshotMissing(EntryId),
+    /// The snapshot file cannot be decoded.
+    SnapshotMalformed(DecodeError),
+    /// The snapshot file holds another snapshot.
+    WrongSnapshot {
+        /// The last entry according to the file's name.
+        expected: EntryId,
+        /// The last entry according to its content.
+        found: EntryId,
+    },
+}
+
+impl<F: fmt::Display> fmt::Display for MemberError<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            MemberError::Machine(fault) => fault.fmt(f),
+            MemberError::SnapshotMissing(_) => f.write_str("the snapshot's file is missing"),
+            MemberError::SnapshotMalformed(error) => error.fmt(f),
+            MemberError::WrongSnapshot { expected, found } => {
+                write!(f, "the file of snapshot {expected} holds {found}")
+            }
+        }
+    }
+}
+
+impl<F: fmt::Debug + fmt::Display> core::error::Error for MemberError<F> {}
 
 /// One member of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -245,16 +280,20 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
             }
             Work::Snapshot(configuration) => match self.write_snapshot(&configuration) {
                 Ok((file, written)) => self.report_file(Some(file), written, reports),
-                Err(fault) => self.fault = Some(fault),
+                Err(fault) => self.fault = Some(fault.to_string()),
             },
         }
         self.stop_if_faulty(reports);
     }
 
-    fn report(&mut self, done: Result<InputOf<M>, String>, reports: &mut VecDeque<InputOf<M>>) {
+    fn report(
+        &mut self,
+        done: Result<InputOf<M>, MemberError<M::Fault>>,
+        reports: &mut VecDeque<InputOf<M>>,
+    ) {
         match done {
             Ok(report) => reports.push_back(report),
-            Err(fault) => self.fault = Some(fault),
+            Err(fault) => self.fault = Some(fault.to_string()),
         }
     }
 
@@ -289,22 +328,23 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
     fn write_snapshot(
         &mut self,
         configuration: &Configuration,
-    ) -> Result<(SnapshotFile, InputOf<M>), String> {
+    ) -> Result<(SnapshotFile, InputOf<M>), MemberError<M::Fault>> {
         let last = self.machine.applied();
-        let state = self.machine.snapshot().map_err(|fault| fault.to_string())?;
+        let state = self.machine.snapshot().map_err(MemberError::Machine)?;
         let file = codec::packet::snapshot_file(last, configuration, &state);
         let (size_bytes, checksum) = (file.len() as u64, crc32c(&file));
         Ok(((last, Bytes::from(file)), Input::SnapshotWritten { last, size_bytes, checksum }))
     }
 
     /// Replaces the state machine by the snapshot that ends at `last`.
-    pub(super) fn load(&mut self, last: EntryId) -> Result<(), String> {
-        let file = self.disk.snapshot(last).ok_or("the snapshot's file is missing")?;
-        let (found, _, state) = codec::packet::open_snapshot_file(file).map_err(|error| error.to_string())?;
+    pub(super) fn load(&mut self, last: EntryId) -> Result<(), MemberError<M::Fault>> {
+        let file = self.disk.snapshot(last).ok_or(MemberError::SnapshotMissing(last))?;
+        let (found, _, state) =
+            codec::packet::open_snapshot_file(file).map_err(MemberError::SnapshotMalformed)?;
         if found != last {
-            return Err(alloc::format!("the file of snapshot {last} holds {found}"));
+            return Err(MemberError::WrongSnapshot { expected: last, found });
         }
-        self.machine.restore(state).map_err(|fault| fault.to_string())?;
+        self.machine.restore(state).map_err(MemberError::Machine)?;
         assert_eq!(self.machine.applied(), last, "a snapshot ends where its name says");
         Ok(())
     }
@@ -329,17 +369,30 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
         known.last().map_or(synced.snapshot.last.index, |entry| entry.id.index)
     }
 
-    /// The replica of a member that starts again; the state machine is volatile, so it comes from the
-    /// snapshot, and from the entries behind it that are known to be committed.
+    /// [`Member::try_restart`], with the error as a message.
     ///
     /// # Errors
-    /// The snapshot is not there or not one, or an entry cannot be applied; the member stays down.
+    /// As for [`Member::try_restart`].
     pub fn restart(
         &mut self,
         id: NodeId,
         limits: Limits,
         snapshots: SnapshotPolicy,
     ) -> Result<EffectsOf<M>, String> {
+        self.try_restart(id, limits, snapshots).map_err(|error| error.to_string())
+    }
+
+    /// The replica of a member that starts again; the state machine is volatile, so it comes from the
+    /// snapshot, and from the entries behind it that are known to be committed.
+    ///
+    /// # Errors
+    /// The snapshot is not there or not one, or an entry cannot be applied; the member stays down.
+    pub fn try_restart(
+        &mut self,
+        id: NodeId,
+        limits: Limits,
+        snapshots: SnapshotPolicy,
+    ) -> Result<EffectsOf<M>, MemberError<M::Fault>> {
         let last = self.disk.synced().snapshot.last;
         self.machine = M::default();
         if last.index > Index::ZERO {
@@ -361,7 +414,7 @@ fn apply<'a, M: StateMachine>(
     machine: &mut M,
     entries: impl IntoIterator<Item = &'a Entry<M::Command>>,
     wants_responses: bool,
-) -> Result<InputOf<M>, String>
+) -> Result<InputOf<M>, MemberError<M::Fault>>
 where
     M::Command: 'a,
 {
@@ -371,7 +424,7 @@ where
             Payload::Command(command) => machine.apply(entry.id, command).map(Some),
             Payload::Noop | Payload::Configuration(_) => machine.skip(entry.id).map(|()| None),
         };
-        let response = applied.map_err(|fault| fault.to_string())?;
+        let response = applied.map_err(MemberError::Machine)?;
         if wants_responses && let Some(response) = response {
             responses.push((entry.id, response));
         }

@@ -58,7 +58,7 @@ use self::disk::{Disk, DiskRules, FaithfulDisk};
 pub use self::given::Given;
 use self::invariants::Ledger;
 use self::links::{FaithfulLinks, LinkRules, Links};
-pub use self::member::{Member, ReplicaOf};
+pub use self::member::{Member, MemberError, ReplicaOf};
 use self::random::Random;
 use self::trace::Trace;
 use crate::raft::Violation;

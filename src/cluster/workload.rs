@@ -6,12 +6,13 @@
 //! generator is part of the format, see `docs/formats.md`.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
-use super::{Cluster, Outcome, exams};
+use super::exams::{self, ExamError};
+use super::{Cluster, Outcome};
 use crate::codec::to_bytes;
 use crate::kv::{Command, Delete, KeyRange, Op, Put, Store};
 use crate::raft::{Bytes, NodeId};
@@ -53,19 +54,45 @@ pub enum Scenario {
     Fault,
 }
 
-impl FromStr for Scenario {
-    type Err = String;
-
-    fn from_str(name: &str) -> Result<Scenario, String> {
+impl Scenario {
+    /// The scenario with this name.
+    ///
+    /// # Errors
+    /// No scenario has this name.
+    pub fn from_name(name: &str) -> Result<Scenario, UnknownScenario> {
         match name {
             "default" => Ok(Scenario::Default),
             "partition" => Ok(Scenario::Partition),
             "normal" => Ok(Scenario::Normal),
             "fault" => Ok(Scenario::Fault),
-            _ => Err(format!("unknown scenario {name:?}: expected default, partition, normal or fault")),
+            _ => Err(UnknownScenario { name: name.into() }),
         }
     }
 }
+
+impl FromStr for Scenario {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Scenario, String> {
+        Scenario::from_name(name).map_err(|error| error.to_string())
+    }
+}
+
+/// The error of [`Scenario::from_name`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UnknownScenario {
+    /// The name that was given.
+    pub name: String,
+}
+
+impl fmt::Display for UnknownScenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "unknown scenario {:?}: expected default, partition, normal or fault", self.name)
+    }
+}
+
+impl core::error::Error for UnknownScenario {}
 
 /// A workload, by everything that determines its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -181,14 +208,17 @@ impl Workload {
     }
 
     fn answer(&self, cluster: &Cluster<Store>) -> Result<Vec<u8>, WorkloadError> {
-        let broken = |reason: String| WorkloadError::Broken(reason);
+        let broken = |error: ExamError| WorkloadError::Broken(error.to_string());
         match self.scenario {
             Scenario::Default | Scenario::Partition => {
-                let mut snapshots = cluster.members().values().map(exams::string_snapshot);
-                let first = snapshots.next().unwrap_or(Err("no members".into())).map_err(broken)?;
+                let mut snapshots = cluster.members().values().map(exams::try_string_snapshot);
+                let first = snapshots.next().expect("the cluster has five members").map_err(broken)?;
                 for (id, other) in snapshots.enumerate() {
                     if other.map_err(broken)? != first {
-                        return Err(broken(format!("the snapshot of replica {} differs", id + 1)));
+                        return Err(WorkloadError::Broken(format!(
+                            "the snapshot of replica {} differs",
+                            id + 1
+                        )));
                     }
                 }
                 Ok(first)
@@ -196,7 +226,7 @@ impl Workload {
             Scenario::Normal | Scenario::Fault => {
                 let mut bytes = Vec::new();
                 for (id, member) in cluster.members() {
-                    bytes.extend(exams::integer_snapshot(*id, member).map_err(broken)?);
+                    bytes.extend(exams::try_integer_snapshot(*id, member).map_err(broken)?);
                 }
                 Ok(bytes)
             }

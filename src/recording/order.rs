@@ -73,6 +73,12 @@ pub struct Broken {
     pub reason: String,
 }
 
+impl Broken {
+    fn new(file: usize, reason: impl fmt::Display) -> Broken {
+        Broken { file, reason: reason.to_string() }
+    }
+}
+
 // --- in which order ----------------------------------------------------------------------------------
 
 /// What must have happened before: so many things to this member.
@@ -136,9 +142,10 @@ fn taken_from(input: &Input) -> Option<(NodeId, u64)> {
 }
 
 impl Survey {
-    /// Does all of a recording again, and notes who said what to whom.
-    fn of(file: usize, source: impl Source) -> Result<Survey, String> {
-        let (start, disk, mut recording) = Recording::open(source).map_err(|error| error.to_string())?;
+    /// Replays a recording, and notes the messages that each step received and sent.
+    fn of(file: usize, source: impl Source) -> Result<Survey, Broken> {
+        let (start, disk, mut recording) =
+            Recording::open(source).map_err(|error| Broken::new(file, error))?;
         let id = start.member;
         let (mut steps, mut sent) = (Vec::new(), BTreeMap::new());
         let mut note = |number: u32, effects: &Effects| {
@@ -149,12 +156,14 @@ impl Survey {
             });
         };
         let (mut replay, effects) =
-            Replay::<Raft>::start(&start, &disk).map_err(|other| other.to_string())?;
+            Replay::<Raft>::start(&start, &disk).map_err(|difference| Broken::new(file, difference))?;
         note(0, &effects);
-        while let Some(step) = recording.step().map_err(|error| error.to_string())? {
+        while let Some(step) = recording.step().map_err(|error| Broken::new(file, error))? {
             steps.push((step.time_us, taken_from(&step.input)));
-            let effects = replay.step(step).map_err(|other| other.to_string())?;
-            note(u32::try_from(steps.len()).map_err(|_| "more steps than can be counted")?, &effects);
+            let effects = replay.step(step).map_err(|difference| Broken::new(file, difference))?;
+            let number =
+                u32::try_from(steps.len()).map_err(|_| Broken::new(file, "it has too many steps"))?;
+            note(number, &effects);
         }
         let end = recording.end().unwrap_or(End::Torn { rest_bytes: 0 });
         Ok(Survey { file, start, end, steps, sent })
@@ -178,8 +187,7 @@ impl Plan {
     pub fn of<S: Source>(files: usize, open: impl Fn(usize) -> Result<S, String>) -> Result<Plan, Broken> {
         let mut members: BTreeMap<NodeId, Vec<Survey>> = BTreeMap::new();
         for file in 0..files {
-            let survey = open(file).and_then(|source| Survey::of(file, source));
-            let survey = survey.map_err(|reason| Broken { file, reason })?;
+            let survey = Survey::of(file, open(file).map_err(|reason| Broken { file, reason })?)?;
             members.entry(survey.start.member).or_default().push(survey);
         }
         for lives in members.values_mut() {
@@ -339,7 +347,7 @@ impl<S: Source, O: Fn(usize) -> Result<S, String>> Reels<S, O> {
         let Reels { open, reels } = self;
         let reel = &mut reels[member];
         if let Some((file, recording)) = &mut reel.recording {
-            let step = recording.step().map_err(|error| Broken { file: *file, reason: error.to_string() })?;
+            let step = recording.step().map_err(|error| Broken::new(*file, error))?;
             if let Some(step) = step {
                 return Ok(Happening::Step(step));
             }
@@ -364,10 +372,9 @@ impl<S: Source> Reel<S> {
         if self.next.is_none()
             && let Some(file) = self.files.pop_front()
         {
-            let opened = open(file)
-                .and_then(|source| Recording::open(source).map_err(|error| error.to_string()))
-                .map_err(|reason| Broken { file, reason })?;
-            let (start, disk, recording) = opened;
+            let source = open(file).map_err(|reason| Broken { file, reason })?;
+            let (start, disk, recording) =
+                Recording::open(source).map_err(|error| Broken::new(file, error))?;
             self.next = Some((file, Arc::new((start, disk)), recording));
         }
         Ok(())

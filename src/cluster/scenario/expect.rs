@@ -287,7 +287,7 @@ impl Fact {
                 Fact::Created(key.clone(), record(key).map(|record| record.create_revision.0))
             }
             Fact::SnapshotBytes(_) => {
-                Fact::SnapshotBytes(exams::string_snapshot(member).map_or(0, |bytes| bytes.len()))
+                Fact::SnapshotBytes(exams::try_string_snapshot(member).map_or(0, |bytes| bytes.len()))
             }
         })
     }

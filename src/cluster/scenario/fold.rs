@@ -7,25 +7,62 @@
 //! Left out: the order in which clients saw their answers, beyond that a read sees what was committed when
 //! it was made. Histories are for the simulation.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::format;
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::fmt;
 
 use super::StoreOf;
 use super::run::{Asked, What};
 use crate::cluster::{Cluster, Outcome, Policies};
+use crate::codec::kv::ApplyError;
 use crate::kv::{self, BTreeEngine, Store};
-use crate::raft::{Bytes, EntryId, NodeId, Payload};
+use crate::raft::{Bytes, EntryId, NodeId, Payload, RequestId};
 use crate::replica::{Failure, StateMachine};
 
 /// How often some bytes were submitted, were told to have no effect, and are committed.
-#[derive(Default)]
-struct Fate {
+#[derive(Debug, Default)]
+pub(super) struct Fate {
     submitted: u64,
     denied: u64,
     committed: u64,
 }
+
+/// A difference between the cluster and the reference store.
+#[derive(Debug)]
+pub(super) enum Divergence {
+    Apply(ApplyError),
+    AppliedUncommitted { member: NodeId, applied: EntryId, last: EntryId },
+    State { member: NodeId, applied: EntryId },
+    Read(RequestId),
+    Response { request: RequestId, entry: EntryId, found: Box<kv::Response>, expected: Box<kv::Response> },
+    CommittedTooOften { command: Bytes, fate: Fate },
+}
+
+impl fmt::Display for Divergence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Divergence::Apply(error) => error.fmt(f),
+            Divergence::AppliedUncommitted { member, applied, last } => {
+                write!(f, "{member} applied {applied}, but the last committed entry is {last}")
+            }
+            Divergence::State { member, applied } => {
+                write!(f, "the state of {member} at {applied} is not that of the committed entries")
+            }
+            Divergence::Read(request) => write!(f, "read {request:?} matches no state since it began"),
+            Divergence::Response { request, entry, found, expected } => {
+                write!(f, "{request:?} was answered {found:?} as {entry}, not {expected:?}")
+            }
+            Divergence::CommittedTooOften { command, fate: Fate { submitted, denied, committed } } => write!(
+                f,
+                "{command:?} was submitted {submitted} times, failed {denied} times without effect, and is \
+                 committed {committed} times"
+            ),
+        }
+    }
+}
+
+impl core::error::Error for Divergence {}
 
 /// Compares everything.
 ///
@@ -34,7 +71,7 @@ struct Fate {
 pub(super) fn check<P: Policies, K: kv::Rules>(
     cluster: &Cluster<StoreOf<K>, P>,
     asked: &[Asked],
-) -> Result<(), String> {
+) -> Result<(), Divergence> {
     let mut store: Store = Store::open(BTreeEngine::new(K::session_ttl_entries()));
     let mut fates = fates(cluster, asked);
     // Reads that no state so far explains.
@@ -47,11 +84,11 @@ pub(super) fn check<P: Policies, K: kv::Rules>(
             Payload::Command(command) => {
                 fates.entry(command.clone()).or_default().committed += 1;
                 let response =
-                    StateMachine::apply(&mut store, entry.id, command).map_err(|fault| fault.to_string())?;
+                    StateMachine::apply(&mut store, entry.id, command).map_err(Divergence::Apply)?;
                 compare_answers(cluster, asked, entry.id, command, &response)?;
             }
             Payload::Noop | Payload::Configuration(_) => {
-                StateMachine::skip(&mut store, entry.id).map_err(|fault| fault.to_string())?;
+                StateMachine::skip(&mut store, entry.id).map_err(Divergence::Apply)?;
             }
         }
         compare_members(cluster, &store)?;
@@ -59,17 +96,15 @@ pub(super) fn check<P: Policies, K: kv::Rules>(
     }
     let last = store.applied();
     if let Some((id, applied)) = positions(cluster).find(|(_, applied)| *applied > last) {
-        return Err(format!("{id} applied {applied}, and {last} is all that was committed"));
+        return Err(Divergence::AppliedUncommitted { member: id, applied, last });
     }
     if let Some(asked) = unexplained.first() {
-        return Err(format!("no state since {:?} was made is what it saw", asked.request));
+        return Err(Divergence::Read(asked.request));
     }
-    for (command, Fate { submitted, denied, committed }) in &fates {
+    for (command, fate) in fates {
         // Entries that nobody here submitted have other origins, such as a session that was repeated.
-        if *submitted > 0 && committed + denied > *submitted {
-            return Err(format!(
-                "{command:?} was submitted {submitted} times, {denied} of them told to have no effect, and is committed {committed} times"
-            ));
+        if fate.submitted > 0 && fate.committed + fate.denied > fate.submitted {
+            return Err(Divergence::CommittedTooOften { command, fate });
         }
     }
     Ok(())
@@ -102,11 +137,11 @@ fn positions<P: Policies, K: kv::Rules>(
 fn compare_members<P: Policies, K: kv::Rules>(
     cluster: &Cluster<StoreOf<K>, P>,
     store: &Store,
-) -> Result<(), String> {
+) -> Result<(), Divergence> {
     for (id, applied) in positions(cluster).filter(|(_, applied)| applied.index == store.applied().index) {
         let found = &cluster.members()[&id];
         if applied != store.applied() || found.machine().engine() != store.engine() {
-            return Err(format!("the state of {id} at {applied} is not that of the committed entries"));
+            return Err(Divergence::State { member: id, applied });
         }
     }
     Ok(())
@@ -119,14 +154,15 @@ fn compare_answers<P: Policies, K: kv::Rules>(
     id: EntryId,
     command: &Bytes,
     expected: &kv::Response,
-) -> Result<(), String> {
+) -> Result<(), Divergence> {
     for asked in asked {
         let What::Command(submitted) = &asked.what else { continue };
         if let Some(Outcome::Applied { id: told, response }) = cluster.outcome(asked.request)
             && told.index == id.index
             && (*told != id || submitted != command || response != expected)
         {
-            return Err(format!("{:?} was answered {response:?} as {told}, not {expected:?}", asked.request));
+            let (found, expected) = (Box::new(response.clone()), Box::new(expected.clone()));
+            return Err(Divergence::Response { request: asked.request, entry: *told, found, expected });
         }
     }
     Ok(())

@@ -471,7 +471,7 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
         let mut first: Option<(NodeId, Vec<u8>)> = None;
         for (id, member) in self.cluster.members().iter().filter(|(id, _)| ids.is_empty() || ids.contains(id))
         {
-            let bytes = match exams::string_snapshot(member) {
+            let bytes = match exams::try_string_snapshot(member) {
                 Ok(bytes) => bytes,
                 Err(reason) => return mismatch(expected, format_args!("{id}: {reason}")),
             };
