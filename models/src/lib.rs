@@ -76,53 +76,30 @@
 //! not synced; single-step changes of members (the core has none). A bug in what nothing here has is found by tests
 //! or not at all.
 
-pub mod actions;
 pub mod actors;
-pub mod budgets;
+pub mod bug_search;
 pub mod bugs;
-pub mod ceiling;
-pub mod check;
-pub mod commands;
-mod committed;
+pub mod checker;
+pub mod cluster;
 pub mod configurations;
-pub mod converge;
-mod diagram;
-pub mod difference;
-pub mod environment;
-pub mod exhaust;
+pub mod direct;
 pub mod explorer;
-pub mod gallery;
-pub mod guard;
-pub mod hashed;
-pub mod history;
-pub mod hunt;
-pub mod interned;
-pub mod layers;
-pub mod links;
-pub mod local;
-pub mod meaning;
-pub mod memo;
-pub mod model;
-mod oracle;
-mod parts;
-pub mod progress;
-pub mod promises;
+pub mod inputs;
 pub mod properties;
-pub mod recorded;
 pub mod refinement;
-mod remembered;
-pub mod report;
-pub mod requests;
-mod search;
-pub mod sequences;
-mod shorthand;
-pub mod simulate;
-pub mod spec;
-pub mod state;
-pub mod steps;
-pub mod symmetry;
-pub mod trace;
-pub mod trees;
-mod visited;
-pub mod walkthrough;
-pub mod witnesses;
+pub mod search;
+pub mod store;
+pub mod suite;
+pub mod support;
+
+// The module paths of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    bug_search as hunt, checker::check, checker::difference, checker::exhaust, checker::history,
+    checker::recorded, checker::report, checker::simulate, checker::trace, cluster::links, cluster::local,
+    cluster::promises, cluster::state, cluster::symmetry, direct::converge, direct::environment,
+    direct::memo, direct::model, direct::steps, explorer::counterexamples as gallery, explorer::walkthrough,
+    inputs::actions, inputs::budgets, inputs::commands, inputs::requests, properties::reference as meaning,
+    properties::witnesses, refinement::spec, search::baseline as ceiling, search::progress, store::sequences,
+    store::trees, suite::auxiliary as layers, support::guard, support::hashed, support::interned,
+};

@@ -7,10 +7,7 @@ macro_rules! tell {
     };
 }
 
-mod figures;
-mod gate;
-mod names;
-mod saved;
+mod cli;
 
 use std::io::{ErrorKind, Write as _};
 use std::num::NonZeroUsize;
@@ -22,16 +19,17 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 use dkv::cluster::Shipped;
+use dkv_models::bug_search::{self, Verdict, table};
 use dkv_models::bugs::{Bug, Injected, with_bug};
+use dkv_models::checker::report::program;
+use dkv_models::checker::simulate::{self, Bound, simulate};
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::explorer;
-use dkv_models::hunt::{self, Verdict, table};
-use dkv_models::layers;
-use dkv_models::progress::Watch;
-use dkv_models::report::program;
-use dkv_models::simulate::{self, Bound, simulate};
+use dkv_models::search::progress::Watch;
+use dkv_models::suite::auxiliary;
 
-use gate::{Budgets, Selection};
+use cli::check::{self, Budgets, Selection};
+use cli::{figures, names, replay};
 
 /// Walks make and drop a member at every other step. Sets of states are in large pages where the environment allows it
 /// (`.cargo/config.toml`).
@@ -280,12 +278,12 @@ fn cores() -> NonZeroUsize {
 fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Check { selection, json, states_max, save } => {
-            ExitCode::from(gate::check(&selection, json, states_max, save.as_deref()).unwrap_or_else(refuse))
+            ExitCode::from(check::check(&selection, json, states_max, save.as_deref()).unwrap_or_else(refuse))
         }
         Command::Difference { configuration, file, write, budgets } => {
             let configuration = configurations::named(configuration).expect("it is one of them");
             let compared = budgets.change(configuration);
-            let run = if write { gate::write_states } else { gate::difference };
+            let run = if write { check::write_states } else { check::difference };
             let status = compared.and_then(|configuration| run(&configuration, &file));
             ExitCode::from(status.unwrap_or_else(refuse))
         }
@@ -297,9 +295,9 @@ fn main() -> ExitCode {
             ExitCode::from(explore(configuration, bug, &budgets, &address).map_or_else(refuse, |()| 0))
         }
         Command::Replay { files, window, shipped, states } => {
-            ExitCode::from(saved::replay(&files, &window, shipped, states))
+            ExitCode::from(replay::replay(&files, &window, shipped, states))
         }
-        Command::Bench { selection } => ExitCode::from(gate::bench(&selection).unwrap_or_else(refuse)),
+        Command::Bench { selection } => ExitCode::from(check::bench(&selection).unwrap_or_else(refuse)),
         Command::List { bugs: true } => {
             Bug::ALL.iter().for_each(|bug| say(&format!("{:<36} {}", bug.name(), bug.summary())));
             ExitCode::SUCCESS
@@ -317,7 +315,7 @@ fn main() -> ExitCode {
             for Configuration { name, set, pinned, reason, .. } in configurations::all() {
                 tell(name, set, pinned.map(|(states, _)| states), reason);
             }
-            layers::ALL
+            auxiliary::ALL
                 .iter()
                 .for_each(|layer| tell(layer.name, layer.set, Some(layer.frozen.0), layer.reason));
             ExitCode::SUCCESS
@@ -327,7 +325,7 @@ fn main() -> ExitCode {
 
 /// Serves the Explorer until the process ends.
 fn explore(name: Option<&str>, bug: Option<Bug>, budgets: &Budgets, address: &str) -> Result<(), String> {
-    let served = if let Some(layer) = name.and_then(layers::named) {
+    let served = if let Some(layer) = name.and_then(auxiliary::named) {
         budgets.refuse_for(&layer)?;
         explorer::serve_actors(&layer, bug, address, say)
     } else {
@@ -392,14 +390,17 @@ fn hunt_all(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: NonZeroUsi
     let watch = Arc::new(Watch::default());
     stop_when_interrupted(&watch);
     let is_wanted = |bug: &Bug| bugs.contains(bug);
-    let bugs: Vec<Bug> =
-        if bugs.is_empty() { hunt::quarry() } else { Bug::ALL.iter().copied().filter(is_wanted).collect() };
+    let bugs: Vec<Bug> = if bugs.is_empty() {
+        bug_search::quarry()
+    } else {
+        Bug::ALL.iter().copied().filter(is_wanted).collect()
+    };
     if !json {
         say(&table::head());
     }
     let start = Instant::now();
     let (done, unsaved) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    let verdicts = hunt::hunt_all(
+    let verdicts = bug_search::hunt_all(
         &bugs,
         threads,
         || watch.is_stopped(),

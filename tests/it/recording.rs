@@ -22,7 +22,7 @@ use dkv::recording::output::{self, Part};
 use dkv::recording::replay::{Difference, Replay};
 use dkv::recording::together::Together;
 use dkv::replica::{self, Replica, Request, SnapshotPolicy};
-use dkv_models::recorded::Window;
+use dkv_models::checker::recorded::Window;
 
 use crate::directory::Scratch;
 use crate::formats::{self, dump};

@@ -10,8 +10,10 @@ use dkv::replica::Rules;
 use stateright::actor::{ActorModelAction, Network};
 
 use super::{Action, Budgets, Ghost, NO_PANIC, Packet, REFINES, Response, State};
-use crate::diagram::{Drawn, Event, Fate, Flight};
-use crate::{commands, shorthand, spec};
+use crate::cluster::diagram::{Drawn, Event, Fate, Flight};
+use crate::cluster::shorthand;
+use crate::inputs::commands;
+use crate::refinement::spec;
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

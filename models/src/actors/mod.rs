@@ -10,8 +10,8 @@
 //! step that it does not have leads to a state that says so and has no successors.
 //!
 //! Unless it is [told to remember](Actors::remembering), as the longest run is, every transition runs the shipped code anew. That
-//! is the point, since the [direct model](crate::model) looks its steps up, and a test compares the two. Only what a step leaves
-//! alone is [not hashed again](crate::hashed).
+//! is the point, since the [direct model](crate::direct::model) looks its steps up, and a test compares the two. Only what a step leaves
+//! alone is [not hashed again](crate::support::hashed).
 //!
 //! Left out: crashes and disks (an actor's storage and messages leave it together, so nothing can come between
 //! them), one-way cuts, answers to clients, reads, changes of members; the direct model has those.
@@ -29,13 +29,13 @@ use stateright::actor::{
 use stateright::{Model, Path, Property};
 
 use crate::bugs::{self, Bug, with_bug};
-use crate::diagram;
-use crate::exhaust::{Counters, Explored};
-use crate::guard::guarded;
-use crate::hashed::Hashed;
+use crate::checker::exhaust::{Counters, Explored};
+use crate::cluster::diagram;
+use crate::refinement::spec;
 use crate::refinement::{Shown, observe};
-use crate::remembered::Remembered;
-use crate::spec;
+use crate::support::cache::Remembered;
+use crate::support::guard::guarded;
+use crate::support::hashed::Hashed;
 
 mod display;
 

@@ -16,14 +16,14 @@ use dkv::cluster::Shipped;
 use dkv::raft::{Limits, MemberChange, NodeId, RequestId, Timer};
 use dkv::replica::SnapshotPolicy;
 
-use crate::actions::Action;
-use crate::budgets::{Budget, Counts};
-use crate::commands::{Command, DELETE, NESTED, OPEN_SESSION, tagged};
-use crate::environment;
-use crate::memo::{Memo, Stepping};
-use crate::requests;
-use crate::state::READS_MAX;
-use crate::witnesses::Witness;
+use crate::cluster::state::READS_MAX;
+use crate::direct::environment;
+use crate::direct::memo::{Memo, Stepping};
+use crate::inputs::actions::Action;
+use crate::inputs::budgets::{Budget, Counts};
+use crate::inputs::commands::{Command, DELETE, NESTED, OPEN_SESSION, tagged};
+use crate::inputs::requests;
+use crate::properties::witnesses::Witness;
 
 /// When a write is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -58,7 +58,7 @@ pub enum Set {
 
 /// The number of the proposal by which convergence is shown to go on.
 pub const LAST_PROPOSAL: u8 = 15;
-/// A search that ends has judged [convergence](crate::converge) from every state, whatever its sample. That is for where it would
+/// A search that ends has judged [convergence](crate::direct::converge) from every state, whatever its sample. That is for where it would
 /// not end, and for being quick to find what is broken, which the smaller sets are for.
 const DEEP_CONVERGE_EVERY: u64 = 1024;
 /// The most that a budget may be; the runs that judge convergence go on from there, and count what they do.

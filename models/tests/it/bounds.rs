@@ -3,9 +3,9 @@
 use std::num::NonZeroUsize;
 
 use dkv::cluster::Shipped;
-use dkv_models::budgets::Budget;
-use dkv_models::check::{Verdict, check};
+use dkv_models::checker::check::{Verdict, check};
 use dkv_models::configurations::{all, named};
+use dkv_models::inputs::budgets::Budget;
 
 #[test]
 fn one_more_crash_can_be_had_everywhere() {

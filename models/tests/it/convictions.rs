@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dkv::sim::{BriefSessions, Run};
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::guard::guarded;
+use dkv_models::support::guard::guarded;
 
 /// Steps of one seed, before its calm.
 const STEPS: u64 = 2_000;

@@ -5,14 +5,14 @@ use dkv::cluster::links::FaithfulLinks;
 use dkv::cluster::{Policies, Shipped};
 use dkv::raft::Index;
 use dkv::{kv, raft, replica};
-use dkv_models::budgets::Budget;
-use dkv_models::check::{Verdict, check};
-use dkv_models::commands::Subject;
+use dkv_models::checker::check::{Verdict, check};
+use dkv_models::checker::trace::End;
+use dkv_models::cluster::local::{self, Event, Outcome};
+use dkv_models::cluster::state::Member;
 use dkv_models::configurations::{Configuration, DiskSync, named};
-use dkv_models::local::{self, Event, Outcome};
+use dkv_models::inputs::budgets::Budget;
+use dkv_models::inputs::commands::Subject;
 use dkv_models::properties::CONVERGENCE;
-use dkv_models::state::Member;
-use dkv_models::trace::End;
 
 /// A leader never backs up to the first entry. Whoever lacks that refuses, and is sent the same again at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

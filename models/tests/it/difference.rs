@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::commands::Subject;
+use dkv_models::checker::difference::{Difference, States};
+use dkv_models::checker::trace::End;
 use dkv_models::configurations::{Configuration, named};
-use dkv_models::difference::{Difference, States};
-use dkv_models::progress::Watch;
-use dkv_models::trace::End;
+use dkv_models::inputs::commands::Subject;
+use dkv_models::search::progress::Watch;
 
 fn elections() -> Configuration {
     named("quick-election").expect("a configuration of that name")

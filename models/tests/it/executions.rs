@@ -7,8 +7,8 @@ use std::fs;
 use std::path::Path;
 
 use dkv::cluster::scenario::Scenario;
+use dkv_models::bug_search;
 use dkv_models::bugs::{Bug, with_bug};
-use dkv_models::hunt;
 
 #[test]
 fn executions_of_the_proof_break_the_same_promise_in_the_cluster() {
@@ -23,7 +23,7 @@ fn executions_of_the_proof_break_the_same_promise_in_the_cluster() {
         assert_eq!(scenario(&text).run(false).failure, None, "{bug}: it fails without the bug");
         // With the bug every line up to the violation has something to do.
         let strict = scenario(&text.replace(" strict=off", ""));
-        let report = with_bug(Some(bug), || hunt::play(&strict, false));
+        let report = with_bug(Some(bug), || bug_search::play(&strict, false));
         let failure = report.failure.unwrap_or_else(|| panic!("{bug} breaks nothing"));
         let violates = format!("this violates {},", failure.expected);
         assert!(strict.intent().contains(&violates), "{}: {failure}", strict.intent());

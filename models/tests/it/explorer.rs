@@ -10,10 +10,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use dkv_models::actors::REFINES;
-use dkv_models::budgets::Budget;
 use dkv_models::bugs::Bug;
 use dkv_models::configurations::named;
 use dkv_models::explorer::{TRACES, guide, saved_paths};
+use dkv_models::inputs::budgets::Budget;
 use dkv_models::properties::{CONVERGENCE, STEPWISE};
 use serde_json::Value;
 
@@ -158,7 +158,7 @@ fn it_speaks_http() {
     for step in first {
         let text =
             |field: &str| step[field].as_str().unwrap_or_else(|| panic!("no {field} in {step}")).to_owned();
-        assert!(text("action").parse::<dkv_models::actions::Action>().is_ok(), "{step}");
+        assert!(text("action").parse::<dkv_models::inputs::actions::Action>().is_ok(), "{step}");
         assert!(text("state").starts_with("n0"), "{step}");
         let holds = text("outcome");
         let (_, holds) = holds.split_once("every property holds:").unwrap_or_else(|| panic!("{step}"));

@@ -7,18 +7,18 @@ use std::process::{Command, Stdio};
 
 use dkv::cluster::{Shipped, Worker};
 use dkv::raft::{Entry, MessageKind, Payload, Timer};
-use dkv_models::actions::{Action, Asked, Kind, Way};
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::check::{Order, Report, Verdict, check, check_all};
-use dkv_models::commands::{Node, Subject};
+use dkv_models::checker::check::{Order, Report, Verdict, check, check_all};
+use dkv_models::cluster::state::State;
 use dkv_models::configurations::{Set, all, named, of_set};
-use dkv_models::layers;
-use dkv_models::memo::Stepping;
-use dkv_models::model::Replication;
-use dkv_models::progress::Watch;
+use dkv_models::direct::memo::Stepping;
+use dkv_models::direct::model::Replication;
+use dkv_models::inputs::actions::{Action, Asked, Kind, Way};
+use dkv_models::inputs::commands::{Node, Subject};
+use dkv_models::properties::witnesses::Witness;
 use dkv_models::properties::{BEGINS, CONVERGENCE, STEPWISE, TWINS};
-use dkv_models::state::State;
-use dkv_models::witnesses::Witness;
+use dkv_models::search::progress::Watch;
+use dkv_models::suite::auxiliary;
 use serde_json::Value;
 use stateright::{Checker as _, Model as _};
 
@@ -130,7 +130,7 @@ fn the_documents_say_how_much_is_exhausted() {
     for (set, words) in [(Set::Ci, "distinct states"), (Set::Deep, "distinct states with those above")] {
         let pinned = all().into_iter().filter(|configuration| configuration.set <= set);
         let states = pinned.filter_map(|configuration| configuration.pinned.map(|(states, _)| states));
-        let layers = layers::ALL.into_iter().filter(|layer| layer.set <= set).map(|layer| layer.frozen.0);
+        let layers = auxiliary::ALL.into_iter().filter(|layer| layer.set <= set).map(|layer| layer.frozen.0);
         let said = format!("{} {words}", states.chain(layers).sum::<usize>());
         assert!(readme.contains(&said), "models/README.md does not say `{said}`");
     }

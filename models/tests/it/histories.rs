@@ -1,16 +1,16 @@
 //! Two judges of what clients are told agree: the exact oracle, which knows the log, and stateright's search for an
 //! order, which knows only the answers.
 //!
-//! Where they may differ by construction is said in [`dkv_models::history`]: the oracle asks for more. So
+//! Where they may differ by construction is said in [`dkv_models::checker::history`]: the oracle asks for more. So
 //! whatever the search refuses the oracle must have refused, always; and under bugs that clients can notice both
 //! must refuse some of the same histories.
 
 use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::commands::Subject;
+use dkv_models::checker::history::{History, Knowledge};
+use dkv_models::checker::simulate::Walks;
 use dkv_models::configurations::named;
-use dkv_models::history::{History, Knowledge};
-use dkv_models::simulate::Walks;
+use dkv_models::inputs::commands::Subject;
 
 /// How the judges' verdicts met.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use dkv::cluster::Shipped;
 use dkv_models::bugs::{Injected, with_bug};
-use dkv_models::trace::{End, Trace};
+use dkv_models::checker::trace::{End, Trace};
 
 /// The exit status of `cargo model`, and what it says on standard output.
 fn command(arguments: &[&str]) -> (Option<i32>, String) {

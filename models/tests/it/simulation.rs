@@ -7,11 +7,11 @@ use std::process::Command;
 
 use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::commands::Subject;
+use dkv_models::checker::simulate::{Bound, Report, Walks, simulate};
+use dkv_models::checker::trace::{End, Trace};
 use dkv_models::configurations::{Configuration, Set, all, named};
-use dkv_models::progress::Watch;
-use dkv_models::simulate::{Bound, Report, Walks, simulate};
-use dkv_models::trace::{End, Trace};
+use dkv_models::inputs::commands::Subject;
+use dkv_models::search::progress::Watch;
 
 const SEED: u64 = 1;
 /// Steps within which the bugs below are found, and that the shipped code walks in each configuration.

@@ -8,12 +8,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::check::{Report, Verdict, check};
+use dkv_models::checker::check::{Report, Verdict, check};
+use dkv_models::cluster::state::State;
+use dkv_models::cluster::symmetry::{SYMMETRY, orbit};
 use dkv_models::configurations::{Configuration, named};
-use dkv_models::memo::Stepping;
-use dkv_models::model::Replication;
-use dkv_models::state::State;
-use dkv_models::symmetry::{SYMMETRY, orbit};
+use dkv_models::direct::memo::Stepping;
+use dkv_models::direct::model::Replication;
 use stateright::Model;
 
 /// Cold starts: all members are equal. On disks that take no time, and on others with crashes.

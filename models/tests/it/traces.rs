@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 
 use dkv::cluster::Shipped;
 use dkv::cluster::scenario::Scenario;
+use dkv_models::bug_search::{self, Verdict, table};
 use dkv_models::bugs::{Bug, Injected, with_bug};
+use dkv_models::checker::trace::{End, Trace};
 use dkv_models::explorer::TRACES;
-use dkv_models::hunt::{self, Verdict, table};
+use dkv_models::explorer::walkthrough;
 use dkv_models::properties::{NO_PANIC, STEPWISE};
-use dkv_models::trace::{End, Trace};
-use dkv_models::walkthrough;
 use serde_json::Value;
 
 /// The files by the bugs that they are named after.
@@ -34,7 +34,7 @@ fn evidence() -> BTreeMap<Bug, PathBuf> {
 #[test]
 fn every_bug_that_breaks_a_promise_was_found() {
     let found: Vec<Bug> = evidence().into_keys().collect();
-    let mut wanted = hunt::quarry();
+    let mut wanted = bug_search::quarry();
     wanted.sort();
     assert_eq!(found, wanted);
     assert!(found.len() >= 45, "{} bugs", found.len());
@@ -67,7 +67,8 @@ fn the_table_of_bugs_says_what_the_files_do() {
 #[test]
 fn of_a_bug_that_was_not_tried_nothing_is_said() {
     let bugs = [Bug::VotesTwice, Bug::VoteErased];
-    let verdicts = hunt::hunt_all(&bugs, NonZeroUsize::MIN, || true, |bug, _| panic!("{bug} was not tried"));
+    let verdicts =
+        bug_search::hunt_all(&bugs, NonZeroUsize::MIN, || true, |bug, _| panic!("{bug} was not tried"));
     assert!(verdicts.iter().all(|(_, verdict)| matches!(verdict, Verdict::Unknown)), "{verdicts:?}");
     let object = table::json(&verdicts, 0.0);
     assert_eq!((&object["truncated"], &object["bugs"][1]["found"]), (&Value::Bool(true), &Value::Null));
@@ -117,7 +118,7 @@ fn every_scenario_shows_its_bug() {
         let text = fs::read_to_string(&path).expect("it can be read");
         count += 1;
         let scenario = Scenario::parse(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        let run = || with_bug(Some(bug), || hunt::play(&scenario, false));
+        let run = || with_bug(Some(bug), || bug_search::play(&scenario, false));
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(report) => {
                 let failure = report.failure.unwrap_or_else(|| panic!("{bug} does not show any more"));

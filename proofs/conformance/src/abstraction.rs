@@ -17,7 +17,7 @@ use dkv::cluster::{Member, Policies};
 use dkv::raft::log::Log;
 use dkv::raft::{self, Configuration, Entry, EntryId, Envelope, HardState, Payload, RequestId, Role};
 use dkv::replica::{self, Effects, Input, Packet, Replica, Reply, StateMachine};
-use dkv_models::requests::known_as;
+use dkv_models::inputs::requests::known_as;
 
 use crate::structure::Element;
 

@@ -17,12 +17,12 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use dkv::cluster::Shipped;
-use dkv_models::budgets::Budget;
 use dkv_models::bugs::{Injected, active};
-use dkv_models::commands::Subject;
 use dkv_models::configurations::Configuration;
-use dkv_models::interned::content_hash;
-use dkv_models::progress::{Pace, Watch};
+use dkv_models::inputs::budgets::Budget;
+use dkv_models::inputs::commands::Subject;
+use dkv_models::search::progress::{Pace, Watch};
+use dkv_models::support::interned::content_hash;
 
 use crate::course::Finding;
 use crate::follow::{Follower, Pair};

@@ -2,7 +2,7 @@
 //!
 //! What a member does depends on the member and the event, and how that is explained on these and on the spec's state. So
 //! each distinct member's step is run and written down once, and each distinct pair of such a step and a state of the spec
-//! is explained once. Equal hashes mean equal content, as in [`dkv_models::memo`]: a table that finds two contents
+//! is explained once. Equal hashes mean equal content, as in [`dkv_models::direct::memo`]: a table that finds two contents
 //! under one hash stops the run. Only members on random walks are in no table, and their hashes are trusted.
 
 use std::collections::hash_map::Entry;
@@ -12,17 +12,17 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use dkv::raft::{self, NodeId};
-use dkv_models::actions::Action;
-use dkv_models::budgets::Budget;
-use dkv_models::commands::{Command, Subject};
+use dkv_models::cluster::local::Event;
+use dkv_models::cluster::state::State;
 use dkv_models::configurations::{Configuration, DiskSync, Set};
-use dkv_models::guard::guarded;
-use dkv_models::interned::{Map, content_hash};
-use dkv_models::local::Event;
-use dkv_models::memo::Stepping;
+use dkv_models::direct::memo::Stepping;
+use dkv_models::direct::steps::{Given, Steps};
+use dkv_models::inputs::actions::Action;
+use dkv_models::inputs::budgets::Budget;
+use dkv_models::inputs::commands::{Command, Subject};
 use dkv_models::properties::NO_PANIC;
-use dkv_models::state::State;
-use dkv_models::steps::{Given, Steps};
+use dkv_models::support::guard::guarded;
+use dkv_models::support::interned::{Map, content_hash};
 use dkv_proofs::Theory;
 use dkv_proofs::finite::Sizes;
 

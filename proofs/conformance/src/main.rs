@@ -19,8 +19,8 @@ use dkv_conformance::walk::walk;
 use dkv_conformance::worlds::{Size, WALKS, of_size};
 use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::configurations::{self, Configuration, Set};
-use dkv_models::layers;
-use dkv_models::progress::Watch;
+use dkv_models::search::progress::Watch;
+use dkv_models::suite::auxiliary;
 use dkv_proofs::output::print;
 use serde_json::json;
 
@@ -256,7 +256,7 @@ fn run_bugs(bugs: &[Bug], as_json: bool) -> u8 {
 }
 
 fn unknown(name: &str) -> String {
-    match layers::named(name) {
+    match auxiliary::named(name) {
         Some(_) => format!("{name} is no configuration of the direct model, whose members are followed"),
         None => format!("there is no configuration {name}; `cargo model list` shows them"),
     }

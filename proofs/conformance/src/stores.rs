@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use dkv::kv::{BTreeEngine, ClientId, Command, Op, Put, Rules, Shipped, Store};
 use dkv::raft::{EntryId, Term};
 use dkv_models::bugs::{Injected, active};
-use dkv_models::progress::{Pace, Watch};
+use dkv_models::search::progress::{Pace, Watch};
 use dkv_proofs::Theory;
 use dkv_proofs::finite::Sizes;
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@
 //! a small number, at a place that a [`Table`] knows. So a moment of the protocol is some hundred bytes that are copied,
 //! compared and hashed as a whole.
 
-use dkv_models::interned::content_hash;
+use dkv_models::support::interned::content_hash;
 use dkv_proofs::finite::Sizes;
 use dkv_proofs::spec::{Spec, Symbol};
 

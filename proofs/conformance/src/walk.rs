@@ -15,12 +15,12 @@ use std::time::Instant;
 
 use dkv::cluster::Shipped;
 use dkv::cluster::random::Random;
-use dkv_models::actions::Action;
 use dkv_models::bugs::{Injected, active};
-use dkv_models::commands::Subject;
 use dkv_models::configurations::Configuration;
-use dkv_models::interned::content_hash;
-use dkv_models::progress::{Pace, Watch};
+use dkv_models::inputs::actions::Action;
+use dkv_models::inputs::commands::Subject;
+use dkv_models::search::progress::{Pace, Watch};
+use dkv_models::support::interned::content_hash;
 use serde_json::{Value, json};
 
 use crate::course::Finding;

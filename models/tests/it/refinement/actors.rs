@@ -9,17 +9,18 @@ use dkv::cluster::Shipped;
 use dkv::raft::{Entry, Envelope, Limits, Node, Raft};
 use dkv::replica::Packet;
 use dkv_models::actors::{self, Actors, NO_PANIC, REFINES};
-use dkv_models::budgets::{Budget, Counts};
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::check::{Report, Verdict};
+use dkv_models::checker::check::{Report, Verdict};
+use dkv_models::checker::exhaust::exhaust;
+use dkv_models::cluster::state;
 use dkv_models::configurations::{self, Configuration};
-use dkv_models::exhaust::exhaust;
-use dkv_models::layers::{self, budgets};
-use dkv_models::memo::Stepping;
-use dkv_models::model::Replication;
-use dkv_models::progress::Watch;
+use dkv_models::direct::memo::Stepping;
+use dkv_models::direct::model::Replication;
+use dkv_models::inputs::budgets::{Budget, Counts};
+use dkv_models::refinement::spec;
 use dkv_models::refinement::{Shown, project};
-use dkv_models::{spec, state};
+use dkv_models::search::progress::Watch;
+use dkv_models::suite::auxiliary::{self, budgets};
 use stateright::Model;
 use stateright::actor::Network;
 
@@ -29,7 +30,7 @@ fn counts(report: &Report) -> (usize, usize, usize) {
 
 #[test]
 fn the_actor_model_is_exhausted_with_frozen_counts() {
-    let layer = layers::named("actors-quick").expect("it exists");
+    let layer = auxiliary::named("actors-quick").expect("it exists");
     let (first, second) = (layer.check(None, &Watch::default()), layer.check(None, &Watch::default()));
     assert_eq!(first.verdict, Verdict::Holds, "{}", first.line());
     assert_eq!(counts(&first), (31_827, 90_817, 29), "the reachable states changed");
@@ -40,7 +41,7 @@ fn the_actor_model_is_exhausted_with_frozen_counts() {
 
 #[test]
 fn what_was_cut_short_or_shows_nothing_does_not_pass() {
-    let layer = layers::named("actors-quick").expect("it exists");
+    let layer = auxiliary::named("actors-quick").expect("it exists");
     assert_eq!(layer.check(NonZeroUsize::new(5_000), &Watch::default()).verdict, Verdict::Truncated);
     let mut other = layer;
     other.frozen = (31_827, 90_816);

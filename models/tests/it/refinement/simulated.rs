@@ -4,9 +4,9 @@ use dkv::cluster::{Policies, Shipped};
 use dkv::sim::world::World;
 use dkv::sim::{BriefSessions, Run};
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::guard::guarded;
 use dkv_models::refinement::observe_cluster;
-use dkv_models::spec::{Action, Cluster};
+use dkv_models::refinement::spec::{Action, Cluster};
+use dkv_models::support::guard::guarded;
 
 const STEPS: u64 = 2_000;
 const SEEDS: u64 = 100;

@@ -1,9 +1,9 @@
 //! The abstract cluster by itself: all of it within bounds, and what its guards refuse.
 
-use dkv_models::check::Verdict;
-use dkv_models::exhaust::exhaust;
-use dkv_models::spec::explore::Bounds;
-use dkv_models::spec::{Action, Cluster, Electorate, Replica};
+use dkv_models::checker::check::Verdict;
+use dkv_models::checker::exhaust::exhaust;
+use dkv_models::refinement::spec::explore::Bounds;
+use dkv_models::refinement::spec::{Action, Cluster, Electorate, Replica};
 
 /// Replicas and values, distinct states, transitions, depth.
 const FROZEN: &[(usize, u8, (usize, usize, usize))] =

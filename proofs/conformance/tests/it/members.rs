@@ -11,7 +11,7 @@ use dkv_conformance::walk::{Walks, walk};
 use dkv_conformance::worlds::{Size, of_size};
 use dkv_models::bugs::Bug;
 use dkv_models::configurations;
-use dkv_models::progress::Watch;
+use dkv_models::search::progress::Watch;
 use dkv_proofs::Theory;
 
 use crate::mistakes::{finding, is_refused};

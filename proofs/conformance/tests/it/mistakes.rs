@@ -6,7 +6,7 @@ use dkv_conformance::report::Verdict;
 use dkv_conformance::saved;
 use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::configurations;
-use dkv_models::progress::Watch;
+use dkv_models::search::progress::Watch;
 
 /// The first step that is none of the protocol.
 pub(crate) fn finding(bug: Bug, configuration: &str) -> Finding {

@@ -4,7 +4,7 @@ use dkv_conformance::Finding;
 use dkv_conformance::report::Verdict;
 use dkv_conformance::stores::exhaust_logs;
 use dkv_models::bugs::{Bug, with_bug};
-use dkv_models::progress::Watch;
+use dkv_models::search::progress::Watch;
 
 /// A session begins, a request, the same once more, and one that is older.
 const LENGTH: u8 = 4;

@@ -9,7 +9,7 @@ use dkv_conformance::report::Verdict;
 use dkv_conformance::walk::walk;
 use dkv_conformance::worlds::{Size, WALKS, of_size};
 use dkv_models::configurations;
-use dkv_models::progress::Watch;
+use dkv_models::search::progress::Watch;
 
 use crate::spec;
 

@@ -1,0 +1,249 @@
+//! A path through a configuration as a text: what `cargo model bugs` saves and `cargo model replay` plays.
+//!
+//! ```text
+//! # A vote goes to disk only together with a new term.
+//! configuration crash
+//! bug vote-not-written
+//! property vote_stability
+//! fire Election of n0
+//! deliver PreVote n0→n1
+//! ```
+//!
+//! One action per line, as the Explorer names them. A line `budget crashes=2` changes how often something may happen from where a run
+//! begins, one that begins with `#` is a remark. A path names actions and not states, so it says the same after a change of what states hold, and
+//! says where it stops when an action has become impossible.
+//!
+//! Left out: paths of the simulation, which are scenarios ([`dkv::cluster::scenario`]).
+
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::{fmt, fs, io};
+
+use stateright::Model;
+
+use crate::bugs::Bug;
+use crate::cluster::state::State;
+use crate::cluster::symmetry::SYMMETRY;
+use crate::configurations::{self, Configuration};
+use crate::direct::converge;
+use crate::direct::memo::{Memo, Stepping};
+use crate::direct::model::{HOLDS, Replication};
+use crate::inputs::actions::Action;
+use crate::inputs::budgets::Budget;
+use crate::inputs::commands::Subject;
+use crate::properties::{BEGINS, Broken, CONVERGENCE, STEPWISE};
+
+/// Actions in a file; more are refused.
+const ACTIONS_MAX: usize = 100_000;
+
+/// A path through a configuration, and what is broken at its end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trace {
+    /// The configuration.
+    pub configuration: Configuration,
+    /// The bug under which the property breaks.
+    pub bug: Option<Bug>,
+    /// The name of the property.
+    pub property: String,
+    /// What happens, in order.
+    pub actions: Vec<Action>,
+}
+
+/// A path that was played.
+pub struct Played<P: Subject> {
+    /// The state before each action and after the last.
+    pub states: Vec<State<P>>,
+    /// The position of each action among those that were possible.
+    pub choices: Vec<usize>,
+    /// How it ended.
+    pub end: End,
+}
+
+/// How a path ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum End {
+    /// Every property holds in every state, and the last one converges.
+    Holds,
+    /// A property is broken in the last state.
+    Broken(Broken),
+    /// The next action is not possible.
+    Impossible,
+}
+
+impl Trace {
+    /// Plays the path under the rules of `P`, up to the first state that breaks a property or the first
+    /// action that is not possible.
+    #[must_use]
+    pub fn play<P: Subject>(&self) -> Played<P> {
+        let model = Replication::<P>::new(self.configuration.clone(), Stepping::Memoised);
+        let mut states = model.init_states();
+        let mut choices = Vec::new();
+        for action in &self.actions {
+            let state = states.last().expect("a model has an initial state");
+            if state.violated.is_some() {
+                break;
+            }
+            let mut possible = Vec::new();
+            model.actions(state, &mut possible);
+            let Some(choice) = possible.iter().position(|other| other == action) else {
+                return Played { states, choices, end: End::Impossible };
+            };
+            let next = model.next_state(state, *action).expect("what is possible leads somewhere");
+            choices.push(choice);
+            states.push(next);
+        }
+        let last = states.last().expect("a model has an initial state");
+        let broken = match &last.violated {
+            Some(broken) => Some(Broken::clone(broken)),
+            None => converge::healed(&mut Memo::new(Stepping::Plain), last).err(),
+        };
+        Played { end: broken.map_or(End::Holds, End::Broken), states, choices }
+    }
+
+    /// Keeps it in a folder, under this name.
+    ///
+    /// # Errors
+    /// The folder cannot be made or the file not be written.
+    pub fn save(&self, folder: &Path, name: &str) -> io::Result<PathBuf> {
+        fs::create_dir_all(folder)?;
+        let path = folder.join(format!("{name}.trace"));
+        fs::write(&path, self.to_string())?;
+        Ok(path)
+    }
+}
+
+impl<P: Subject> Played<P> {
+    /// Where the Explorer shows the last state, behind the address that it serves.
+    #[must_use]
+    pub fn fragment(&self) -> String {
+        self.fragment_from(0)
+    }
+
+    /// The same where this is the `first` of several worlds, from 0.
+    pub(crate) fn fragment_from(&self, first: usize) -> String {
+        let choices = [first].into_iter().chain(self.choices.iter().copied());
+        choices.fold("/#/steps".to_owned(), |fragment, choice| format!("{fragment}/{choice}"))
+    }
+}
+
+impl fmt::Display for Trace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(bug) = self.bug {
+            writeln!(f, "# {}", bug.summary())?;
+        }
+        writeln!(f, "configuration {}", self.configuration.name)?;
+        for (budget, number) in self.configuration.changed() {
+            writeln!(f, "budget {}={number}", budget.name())?;
+        }
+        if let Some(bug) = self.bug {
+            writeln!(f, "bug {bug}")?;
+        }
+        writeln!(f, "property {}", self.property)?;
+        self.actions.iter().try_for_each(|action| writeln!(f, "{action}"))
+    }
+}
+
+fn is_property(name: &str) -> bool {
+    STEPWISE.contains(&name) || [BEGINS, CONVERGENCE, SYMMETRY, HOLDS].contains(&name)
+}
+
+/// A bound of a configuration and its new number: `crashes=2`.
+///
+/// # Errors
+/// There is no such bound, or no such number.
+pub fn budget(text: &str) -> Result<(Budget, u8), String> {
+    let (name, number) = text.split_once('=').ok_or("it is a name and a number, as in `crashes=2`")?;
+    let number = number.parse().map_err(|_| format!("`{number}` is no number from 0 to {}", u8::MAX))?;
+    Ok((name.parse()?, number))
+}
+
+/// Reads what [`Trace`] prints. Errors name the line.
+impl FromStr for Trace {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Trace, String> {
+        let (mut configuration, mut bug, mut property) = (None, None, None);
+        let mut actions = Vec::new();
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            let at = |problem: String| format!("line {number}: {problem}");
+            match line.split_once(' ') {
+                _ if line.is_empty() || line.starts_with('#') => {}
+                Some(("configuration", name)) => {
+                    let known = configurations::named(name);
+                    configuration = Some(known.ok_or_else(|| at(format!("no configuration `{name}`")))?);
+                }
+                Some(("budget", text)) => {
+                    let changed =
+                        configuration.take().ok_or_else(|| "there is no configuration yet".to_owned());
+                    let changed = changed.and_then(|configuration: Configuration| {
+                        let (budget, number) = budget(text)?;
+                        configuration.with(budget, number)
+                    });
+                    configuration = Some(changed.map_err(at)?);
+                }
+                Some(("bug", name)) => {
+                    bug = Some(Bug::from_name(name).ok_or_else(|| at(format!("no bug `{name}`")))?);
+                }
+                Some(("property", name)) if is_property(name) => property = Some(name.to_owned()),
+                Some(("property", name)) => return Err(at(format!("no property `{name}`"))),
+                _ if actions.len() == ACTIONS_MAX => {
+                    return Err(at(format!("more than {ACTIONS_MAX} actions")));
+                }
+                _ => actions.push(line.parse().map_err(at)?),
+            }
+        }
+        let missing = |what: &str| format!("no line says `{what} NAME`");
+        Ok(Trace {
+            configuration: configuration.ok_or_else(|| missing("configuration"))?,
+            bug,
+            property: property.ok_or_else(|| missing("property"))?,
+            actions,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "# Acknowledged.\nconfiguration quick\nproperty no_panic\n\npropose at n0\n";
+
+    #[test]
+    fn a_trace_is_what_it_prints() {
+        let trace: Trace = TEXT.parse().expect("it is well formed");
+        assert_eq!(trace.actions, [Action::Propose { at: 0 }]);
+        assert_eq!(trace.to_string().parse(), Ok(trace));
+    }
+
+    #[test]
+    fn a_trace_says_which_bounds_are_not_those_of_its_configuration() {
+        let text = TEXT.replace("property", "budget crashes=1\nproperty");
+        let trace: Trace = text.parse().expect("it is well formed");
+        assert_eq!(trace.configuration.budgets.get(Budget::Crashes), 1);
+        assert_eq!(trace.to_string().parse(), Ok(trace));
+    }
+
+    #[test]
+    fn what_is_malformed_is_refused_with_its_line() {
+        let refused = |text: &str| text.parse::<Trace>().expect_err("it is malformed");
+        assert_eq!(refused(&TEXT.replace("quick", "slow")), "line 2: no configuration `slow`");
+        assert_eq!(refused(&TEXT.replace("no_panic", "no_fear")), "line 3: no property `no_fear`");
+        let budget = |text: &str| refused(&TEXT.replace("property", &format!("budget {text}\nproperty")));
+        assert_eq!(budget("crashes"), "line 3: it is a name and a number, as in `crashes=2`");
+        assert_eq!(budget("crashes=300"), "line 3: `300` is no number from 0 to 255");
+        assert!(budget("clashes=3").starts_with("line 3: there is no budget `clashes`, but proposals, "));
+        assert_eq!(budget("reads=5"), "line 3: there is room for 4 reads in quick");
+        assert_eq!(budget("crashes=101"), "line 3: there is room for 100 crashes in quick");
+        assert_eq!(refused(&TEXT.replace("propose", "dispose")), "line 5: `dispose at n0` is no action");
+        assert_eq!(refused("propose at n0"), "no line says `configuration NAME`");
+        assert_eq!(refused("configuration quick"), "no line says `property NAME`");
+    }
+
+    #[test]
+    fn a_path_stops_at_what_is_impossible() {
+        let text = format!("{TEXT}propose at n1\n");
+        let trace: Trace = text.parse().expect("it is well formed");
+        let played = trace.play::<dkv::cluster::Shipped>();
+        assert_eq!((played.end, played.choices.len(), played.states.len()), (End::Impossible, 1, 2));
+    }
+}

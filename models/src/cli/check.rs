@@ -1,0 +1,396 @@
+//! `cargo model check`, `difference` and `bench`: configurations are exhausted, and what came of it is told.
+//!
+//! Left out: random walks (`cargo model simulate`) and the search for injected bugs (`cargo model bugs`), which have bounds of
+//! their own.
+
+use std::fs::{self, File};
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use clap::Args;
+use dkv::cluster::Shipped;
+use dkv_models::bugs::{Bug, Injected, with_bug};
+use dkv_models::checker::check::{Order, Report, Verdict, check_all};
+use dkv_models::checker::difference::{Difference, States};
+use dkv_models::checker::report::program;
+use dkv_models::checker::trace;
+use dkv_models::configurations::{self, Configuration, Set};
+use dkv_models::direct::memo::Stepping;
+use dkv_models::direct::model::Replication;
+use dkv_models::inputs::budgets::Budget;
+use dkv_models::properties::BEGINS;
+use dkv_models::search::baseline::{self, Ceiling};
+use dkv_models::search::progress::{Watch, peak_bytes, per_second, process_seconds, speed_text};
+use dkv_models::suite::auxiliary::{self, Layer};
+use serde_json::{Value, json};
+
+use super::names;
+use crate::{cores, prepare, say, stop_when_interrupted};
+
+/// Bounds that are not those of the configurations.
+#[derive(Args)]
+pub(crate) struct Budgets {
+    /// How often something may happen from where a run begins, as in `crashes=2`; may be given several times. The names are
+    /// those of `spent` in a state.
+    #[arg(long = "budget", value_name = "NAME=COUNT", value_parser = trace::budget)]
+    budgets: Vec<(Budget, u8)>,
+}
+
+impl Budgets {
+    /// The same world within these bounds.
+    pub(crate) fn change(&self, configuration: Configuration) -> Result<Configuration, String> {
+        let mut budgets = self.budgets.iter();
+        budgets
+            .try_fold(configuration, |configuration, (budget, number)| configuration.with(*budget, *number))
+    }
+
+    /// That there are none, for a layer has bounds of its own.
+    pub(crate) fn refuse_for(&self, layer: &Layer) -> Result<(), String> {
+        match self.budgets.is_empty() {
+            true => Ok(()),
+            false => Err(format!("budgets are of the direct model, and {} is another", layer.name)),
+        }
+    }
+}
+
+/// Which configurations, and how many at a time.
+#[derive(Args)]
+pub(crate) struct Selection {
+    /// Only this configuration or layer; may be given several times.
+    #[arg(long = "config", value_name = "NAME", value_parser = names::exhaustible)]
+    configurations: Vec<&'static str>,
+    /// The small set of every test run, instead of that of every merge.
+    #[arg(long, conflicts_with_all = ["deep", "configurations"])]
+    quick: bool,
+    /// The large set.
+    #[arg(long, conflicts_with = "configurations")]
+    deep: bool,
+    /// How many configurations run side by side; as many as there are cores unless told.
+    #[arg(long, value_name = "COUNT", value_parser = names::threads)]
+    threads: Option<NonZeroUsize>,
+    /// Begin with the smallest, and end all runs at the first property that breaks.
+    #[arg(long)]
+    fail_fast: bool,
+    /// Plant this bug.
+    #[arg(long, value_name = "NAME", value_parser = names::bug)]
+    bug: Option<Bug>,
+    #[command(flatten)]
+    budgets: Budgets,
+}
+
+impl Selection {
+    fn set(&self) -> Set {
+        match (self.quick, self.deep) {
+            (true, _) => Set::Quick,
+            (false, true) => Set::Deep,
+            (false, false) => Set::Ci,
+        }
+    }
+
+    /// The configurations of the direct model, or why there are none such.
+    fn configurations(&self) -> Result<Vec<Configuration>, String> {
+        for layer in self.layers() {
+            self.budgets.refuse_for(&layer)?;
+            if self.bug.is_some() && !layer.has_replicas() {
+                return Err(format!("bugs are planted in replicas that ship, and {} has none", layer.name));
+            }
+        }
+        // Each once, however often it is named.
+        let is_wanted = |configuration: &Configuration| self.configurations.contains(&configuration.name);
+        let wanted: Vec<_> = match self.configurations.is_empty() {
+            true => configurations::of_set(self.set()),
+            false => configurations::all().into_iter().filter(is_wanted).collect(),
+        };
+        wanted.into_iter().map(|configuration| self.budgets.change(configuration)).collect()
+    }
+
+    /// The models beside the direct one. With a bug or other bounds a set has none of them.
+    fn layers(&self) -> Vec<Layer> {
+        let is_wanted = |layer: &Layer| match self.configurations.as_slice() {
+            [] => layer.set <= self.set() && self.bug.is_none() && self.budgets.budgets.is_empty(),
+            names => names.contains(&layer.name),
+        };
+        auxiliary::ALL.into_iter().filter(is_wanted).collect()
+    }
+
+    fn threads(&self) -> NonZeroUsize {
+        self.threads.unwrap_or_else(cores)
+    }
+}
+
+/// What a whole run came to.
+struct Run {
+    reports: Vec<Report>,
+    /// What somebody ended before it began.
+    not_begun: Vec<&'static str>,
+    seconds: f64,
+    core_seconds: f64,
+}
+
+impl Run {
+    fn states(&self) -> usize {
+        self.reports.iter().map(|report| report.distinct_states).sum()
+    }
+
+    /// Distinct states per second and core, unless it was shorter than the clock can tell.
+    fn speed(&self) -> Option<f64> {
+        per_second(self.states() as f64, self.core_seconds)
+    }
+
+    fn summary(&self) -> String {
+        let peak = peak_bytes().map_or(String::new(), |bytes| format!(", at most {} MiB", bytes >> 20));
+        let not_begun = match self.not_begun.len() {
+            0 => String::new(),
+            count => format!("{count} not begun\n"),
+        };
+        let failed = self.reports.iter().filter(|report| report.status() == 1).map(|report| report.name);
+        let failed = match failed.collect::<Vec<_>>()[..] {
+            [] => String::new(),
+            [only] => format!("\n{only} did not pass"),
+            ref names => format!("\n{} did not pass: {}", names.len(), names.join(", ")),
+        };
+        format!(
+            "{not_begun}{} distinct states in {:.1} s and {:.1} core-seconds: {} states/s and core{peak}{failed}",
+            self.states(),
+            self.seconds,
+            self.core_seconds,
+            speed_text(self.speed())
+        )
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "distinct_states": self.states(),
+            "seconds": self.seconds,
+            "core_seconds": self.core_seconds,
+            "states_per_second": self.speed(),
+            "peak_bytes": peak_bytes(),
+            "truncated": self.is_truncated(),
+            "not_begun": self.not_begun,
+            "configurations": self.reports.iter().map(Report::json).collect::<Vec<_>>(),
+        })
+    }
+
+    fn is_truncated(&self) -> bool {
+        !self.not_begun.is_empty() || self.reports.iter().any(|report| report.status() == 3)
+    }
+
+    /// A violation says more than a truncation.
+    fn status(&self) -> u8 {
+        match self.reports.iter().any(|report| report.status() == 1) {
+            true => 1,
+            false if self.is_truncated() => 3,
+            false => 0,
+        }
+    }
+}
+
+/// Exhausts what is selected, and returns the exit status.
+pub(crate) fn check(
+    selection: &Selection,
+    json: bool,
+    states_max: Option<NonZeroUsize>,
+    save: Option<&Path>,
+) -> Result<u8, String> {
+    let wanted = selection.configurations()?;
+    prepare(save)?;
+    if !json {
+        say(&Report::head());
+    }
+    let run = run(selection, &wanted, states_max, |report| {
+        if !json {
+            say(&report.line());
+        }
+        if let Verdict::Violated { trace, .. } = &report.verdict
+            && let Some(folder) = save
+        {
+            match trace.as_ref().map(|trace| trace.save(folder, report.name)) {
+                Some(Ok(path)) => tell!("`{} replay {}` tells it step by step", program(), path.display()),
+                Some(Err(error)) => tell!("the path is not kept: {error}"),
+                None => tell!(
+                    "the path through {} is not kept: `replay` could not show what it breaks",
+                    report.name
+                ),
+            }
+        }
+    });
+    say(&if json { run.json().to_string() } else { run.summary() });
+    let has_path = |report: &Report| matches!(report.verdict, Verdict::Violated { trace: Some(_), .. });
+    if save.is_none() && run.reports.iter().any(has_path) {
+        tell!("`--save FOLDER` keeps such a path for `replay`, which tells it step by step");
+    }
+    let is_changed = |report: &&Report| matches!(report.verdict, Verdict::Changed { .. });
+    let is_violated = run.reports.iter().any(|report| matches!(report.verdict, Verdict::Violated { .. }));
+    // A layer has nothing that `difference` could read.
+    let cost = |report: &&Report| (auxiliary::named(report.name).is_some(), report.distinct_states);
+    match (selection.bug, run.reports.iter().filter(is_changed).min_by_key(cost)) {
+        // Whatever breaks a property changes counts elsewhere; and a program reads in the report which.
+        (None, _) if is_violated || json => {}
+        (None, Some(smallest)) => tell!("{}", on_changed_counts(smallest.name)),
+        (Some(bug), _) if run.status() == 0 => tell!("{bug} was planted, and nothing of this notices it"),
+        (Some(bug), Some(_)) => {
+            tell!("where counts changed {bug} makes a difference, and breaks no property")
+        }
+        _ => {}
+    }
+    Ok(run.status())
+}
+
+/// What to do about counts that are not those of the last review.
+fn on_changed_counts(name: &str) -> String {
+    let program = program();
+    let (find, write) = match auxiliary::named(name) {
+        Some(_) => (String::new(), "models/src/suite/auxiliary.rs has the old counts".to_owned()),
+        None => (
+            format!(
+                ": `{program} difference {name} FILE` finds where it begins (models/README.md, \"When something is wrong\")"
+            ),
+            format!("`{program} accept` takes the new counts over"),
+        ),
+    };
+    format!(
+        "Other things can happen than before. If nobody meant that, it is a bug that no property sees{find}. If it is meant, {write}."
+    )
+}
+
+/// Writes the states of a configuration to a new file, and returns the exit status.
+pub(crate) fn write_states(configuration: &Configuration, path: &Path) -> Result<u8, String> {
+    let cannot = |error| format!("cannot write {}: {error}", path.display());
+    let file = File::create_new(path).map_err(cannot)?;
+    let watch = Arc::new(Watch::default());
+    stop_when_interrupted(&watch);
+    let states = watch.narrating(|| States::of::<Shipped>(configuration, &watch));
+    let written = states.as_ref().map(|states| states.write(configuration, &file));
+    if !matches!(written, Some(Ok(()))) {
+        fs::remove_file(path).map_err(cannot)?;
+    }
+    let Some(states) = states else { return Ok(undecided(configuration, &watch)) };
+    written.transpose().map_err(cannot)?;
+    say(&format!("{} has the {} states of {}", path.display(), states.count(), configuration.name));
+    Ok(0)
+}
+
+/// Compares the states of a configuration with those in a file, and returns the exit status.
+pub(crate) fn difference(configuration: &Configuration, path: &Path) -> Result<u8, String> {
+    let states = File::open(path).and_then(|file| States::read(configuration, &file));
+    let states = states.map_err(|error| format!("cannot compare with {}: {error}", path.display()))?;
+    let watch = Arc::new(Watch::default());
+    stop_when_interrupted(&watch);
+    match watch.narrating(|| states.difference::<Shipped>(configuration, &watch)) {
+        Difference::Unknown => Ok(undecided(configuration, &watch)),
+        Difference::NothingNew { missing } => {
+            let count = states.count();
+            // Standard output is for the path.
+            tell!("nothing new can happen; {missing} of {count} states are not reached any more");
+            Ok(0)
+        }
+        Difference::New { trace, state } => {
+            let what = if trace.actions.is_empty() {
+                "The first state is new already: states consist of something else, or it begins otherwise"
+            } else {
+                "The nearest state that was not reached before"
+            };
+            let remarks = state.lines().map(|line| format!("# {line}\n"));
+            say(&format!("# {what}:\n{}{trace}", remarks.collect::<String>()));
+            Ok(1)
+        }
+    }
+}
+
+/// The options by which the bounds of a configuration become these.
+pub(crate) fn budget_options(configuration: &Configuration) -> String {
+    let changed = configuration.changed().into_iter();
+    changed.map(|(budget, number)| format!(" --budget {}={number}", budget.name())).collect()
+}
+
+/// Tells why a search came to no end, and returns the exit status.
+fn undecided(configuration: &Configuration, watch: &Watch) -> u8 {
+    if watch.is_stopped() {
+        tell!("interrupted");
+    } else {
+        let (name, budgets) = (configuration.name, budget_options(configuration));
+        tell!("something is broken: `{} check --config {name}{budgets}` says what", program());
+    }
+    3
+}
+
+/// Measures the speed of what is selected, and returns the exit status.
+///
+/// What is compared is measured one after the other: a shared machine is faster at one time than at another.
+pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
+    let wanted = selection.configurations()?;
+    let known = wanted.iter().filter_map(|configuration| configuration.pinned);
+    let states = known.map(|(states, _)| states).max().unwrap_or(0);
+    let compare = |what: &str, speed: f64, ceiling: &Ceiling| {
+        let share = 100.0 * speed / ceiling.speed();
+        say(&format!("{what}: {speed:.0} states/s, {share:.0} % of that"));
+    };
+    // Of a set it would take as long again, and more memory.
+    if let [only] = &wanted[..] {
+        tell!("stateright's checker alone, and then with {}: neither says how far it is", only.name);
+        let ceiling = baseline::of_stateright(states);
+        say(&ceiling.to_string());
+        let model = Replication::<Shipped>::new(only.clone(), Stepping::Memoised);
+        let speed = baseline::under_stateright(model).speed();
+        compare(&format!("{}, {}", only.name, ceiling.checker), speed, &ceiling);
+    }
+    let ceiling = baseline::of_the_search(states);
+    say(&ceiling.to_string());
+    let run = run(selection, &wanted, None, |report| {
+        if report.status() != 0 {
+            say(&report.line());
+        }
+    });
+    say(&format!("the model: {}", run.summary()));
+    if run.status() == 3 {
+        return Ok(3);
+    }
+    run.speed().into_iter().for_each(|speed| compare("the model", speed, &ceiling));
+    // The other models have another checker.
+    let direct = || run.reports.iter().filter(|report| auxiliary::named(report.name).is_none());
+    let states: usize = direct().map(|report| report.distinct_states).sum();
+    if states < run.states()
+        && let Some(speed) = per_second(states as f64, direct().map(|report| report.core_seconds).sum())
+    {
+        compare("the direct model alone, which has that search", speed, &ceiling);
+    }
+    Ok(run.status())
+}
+
+/// Runs what is selected, tells on standard error how far it is, and ends early when it is interrupted.
+fn run(
+    selection: &Selection,
+    wanted: &[Configuration],
+    states_max: Option<NonZeroUsize>,
+    on_report: impl Fn(&Report) + Sync,
+) -> Run {
+    let watch = Arc::new(Watch::default());
+    stop_when_interrupted(&watch);
+    let (start, start_core) = (Instant::now(), process_seconds());
+    let (layers, threads) = (selection.layers(), selection.threads());
+    let mut not_begun: Vec<&str> = wanted.iter().map(|configuration| configuration.name).collect();
+    not_begun.extend(layers.iter().map(|layer| layer.name));
+    let order = if selection.fail_fast { Order::SmallestFirst } else { Order::LargestFirst };
+    let on_report = |report: &Report| {
+        on_report(report);
+        // That a configuration cannot begin does not say what is wrong, as little as changed counts do.
+        if selection.fail_fast
+            && matches!(&report.verdict, Verdict::Violated { broken, .. } if broken.property != BEGINS)
+        {
+            watch.stop();
+        }
+    };
+    let reports = watch.narrating(|| {
+        let check = || match selection.bug {
+            None => check_all::<Shipped>(wanted, &layers, order, states_max, threads, &watch, on_report),
+            Some(_) => check_all::<Injected>(wanted, &layers, order, states_max, threads, &watch, on_report),
+        };
+        with_bug(selection.bug, check)
+    });
+    let seconds = start.elapsed().as_secs_f64();
+    let core_seconds = process_seconds().zip(start_core).map_or(seconds, |(end, start)| end - start);
+    not_begun.retain(|name| reports.iter().all(|report| report.name != *name));
+    Run { reports, not_begun, seconds, core_seconds }
+}

@@ -1,0 +1,214 @@
+//! What the tables of README.md say of configurations, from runs of one each: `cargo model figures` prints it, and `cargo model
+//! accept` writes there what has changed.
+//!
+//! Each run has a process of its own, so that the memory by which that grows is that of its states.
+//!
+//! Left out: the totals of the sets. A test says what they are.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::fs;
+use std::io;
+use std::process::{Command, Stdio};
+
+use dkv_models::checker::report::program;
+use dkv_models::configurations::counts::{self, Pinned, grouped};
+use dkv_models::configurations::{self, Set};
+use serde_json::Value;
+
+use crate::say;
+
+/// With fewer states a run is over before its speed can be told.
+const MEASURED_STATES_MIN: u64 = 100_000;
+
+/// The tables' heads.
+const TABLES: [&[&str]; 3] = [
+    &[
+        "name",
+        "distinct states",
+        "transitions",
+        "depth",
+        "seconds",
+        "states/s",
+        "bytes/state",
+        "rounds",
+        "exhausted",
+    ],
+    &["name", "actions"],
+    &["name", "distinct replicas", "queues", "steps of one replica", "verdicts", "transitions"],
+];
+
+const README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
+
+/// What a table says of one configuration, by the head of the column.
+type Cells = BTreeMap<&'static str, String>;
+
+/// Those of every merge, if none are named.
+fn or_merged(names: Vec<&'static str>) -> Vec<&'static str> {
+    let merged = || configurations::of_set(Set::Ci).iter().map(|configuration| configuration.name).collect();
+    if names.is_empty() { merged() } else { names }
+}
+
+/// Runs these configurations one after the other, prints the rows of all, and returns the exit status: 0, or 1 if one did not
+/// pass.
+pub(crate) fn print(names: Vec<&'static str>) -> u8 {
+    let mut rows = Vec::new();
+    let mut status = 0;
+    for name in or_merged(names) {
+        match run(name) {
+            Ok(report) => rows.push(cells_of(&report)),
+            Err(error) => {
+                tell!("error: {name}: {error}");
+                status = 1;
+                break;
+            }
+        }
+    }
+    for heads in TABLES {
+        say(&format!("\n| {} |\n{}|", heads.join(" | "), "|---".repeat(heads.len())));
+        rows.iter().for_each(|cells| say(&row(heads.iter().map(|head| cells[head].as_str()))));
+    }
+    status
+}
+
+/// Runs these configurations and writes the counts of those that have others than before, to the reviewed ones and to the tables.
+/// Nothing is written unless everything holds in all of them.
+pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
+    let mut new: BTreeMap<&str, Pinned> = BTreeMap::new();
+    let read = |path| fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"));
+    if read(counts::PATH)? != counts::BUILT_WITH {
+        return Err(format!(
+            "{} has changed since this program was built, which would undo that",
+            counts::PATH
+        ));
+    }
+    let mut readme = read(README)?;
+    for name in or_merged(names) {
+        let report = run(name).map_err(|error| format!("{name}: {error}; nothing is accepted"))?;
+        let count = |of: &str| report[of].as_u64().and_then(|count| usize::try_from(count).ok());
+        let found = count("distinct_states").zip(count("transitions"));
+        let found = found.ok_or_else(|| format!("{name}: a report without counts"))?;
+        let before = configurations::named(name).and_then(|configuration| configuration.pinned);
+        if before == Some(found) {
+            continue;
+        }
+        let tell = |(states, transitions)| format!("{states} states and {transitions} transitions");
+        let instead = before.map_or(String::new(), |before| format!(", and not {}", tell(before)));
+        say(&format!("{name}: {}{instead}", tell(found)));
+        new.insert(name, found);
+        let (text, rows) = with_cells(&readme, name, &cells_of(&report));
+        if rows == 0 {
+            tell!("{README} says nothing of {name}: `{} figures {name}` prints its rows", program());
+        }
+        readme = text;
+    }
+    if new.is_empty() {
+        say("the counts are the reviewed ones");
+        return Ok(0);
+    }
+    for (path, text) in [(counts::PATH, counts::file_with(&new)), (README, readme)] {
+        fs::write(path, text).map_err(|error| format!("cannot write {path}: {error}"))?;
+    }
+    say(&format!("{} has them now. The commit should say why they changed.", counts::PATH));
+    Ok(0)
+}
+
+/// The report of a run in which everything holds. Its counts may be new: then they are what somebody wants to write down.
+fn run(name: &str) -> io::Result<Value> {
+    let mut check = Command::new(env::current_exe()?);
+    check.args(["check", "--json", "--threads", "1", "--config", name]).stderr(Stdio::inherit());
+    let output = check.output()?;
+    let mut run: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let report = run["configurations"][0].take();
+    if output.status.success() || report["verdict"] == "changed" {
+        Ok(report)
+    } else {
+        Err(io::Error::other(format!("it does not hold; `{} check --config {name}` says why", program())))
+    }
+}
+
+fn cells_of(report: &Value) -> Cells {
+    let number = |value: &Value| value.as_u64().map_or("–".to_owned(), grouped);
+    let states = report["distinct_states"].as_u64().unwrap_or(0);
+    let is_large = states >= MEASURED_STATES_MIN;
+    let speed = report["states_per_second"].as_f64().filter(|_| is_large).map_or("–".to_owned(), |speed| {
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // the conversion saturates
+        let thousands = (speed / 1e3).round() as u64;
+        grouped(thousands * 1000)
+    });
+    let bytes = report["bytes"].as_u64();
+    let represented = report["represented_states"].as_u64().filter(|all| *all > states);
+    let taken = report["actions"].as_object().into_iter().flatten();
+    let taken = taken.filter(|(_, count)| count.as_u64() > Some(0));
+    let taken: Vec<String> = taken.map(|(kind, count)| format!("{kind} {}", number(count))).collect();
+    let (seconds, memo) = (report["core_seconds"].as_f64().unwrap_or(0.0), &report["memo"]);
+    Cells::from([
+        ("name", format!("`{}`", report["name"].as_str().unwrap_or("–"))),
+        (
+            "distinct states",
+            match represented {
+                Some(all) => format!("{} orbits of {} states", grouped(states), grouped(all)),
+                None => grouped(states),
+            },
+        ),
+        ("transitions", number(&report["transitions"])),
+        ("depth", number(&report["depth"])),
+        ("seconds", format!("{seconds:.1}")),
+        ("core-seconds", format!("{seconds:.0}")),
+        ("states/s", speed),
+        ("bytes/state", bytes.map_or("–".to_owned(), |bytes| grouped(bytes / states.max(1)))),
+        ("rounds", number(&report["convergence_rounds_max"])),
+        ("exhausted", if represented.is_some() { "up to renaming" } else { "yes" }.to_owned()),
+        ("actions", taken.join(", ")),
+        ("distinct replicas", number(&memo["members"])),
+        ("queues", number(&memo["queues"])),
+        ("steps of one replica", number(&memo["steps"])),
+        ("verdicts", number(&memo["verdicts"])),
+    ])
+}
+
+fn row<'a>(cells: impl Iterator<Item = &'a str>) -> String {
+    format!("| {} |", cells.collect::<Vec<_>>().join(" | "))
+}
+
+/// A document with these cells in the rows of a configuration, and how many rows it has. Columns with other heads stay.
+fn with_cells(document: &str, name: &str, cells: &Cells) -> (String, usize) {
+    let beginning = format!("| `{name}` |");
+    let split = |line: &str| -> Vec<String> {
+        line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()
+    };
+    let (mut heads, mut rows, mut is_table) = (Vec::new(), 0, false);
+    let mut text = String::with_capacity(document.len());
+    for line in document.lines() {
+        if line.starts_with('|') && !is_table {
+            heads = split(line);
+        }
+        is_table = line.starts_with('|');
+        if line.starts_with(&beginning) {
+            let old = split(line);
+            let new = heads.iter().zip(&old).map(|(head, old)| cells.get(head.as_str()).unwrap_or(old));
+            text.push_str(&row(new.map(String::as_str)));
+            rows += 1;
+        } else {
+            text.push_str(line);
+        }
+        text.push('\n');
+    }
+    (text, rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cells_go_where_their_heads_are() {
+        let document = "\
+            | name | why | depth |\n|---|---|---|\n| `one` | first | 3 |\n| `two` | `one` again | 4 |\n\n\
+            | name | actions |\n|---|---|\n| `one` | deliver 7 |\n";
+        let cells = Cells::from([("depth", "5".to_owned()), ("actions", "crash 1".to_owned())]);
+        let (text, rows) = with_cells(document, "one", &cells);
+        assert_eq!(rows, 2);
+        assert_eq!(text, document.replace("first | 3", "first | 5").replace("deliver 7", "crash 1"));
+    }
+}

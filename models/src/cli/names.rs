@@ -1,0 +1,83 @@
+//! Arguments as people write them: names of configurations, layers and bugs, and counts. A name that there is not is
+//! answered with the nearest ones.
+
+use std::num::NonZeroUsize;
+
+use dkv_models::bugs::Bug;
+use dkv_models::configurations::{self, Configuration, Set};
+use dkv_models::suite::auxiliary;
+
+/// From this likeness on a name may be meant, of 0 for nothing in common to 1 for the same.
+const LIKENESS_MIN: f64 = 0.75;
+/// So many names are suggested.
+const NEAREST_MAX: usize = 3;
+/// More than any machine has use for.
+const THREADS_MAX: usize = 1_024;
+
+/// The name of a configuration of the direct model.
+pub(crate) fn direct(wanted: &str) -> Result<&'static str, String> {
+    if auxiliary::named(wanted).is_some() {
+        return Err("it is not of the direct model, and `check` takes it".to_owned());
+    }
+    configuration(wanted, &[])
+}
+
+/// The name of a configuration of the direct model, or of the actor model.
+pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
+    if auxiliary::named(wanted).is_some_and(|layer| !layer.has_replicas()) {
+        return Err("the Explorer shows the direct model and the actor model; `check` takes it".to_owned());
+    }
+    let actors = auxiliary::ALL.iter().filter(|layer| layer.has_replicas());
+    configuration(wanted, &actors.map(|layer| layer.name).collect::<Vec<_>>())
+}
+
+/// The name of a configuration that can be exhausted, or of a layer.
+pub(crate) fn exhaustible(wanted: &str) -> Result<&'static str, String> {
+    if configurations::named(wanted).is_some_and(|configuration| configuration.set == Set::Simulation) {
+        return Err("it is too large to be exhausted; `simulate` takes it".to_owned());
+    }
+    configuration(wanted, &auxiliary::ALL.map(|layer| layer.name))
+}
+
+/// The name of a configuration of the direct model that can be exhausted.
+pub(crate) fn exhaustible_direct(wanted: &str) -> Result<&'static str, String> {
+    exhaustible(wanted).and_then(direct)
+}
+
+/// The name of a configuration, or one of these.
+fn configuration(wanted: &str, others: &[&'static str]) -> Result<&'static str, String> {
+    let all = configurations::all();
+    let names: Vec<&str> =
+        all.iter().map(|Configuration { name, .. }| *name).chain(others.iter().copied()).collect();
+    names.iter().find(|name| **name == wanted).copied().ok_or_else(|| {
+        format!("there is no such configuration{}; `cargo model list` shows all", nearest(wanted, &names))
+    })
+}
+
+/// The bug of a name.
+pub(crate) fn bug(wanted: &str) -> Result<Bug, String> {
+    Bug::from_name(wanted).ok_or_else(|| {
+        let names: Vec<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
+        format!("there is no such bug{}; `cargo model list --bugs` shows all", nearest(wanted, &names))
+    })
+}
+
+/// A number of things of which there must be one.
+pub(crate) fn count(text: &str) -> Result<NonZeroUsize, String> {
+    text.parse().map_err(|_| "it is a whole number, and at least 1".to_owned())
+}
+
+/// A number of threads. Each has memory of its own, and an interrupt waits for all of them.
+pub(crate) fn threads(text: &str) -> Result<NonZeroUsize, String> {
+    let threads = text.parse().ok().filter(|threads: &NonZeroUsize| threads.get() <= THREADS_MAX);
+    threads.ok_or_else(|| format!("it is a whole number from 1 to {THREADS_MAX}"))
+}
+
+/// The names that may have been meant, as the rest of a sentence.
+fn nearest(wanted: &str, names: &[&str]) -> String {
+    let mut near: Vec<(f64, &str)> = names.iter().map(|name| (strsim::jaro(wanted, name), *name)).collect();
+    near.retain(|(likeness, _)| *likeness >= LIKENESS_MIN);
+    near.sort_by(|(one, _), (other, _)| other.total_cmp(one));
+    let near: Vec<&str> = near.into_iter().take(NEAREST_MAX).map(|(_, name)| name).collect();
+    if near.is_empty() { String::new() } else { format!(", but {}", near.join(", ")) }
+}

@@ -1,0 +1,173 @@
+//! `cargo model replay`: what was kept of a bug or of a random walk is played again.
+//!
+//! A path goes through a configuration of the models (`NAME.trace`), a scenario is a simulated world, written out
+//! (`NAME.scn`). The bug is in the path, and in the name of the scenario. Recordings are of real members.
+//!
+//! Left out: the Explorer of scenarios, since it shows paths only.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _};
+use std::path::{Path, PathBuf};
+
+use dkv::cluster::Shipped;
+use dkv::cluster::scenario::Scenario;
+use dkv_models::bug_search;
+use dkv_models::bugs::{Bug, Injected, with_bug};
+use dkv_models::checker::recorded;
+use dkv_models::checker::report::program;
+use dkv_models::checker::trace::{End, Played, Trace};
+use dkv_models::explorer::TRACES;
+use dkv_models::explorer::walkthrough;
+use dkv_models::inputs::commands::Subject;
+use dkv_models::properties::NO_PANIC;
+use dkv_models::support::guard::guarded;
+
+use super::check::budget_options;
+use crate::{Window, say};
+
+/// More than a path or a scenario of any use has.
+const TEXT_BYTES_MAX: u64 = 16 << 20;
+
+/// Plays what is saved in these files, and returns the exit status.
+pub(crate) fn replay(files: &[PathBuf], window: &Window, shipped: bool, states: bool) -> u8 {
+    match files {
+        [file] if !recorded::is_recording(file) => {
+            if let Some(option) = window.option() {
+                tell!("error: {option} is for recordings, and {} is none", file.display());
+                return 2;
+            }
+            play(file, shipped, states)
+        }
+        files => match files.iter().find(|file| !file.exists()) {
+            Some(file) if files.len() > 1 => {
+                tell!("error: {}: no such file; only recordings are told together", file.display());
+                2
+            }
+            _ => recordings(files, window, states).unwrap_or_else(|error| {
+                tell!("error: {error}");
+                2
+            }),
+        },
+    }
+}
+
+/// Tells a part of what members recorded, and looks at every order in which it can have happened.
+fn recordings(files: &[PathBuf], wanted: &Window, states: bool) -> Result<u8, String> {
+    let window = recorded::Window::of(files, wanted.from, wanted.to)?;
+    let (steps, _) = window.path();
+    for (number, (action, moment)) in (window.first..).zip(&steps) {
+        say(&format!("{number:>8} {action}"));
+        if states {
+            say(&format!("{moment:?}"));
+        }
+    }
+    if let Some((_, last)) = steps.last().filter(|_| !states) {
+        say(&format!("{last:?}"));
+    }
+    if let Some(address) = &wanted.explore {
+        return window.serve(address, say).map(|()| 0).map_err(|error| format!("{address}: {error}"));
+    }
+    let (moments, is_whole, violated) = window.exhaust();
+    let orders = if is_whole { "every order" } else { "some of the orders" };
+    say(&format!("{moments} moments in {orders} in which these {} steps can have happened", steps.len()));
+    let (verdict, status) = match &violated[..] {
+        [] if is_whole => ("everything holds".to_owned(), 0),
+        [] => ("TRUNCATED: everything holds in these, and nothing is known of the rest".to_owned(), 3),
+        names => (format!("VIOLATED {}", names.join(", ")), 1),
+    };
+    say(&verdict);
+    Ok(status)
+}
+
+/// Plays a saved path or scenario, and returns the exit status. A bug's name stands for its file.
+fn play(file: &Path, shipped: bool, states: bool) -> u8 {
+    let kept = |extension| Path::new(TRACES).join(file).with_extension(extension);
+    let named = [kept("trace"), kept("scn")].into_iter().find(|named| !file.exists() && named.exists());
+    if named.is_none() && !file.exists() {
+        let bug = file.to_str().and_then(Bug::from_name);
+        let error = match bug {
+            None => "there is neither such a file nor such a bug".to_owned(),
+            Some(bug) if bug.killed_by().is_empty() => {
+                "it breaks no promise of a member, so that there is no path to show".to_owned()
+            }
+            Some(bug) => format!(
+                "no path to this bug is kept; `{} bugs {bug} --save models/traces` looks for one",
+                program()
+            ),
+        };
+        tell!("error: {}: {error}", file.display());
+        return 2;
+    }
+    let file: PathBuf = named.unwrap_or_else(|| file.to_owned());
+    let text = read(&file).map_err(|error| match error.kind() {
+        ErrorKind::InvalidData => "it is neither a path, nor a scenario, nor a whole recording".to_owned(),
+        _ => error.to_string(),
+    });
+    let played = text.and_then(|text| {
+        if file.extension().is_some_and(|extension| extension == "scn") {
+            play_scenario(&file, &text, shipped, states)
+        } else {
+            play_path(&text, shipped, states)
+        }
+    });
+    played.unwrap_or_else(|error| {
+        tell!("error: {}: {error}", file.display());
+        2
+    })
+}
+
+/// The text of a file, unless it is longer than any that is played.
+fn read(file: &Path) -> io::Result<String> {
+    let mut text = String::new();
+    match File::open(file)?.take(TEXT_BYTES_MAX + 1).read_to_string(&mut text)? as u64 {
+        0..=TEXT_BYTES_MAX => Ok(text),
+        _ => Err(io::Error::other(format!("it has more than {} MiB", TEXT_BYTES_MAX >> 20))),
+    }
+}
+
+fn play_path(text: &str, shipped: bool, states: bool) -> Result<u8, String> {
+    let trace: Trace = text.parse()?;
+    let bug = trace.bug.filter(|_| !shipped);
+    Ok(match bug {
+        None => tell(&trace, &trace.play::<Shipped>(), bug, states),
+        Some(_) => with_bug(bug, || tell(&trace, &trace.play::<Injected>(), bug, states)),
+    })
+}
+
+fn play_scenario(file: &Path, text: &str, shipped: bool, states: bool) -> Result<u8, String> {
+    let scenario = Scenario::parse(text).map_err(|error| error.to_string())?;
+    let name = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
+    let bug = Bug::from_name(name).filter(|_| !shipped);
+    say(&bug.map_or(format!("{name}, as it ships"), |bug| format!("{name}: {}", bug.summary())));
+    let run = || with_bug(bug, || bug_search::play(&scenario, states));
+    let broken = match guarded(run) {
+        Err(panic) => Some(format!("{NO_PANIC}: {panic}")),
+        Ok(report) => {
+            say(report.output.trim_end());
+            report.failure.map(|failure| failure.to_string())
+        }
+    };
+    say(&broken.as_ref().map_or("everything holds".to_owned(), |broken| format!("VIOLATED {broken}")));
+    Ok(u8::from(broken.is_some() != bug.is_some()))
+}
+
+fn tell<P: Subject>(trace: &Trace, played: &Played<P>, bug: Option<Bug>, states: bool) -> u8 {
+    let name = trace.configuration.name;
+    say(&bug.map_or(format!("{name}, as it ships"), |bug| format!("{name} with {bug}: {}", bug.summary())));
+    say(&walkthrough::tell(trace, played, states));
+    if played.end == End::Impossible && bug != trace.bug {
+        say("without the bug something else happens; whatever was played until then breaks nothing");
+    }
+    let mut options = budget_options(&trace.configuration);
+    options.extend(bug.map(|bug| format!(" --bug {bug}")));
+    say(&format!(
+        "`{} explore {name}{options}` shows it at http://127.0.0.1:3000{}",
+        program(),
+        played.fragment()
+    ));
+    match &played.end {
+        End::Broken(broken) => u8::from(bug.is_none() || broken.property != trace.property),
+        End::Holds => u8::from(bug.is_some()),
+        End::Impossible => 3,
+    }
+}

@@ -1,0 +1,181 @@
+//! A path as a sequence diagram: a line of life per member, an arrow from where a packet left to where it
+//! arrived, time from top to bottom.
+//!
+//! Left out: what is on disk; the state's text says it.
+
+use std::fmt::{Display, Write as _};
+
+use dkv::replica::Packet;
+
+use crate::cluster::shorthand;
+use crate::inputs::commands::Command;
+
+const COLUMN: usize = 260;
+const ROW: usize = 26;
+const MARGIN: usize = 150;
+const TOP: usize = 40;
+
+/// A state of a model whose paths can be drawn.
+pub(crate) trait Drawn {
+    /// What leads to the next state.
+    type Action: Display;
+    /// What the state machine answers, which packets may carry.
+    type Response: Clone + PartialEq;
+
+    /// How many members there are.
+    fn lifelines(&self) -> usize;
+    /// What is on the links: link by link, the oldest first.
+    fn flights(&self) -> Vec<Flight<Self::Response>>;
+    /// Where an action that is possible in this state happens.
+    fn event(&self, action: &Self::Action) -> Event<Self::Response>;
+    /// The property that the step into this state broke.
+    fn broken(&self) -> Option<&'static str>;
+}
+
+/// A packet on a link.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Flight<A> {
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+    pub(crate) packet: Packet<Command, A>,
+}
+
+/// Where something happens.
+pub(crate) enum Event<A> {
+    /// On a link.
+    Packet(Flight<A>, Fate),
+    /// At a member.
+    At(usize),
+    /// To the cluster as a whole.
+    Elsewhere,
+}
+
+/// What becomes of a packet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Delivered,
+    /// It arrives, and stays on its link.
+    Duplicated,
+    Dropped,
+}
+
+/// A packet that has left and not arrived.
+struct UnderWay<A> {
+    flight: Flight<A>,
+    /// The row in which it left.
+    since: usize,
+}
+
+/// The diagram of a path: each state, and the action that leads to the next.
+#[must_use]
+pub(crate) fn svg<S: Drawn>(path: &[(S, Option<S::Action>)]) -> String {
+    let Some((first, _)) = path.first() else { return String::new() };
+    let members = first.lifelines();
+    let (width, height) = (MARGIN * 2 + COLUMN * (members - 1) + COLUMN, TOP + ROW * (path.len() + 1));
+    let mut svg = format!(
+        "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}' \
+         font-family='monospace' font-size='12' stroke='currentColor' fill='currentColor'><defs><marker id='head' \
+         viewBox='0 0 10 10' refX='10' refY='5' markerWidth='8' markerHeight='8' orient='auto'><path stroke='none' \
+         d='M 0 0 L 10 5 L 0 10 z'/></marker></defs>"
+    );
+    for id in 0..members {
+        let x = column(id);
+        label(&mut svg, x, TOP - 18, "middle", &format!("n{id}"));
+        let bottom = height - ROW / 2;
+        let _ = write!(svg, "<line x1='{x}' y1='{}' x2='{x}' y2='{bottom}' stroke-opacity='0.4'/>", TOP - 10);
+    }
+    let mut under_way = Vec::new();
+    follow(&mut under_way, &first.flights(), 0);
+    for (row, pair) in (1..).zip(path.windows(2)) {
+        let [(before, action), (after, _)] = pair else { continue };
+        if let Some(action) = action {
+            draw(&mut svg, &mut under_way, before, action, row);
+        }
+        follow(&mut under_way, &after.flights(), row);
+    }
+    for UnderWay { flight, since } in under_way {
+        // Halfway: it is still on its way.
+        let (x1, x2) = (column(flight.from), column(flight.to));
+        arrow(&mut svg, (x1, line(since)), (x1.midpoint(x2), height - ROW), Look::Lost);
+    }
+    if let Some((last, _)) = path.last()
+        && let Some(property) = last.broken()
+    {
+        label(&mut svg, MARGIN / 2, height - 8, "start", &format!("VIOLATED {property}"));
+    }
+    svg.push_str("</svg>");
+    svg
+}
+
+fn column(id: usize) -> usize {
+    MARGIN + COLUMN * id
+}
+
+fn line(row: usize) -> usize {
+    TOP + ROW * row
+}
+
+/// Packets that are on no link any more were lost, and those that are not known yet have left in this row.
+fn follow<A: Clone + PartialEq>(under_way: &mut Vec<UnderWay<A>>, flights: &[Flight<A>], row: usize) {
+    under_way.retain(|known| flights.contains(&known.flight));
+    for flight in flights {
+        let on_link = flights.iter().filter(|other| *other == flight).count();
+        if under_way.iter().filter(|known| known.flight == *flight).count() < on_link {
+            under_way.push(UnderWay { flight: flight.clone(), since: row });
+        }
+    }
+}
+
+fn draw<S: Drawn>(
+    svg: &mut String,
+    under_way: &mut Vec<UnderWay<S::Response>>,
+    before: &S,
+    action: &S::Action,
+    row: usize,
+) {
+    let y = line(row);
+    match before.event(action) {
+        Event::Packet(flight, fate) => {
+            let position = under_way.iter().position(|known| known.flight == flight);
+            let since = position.map_or(row, |at| under_way[at].since);
+            if let Some(at) = position
+                && fate != Fate::Duplicated
+            {
+                under_way.remove(at);
+            }
+            let (x1, x2) = (column(flight.from), column(flight.to));
+            let (end, look, more) = match fate {
+                Fate::Delivered => (x2, Look::Arrives, ""),
+                Fate::Duplicated => (x2, Look::Arrives, " (and once more)"),
+                Fate::Dropped => (x1.midpoint(x2), Look::Lost, " is lost"),
+            };
+            arrow(svg, (x1, line(since)), (end, y), look);
+            let (x, anchor) = if x2 > x1 { (x2 - 8, "end") } else { (x2 + 8, "start") };
+            label(svg, x, y - 5, anchor, &format!("{}{more}", shorthand::packet(&flight.packet)));
+        }
+        Event::At(id) => {
+            let _ = write!(svg, "<circle cx='{}' cy='{y}' r='4'/>", column(id));
+            label(svg, column(id) + 8, y + 4, "start", &action.to_string());
+        }
+        Event::Elsewhere => label(svg, MARGIN / 2, y + 4, "start", &action.to_string()),
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Look {
+    Arrives,
+    Lost,
+}
+
+fn arrow(svg: &mut String, (x1, y1): (usize, usize), (x2, y2): (usize, usize), look: Look) {
+    let style = match look {
+        Look::Arrives => "marker-end='url(#head)'",
+        Look::Lost => "stroke-dasharray='4 4'",
+    };
+    let _ = write!(svg, "<line x1='{x1}' y1='{y1}' x2='{x2}' y2='{y2}' {style}/>");
+}
+
+fn label(svg: &mut String, x: usize, y: usize, anchor: &str, words: &str) {
+    let words = words.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    let _ = write!(svg, "<text x='{x}' y='{y}' text-anchor='{anchor}' stroke='none'>{words}</text>");
+}

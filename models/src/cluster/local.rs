@@ -1,0 +1,342 @@
+//! One member takes one event: the shipped code, the shipped executor around it, and nothing else.
+//!
+//! What [`run`] does follows from the member and the event, and the [`memo`](crate::direct::memo) may remember it. An event is one
+//! step of the cluster: receipts of an instant disk and what the executor reports at once belong to it. The
+//! executor is that of the simulated cluster, [`dkv::cluster::Member`].
+//!
+//! The cluster is judged at the end of a step. What an instant disk makes one step of, two commits of which the first
+//! ends a joint phase, is judged at its end: the joint phase by both majorities, what follows by the new one. To judge between
+//! would take a verdict for every receipt of every step, which the configurations about the network would pay for. Changes of
+//! members are explored with explicit disks as well, where each receipt is a step of its own.
+//!
+//! What one member can be judged by is judged here: the step invariants, between any two inputs, and
+//! that nothing leaves or is applied before it is durable. Left out: whatever needs the other members or
+//! the past of the cluster ([`properties`](crate::properties)).
+
+use std::collections::VecDeque;
+
+use dkv::cluster::Worker;
+use dkv::cluster::invariants::{Before, applies_only_durable, leaves_only_durable};
+use dkv::kv::Response;
+use dkv::raft::invariants::{Verdict, check_step};
+use dkv::raft::{EntryId, Index, NodeId, RequestId, Timer};
+use dkv::replica::{self, Answer, Reply, Request, StateMachine};
+
+use crate::cluster::state::{Executor, Member, Packet, Standing};
+use crate::configurations::{Configuration, DiskSync};
+use crate::inputs::commands::{Command, Subject, View};
+use crate::inputs::requests;
+use crate::properties::witnesses::{self, Noted, Past};
+use crate::properties::{Broken, NO_PANIC};
+use crate::support::guard::guarded;
+use crate::support::interned::Shared;
+
+/// What a replica is given.
+pub type Input = replica::Input<Command, Response>;
+/// What it asks for.
+pub type Effects = replica::Effects<Command, Response>;
+
+/// What happens to a member.
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// A packet arrives. At a member that is down it is lost.
+    Packet(Shared<Packet>),
+    /// Its disk completes the oldest writes.
+    Persisted(u32),
+    /// Its worker does the next thing that it was given.
+    Work(Worker),
+    /// A client asks for this command.
+    Propose(RequestId, Command),
+    /// A client asks for so many proposals of the configuration at once, from this number on.
+    ProposeTogether(u8, u8),
+    /// A client reads.
+    Read(RequestId),
+    /// A client gives up.
+    Cancel(RequestId),
+    /// A timer fires.
+    Timeout(Timer),
+    /// An operator asks for this change of the configuration's list.
+    Change(RequestId, usize),
+    /// An operator asks for a transfer.
+    Transfer(RequestId, NodeId),
+    /// An operator asks for a snapshot.
+    Compact,
+    /// The pieces of a snapshot that it has are damaged.
+    Damage,
+    /// It stops, and so many of its unsynced writes survive.
+    Crash(usize),
+    /// It starts from its disk, under its id.
+    Restart(NodeId),
+}
+
+impl Event {
+    /// Words that are different for different events. The last is a small number.
+    #[inline]
+    pub fn key(&self) -> (u8, u64, u64) {
+        match self {
+            Event::Packet(packet) => (0, packet.content_hash(), 0),
+            Event::Persisted(count) => (1, u64::from(*count), 0),
+            Event::Propose(request, command) => (2, request.0, u64::from(*command)),
+            Event::Read(request) => (3, request.0, 0),
+            Event::Timeout(timer) => (4, *timer as u64, 0),
+            Event::Change(request, number) => (5, request.0, *number as u64),
+            Event::Transfer(request, to) => (6, request.0, to.0),
+            Event::Compact => (7, 0, 0),
+            Event::Crash(keep) => (8, *keep as u64, 0),
+            Event::Restart(id) => (9, id.0, 0),
+            Event::ProposeTogether(first, count) => (10, u64::from(*first), u64::from(*count)),
+            Event::Cancel(request) => (11, request.0, 0),
+            Event::Work(worker) => (12, *worker as u64, 0),
+            Event::Damage => (13, 0, 0),
+        }
+    }
+}
+
+/// What a client is told, and what its read saw.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Told {
+    /// The answer.
+    pub answer: Answer<Response>,
+    /// For a read that is served: what was applied, and what it saw of it.
+    pub view: Option<(EntryId, View)>,
+}
+
+/// What a member said, and what is to be said of its step. One is used for step after step, so that its lists keep their room.
+pub struct Outcome<P: Subject> {
+    /// Its standing before, if that is another now: then others see a difference.
+    pub before: Option<Shared<Standing<P>>>,
+    /// The member in the middle, when it had committed something that it then compacted: afterwards nobody can see
+    /// what that was.
+    pub midway: Option<Box<Member<P>>>,
+    /// What it sent, in order.
+    pub sent: Vec<Shared<Packet>>,
+    /// What it told clients.
+    pub told: Vec<Told>,
+    /// What this step shows.
+    pub noted: Noted,
+    /// What it broke by itself.
+    pub verdict: Result<(), Broken>,
+    /// What its executor has reported and its replica not taken yet.
+    inputs: VecDeque<Input>,
+}
+
+impl<P: Subject> Default for Outcome<P> {
+    fn default() -> Outcome<P> {
+        Outcome {
+            before: None,
+            midway: None,
+            sent: Vec::new(),
+            told: Vec::new(),
+            noted: Noted::default(),
+            verdict: Ok(()),
+            inputs: VecDeque::new(),
+        }
+    }
+}
+
+/// One input of a step, for whoever observes it: what the replica made of it, before anything of that is done.
+pub struct Seen<'a, P: Subject> {
+    /// The input; none where a member starts.
+    pub input: Option<&'a Input>,
+    /// What the replica asks for.
+    pub effects: &'a Effects,
+    /// The replica as the input left it, with its disk as it was.
+    pub executor: &'a Executor<P>,
+}
+
+type Observer<'a, P> = &'a mut dyn FnMut(&Seen<'_, P>);
+
+/// Gives a member an event, which changes it, and overwrites `outcome`. A panic is a verdict, and what it leaves of the member is no member.
+pub fn run<P: Subject>(
+    configuration: &Configuration,
+    sync: DiskSync,
+    member: &mut Member<P>,
+    event: &Event,
+    outcome: &mut Outcome<P>,
+) {
+    run_observed(configuration, sync, member, event, outcome, None);
+}
+
+/// [`run`], while somebody sees every input.
+///
+/// # Errors
+/// What the member broke by itself.
+pub fn observe<P: Subject>(
+    configuration: &Configuration,
+    sync: DiskSync,
+    member: &mut Member<P>,
+    event: &Event,
+    observer: Observer<'_, P>,
+) -> Result<(), Broken> {
+    let mut outcome = Outcome::default();
+    run_observed(configuration, sync, member, event, &mut outcome, Some(observer));
+    outcome.verdict
+}
+
+fn run_observed<P: Subject>(
+    configuration: &Configuration,
+    sync: DiskSync,
+    member: &mut Member<P>,
+    event: &Event,
+    outcome: &mut Outcome<P>,
+    observer: Option<Observer<'_, P>>,
+) {
+    (outcome.midway, outcome.verdict) = (None, Ok(()));
+    outcome.sent.clear();
+    outcome.told.clear();
+    let run = || {
+        let (before, commit_before) = (Past::of(member), member.node().map(|node| node.commit_index()));
+        let (executor, has_written) =
+            (&mut member.executor, matches!(event, Event::Persisted(_) | Event::Crash(_)));
+        let mut running = Running { sync, commit_before, has_written, executor, outcome, observer };
+        running.take(configuration, event);
+        let has_written = running.has_written;
+        outcome.before = member.stand(has_written);
+        let standing = outcome.before.as_ref().unwrap_or(&member.standing);
+        outcome.noted = witnesses::noted(standing, &before, member, event, &outcome.sent, &outcome.told);
+    };
+    if let Err(detail) = guarded(run) {
+        *outcome = Outcome { verdict: Err(Broken { property: NO_PANIC, detail }), ..Outcome::default() };
+    }
+}
+
+struct Running<'a, 'o, P: Subject> {
+    sync: DiskSync,
+    commit_before: Option<Index>,
+    /// What is on its disk may have changed.
+    has_written: bool,
+    executor: &'a mut Executor<P>,
+    outcome: &'a mut Outcome<P>,
+    observer: Option<Observer<'o, P>>,
+}
+
+impl<P: Subject> Running<'_, '_, P> {
+    fn take(&mut self, configuration: &Configuration, event: &Event) {
+        let Configuration { limits, snapshots, .. } = configuration;
+        // Nobody asks a member that is down.
+        let own = self.executor.replica().map_or(NodeId(0), |replica| replica.node().id());
+        let known = |request: &RequestId| requests::known_to(own, *request);
+        let input = match event {
+            Event::Crash(keep) => return self.executor.crash(*keep),
+            Event::Damage => return self.executor.lose_staged(),
+            Event::Restart(id) => {
+                match self.executor.restart(*id, *limits, *snapshots) {
+                    Ok(mut effects) => {
+                        let before = Before::started(self.executor.replica().expect("it has just started"));
+                        self.carry_out(&before, None, &mut effects);
+                    }
+                    Err(fault) => self.stopped(&fault),
+                }
+                return self.drain();
+            }
+            Event::Work(worker) => {
+                self.executor.work(*worker, &mut self.outcome.inputs);
+                self.look_for_fault();
+                return self.drain();
+            }
+            Event::Persisted(count) => {
+                self.executor.sync(*count as usize);
+                Input::Persisted(*count)
+            }
+            Event::Packet(packet) => Input::Packet(Packet::clone(packet)),
+            Event::Propose(request, command) => {
+                Input::Request(Request::Propose(vec![(known(request), *command)]))
+            }
+            Event::ProposeTogether(first, count) => {
+                let numbers = *first..first + count;
+                let commands = numbers
+                    .map(|number| (known(&requests::proposal(number, 0)), configuration.command(number)));
+                Input::Request(Request::Propose(commands.collect()))
+            }
+            Event::Cancel(request) => Input::Cancel(known(request)),
+            Event::Read(request) => Input::Request(Request::Read(known(request))),
+            Event::Timeout(timer) => Input::Timeout(*timer),
+            Event::Change(request, number) => {
+                let changes = configuration.changes[*number].to_vec();
+                Input::Request(Request::ChangeMembers(known(request), changes))
+            }
+            Event::Transfer(request, to) => Input::Request(Request::TransferLeadership(known(request), *to)),
+            Event::Compact => Input::Compact,
+        };
+        self.give(input);
+        self.drain();
+    }
+
+    /// What is done at once is reported at once.
+    fn drain(&mut self) {
+        while let Some(input) = self.outcome.inputs.pop_front() {
+            self.give(input);
+        }
+    }
+
+    fn give(&mut self, input: Input) {
+        let Some(replica) = self.executor.replica() else { return };
+        let before = Before::of(replica, &input);
+        if matches!(input, Input::SnapshotWritten { .. })
+            && self.commit_before.is_some_and(|commit| before.vitals.commit > commit)
+        {
+            self.outcome.midway = Some(Box::new(Member::new(self.executor.clone())));
+        }
+        let seen = self.observer.is_some().then(|| Box::new(input.clone()));
+        if let Some(effects) = &mut self.executor.step(input) {
+            self.carry_out(&before, seen.as_deref(), effects);
+        }
+    }
+
+    fn carry_out(&mut self, before: &Before, input: Option<&Input>, effects: &mut Effects) {
+        if let Some(observer) = &mut self.observer {
+            observer(&Seen { input, effects, executor: self.executor });
+        }
+        let id = before.vitals.id;
+        let judge = || -> Verdict {
+            let replica = self.executor.replica().expect("it has just stepped");
+            let disk = self.executor.disk().synced();
+            check_step(&before.vitals, replica.node())?;
+            before.judge(replica, effects)?;
+            effects.messages.iter().try_for_each(|left| leaves_only_durable(replica.node(), left, disk))?;
+            applies_only_durable(replica.node(), effects.apply, disk)
+        };
+        if let Err(violation) = judge()
+            && self.outcome.verdict.is_ok()
+        {
+            self.outcome.verdict = Err(Broken::from(violation));
+        }
+        let is_persisted = effects.write.is_some() && self.sync == DiskSync::Instant;
+        if is_persisted {
+            self.outcome.inputs.push_back(Input::Persisted(1));
+        }
+        self.executor
+            .execute(id, effects, &mut self.outcome.inputs, |packet| self.outcome.sent.push(packet.into()));
+        if is_persisted {
+            self.executor.sync(1);
+            self.has_written = true;
+        }
+        if !effects.answers.is_empty() {
+            self.tell(id, std::mem::take(&mut effects.answers));
+        }
+        self.look_for_fault();
+    }
+
+    fn tell(&mut self, id: NodeId, answers: Vec<Answer<Response>>) {
+        let machine = self.executor.machine();
+        for answer in answers {
+            let answer = Answer { request: requests::known_as(id, answer.request), ..answer };
+            let is_read = matches!(answer.outcome, Ok(Reply::Read { .. }));
+            let view = is_read.then(|| (machine.applied(), machine.query(&())));
+            self.outcome.told.push(Told { answer, view });
+        }
+    }
+
+    fn look_for_fault(&mut self) {
+        if let Some(fault) = self.executor.fault().map(str::to_owned) {
+            self.stopped(&fault);
+        }
+    }
+
+    /// A replica that stops by itself is as bad as one that panics.
+    fn stopped(&mut self, fault: &str) {
+        if self.outcome.verdict.is_ok() {
+            self.outcome.verdict = Err(Broken { property: NO_PANIC, detail: format!("it stopped: {fault}") });
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Ghost: what clients were promised, which no member remembers and later steps must keep.
+//!
+//! A state has it in a word. Left out: what follows from the answer alone, which is judged when it is
+//! given (`oracle`).
+
+use dkv::cluster::invariants::Ledger;
+use dkv::raft::{Entry, EntryId, Message, Payload};
+use dkv::replica::{Failure, Forward};
+
+use crate::cluster::local::Told;
+use crate::cluster::state::{Packet, READS_MAX};
+use crate::configurations::{Configuration, LAST_PROPOSAL};
+use crate::inputs::commands::Command;
+use crate::inputs::requests;
+use crate::properties::{ANSWERS_ARE_TRUE, Broken};
+
+/// What clients were promised.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Promises {
+    /// For every read that waits, one more than the length of what was committed when it was asked; 0 for
+    /// the others.
+    pub floors: [u8; READS_MAX],
+    /// Proposals that were asked for more than once, one bit for each number.
+    retried: u16,
+    /// Proposals that never take effect, as their clients were told while a copy was still on its way.
+    denied: u16,
+}
+
+fn bit(proposal: usize) -> u16 {
+    1 << proposal
+}
+
+impl Promises {
+    /// All of it, for a hash: nothing but the floors, unless somebody asked again or was denied.
+    pub(crate) fn word(self) -> u64 {
+        let Promises { floors, retried, denied } = self;
+        u64::from(denied) << 48 | u64::from(retried) << 32 | u64::from(u32::from_le_bytes(floors))
+    }
+
+    /// Whether a proposal was asked for more than once.
+    pub(crate) fn is_retried(self, proposal: usize) -> bool {
+        self.retried & bit(proposal) != 0
+    }
+
+    /// A client asks for a proposal again, and does not care any more what it was told before.
+    pub(crate) fn retry(&mut self, proposal: usize) {
+        self.retried |= bit(proposal);
+        self.denied &= !bit(proposal);
+    }
+
+    /// A client is told something while so much is committed and these packets are on their way.
+    pub(crate) fn answer<'a>(
+        &mut self,
+        told: &Told,
+        configuration: &Configuration,
+        ledger: &Ledger<Command>,
+        mut packets: impl Iterator<Item = &'a Packet>,
+    ) {
+        let request = told.answer.request;
+        if let Some(read) = requests::read_of(request) {
+            self.floors[read] = 0;
+        }
+        if let Err(Failure::Refused(_) | Failure::Lost) = told.answer.outcome
+            && let Some(proposal) = requests::proposal_of(request)
+            && let Some(asked) = configuration.asked(request)
+            && !self.is_retried(proposal)
+            && packets.any(|packet| may_bring(packet, asked, ledger))
+        {
+            self.denied |= bit(proposal);
+        }
+    }
+
+    /// Whether nothing is committed that a client was told would never be.
+    #[inline]
+    pub(crate) fn judge(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
+        if self.denied == 0 { Ok(()) } else { self.judge_denied(configuration, ledger) }
+    }
+
+    fn judge_denied(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
+        let is_committed = |proposal: &u8| {
+            let asked = configuration.command(*proposal);
+            ledger.entries().any(|entry| is_of(entry, asked))
+        };
+        let mut denied =
+            (1..=LAST_PROPOSAL).filter(|proposal| self.denied & bit(usize::from(*proposal)) != 0);
+        denied.find(is_committed).map_or(Ok(()), |proposal| {
+            let detail =
+                format!("proposal {proposal} is committed, and its client was told that it never would be");
+            Err(Broken { property: ANSWERS_ARE_TRUE, detail })
+        })
+    }
+}
+
+fn is_of(entry: &Entry<Command>, asked: Command) -> bool {
+    matches!(entry.payload, Payload::Command(command) if command == asked)
+}
+
+/// Whether a packet may yet bring about what was asked.
+fn may_bring(packet: &Packet, asked: Command, ledger: &Ledger<Command>) -> bool {
+    match packet {
+        Packet::Forward { forward: Forward::Propose { command, .. }, .. } => *command == asked,
+        Packet::Raft { envelope, .. } => match &envelope.message {
+            Message::AppendEntries { entries, .. } => {
+                entries.iter().any(|entry| is_of(entry, asked) && !is_dead(entry.id, ledger))
+            }
+            _ => false,
+        },
+        Packet::Forward { .. } => false,
+    }
+}
+
+/// Whether an entry is never committed: another one has its place, or one of a later term is ahead of it.
+pub(crate) fn is_dead(entry: EntryId, ledger: &Ledger<Command>) -> bool {
+    match ledger.entry(entry.index) {
+        Some(other) => other.id != entry,
+        None => ledger.last().term > entry.term,
+    }
+}

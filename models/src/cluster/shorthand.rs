@@ -1,0 +1,93 @@
+//! Packets and entries in a few characters, for people who read states.
+
+use std::fmt;
+
+use dkv::raft::{Entry, Message, NodeId, Payload, RequestId};
+use dkv::replica::{Failure, Forward, Packet, Reply};
+
+use crate::cluster::diagram::Flight;
+use crate::cluster::local::Told;
+use crate::inputs::commands::{self, Command};
+use crate::inputs::requests;
+
+/// A line for each link that carries something, and one for the directions that are cut, if any are.
+pub(crate) fn network<A>(
+    f: &mut fmt::Formatter<'_>,
+    flights: &[Flight<A>],
+    cuts: impl Iterator<Item = (usize, usize)>,
+) -> fmt::Result {
+    for link in flights.chunk_by(|one, next| (one.from, one.to) == (next.from, next.to)) {
+        let packets: Vec<String> = link.iter().map(|flight| packet(&flight.packet)).collect();
+        writeln!(f, "n{}→n{}: {}", link[0].from, link[0].to, packets.join(", "))?;
+    }
+    let cuts: Vec<String> = cuts.map(|(from, to)| format!("n{from}↛n{to}")).collect();
+    if cuts.is_empty() { Ok(()) } else { writeln!(f, "cut: {}", cuts.join(" ")) }
+}
+
+/// A packet: `Append(0@0 +[1@1=a] c0)`.
+pub(crate) fn packet<A>(packet: &Packet<Command, A>) -> String {
+    match packet {
+        Packet::Raft { envelope, .. } => message(&envelope.message),
+        Packet::Forward { forward: Forward::Propose { request, command, .. }, .. } => {
+            format!("Forward({request:?} {})", commands::text(*command))
+        }
+        Packet::Forward { forward: Forward::Answer { request, outcome }, .. } => match outcome {
+            Ok((id, _)) => format!("Answer({request:?} applied {id})"),
+            Err(failure) => format!("Answer({request:?} {failure:?})"),
+        },
+    }
+}
+
+fn message(message: &Message<Command>) -> String {
+    match message {
+        Message::AppendEntries { prev, entries: new, leader_commit } => {
+            format!("Append({prev} +{} c{leader_commit})", entries(new))
+        }
+        Message::AppendAccepted { matched } => format!("Accepted({matched})"),
+        Message::AppendRefused { prev, conflict_index, .. } => {
+            format!("Refused({prev} try {conflict_index})")
+        }
+        Message::Heartbeat { commit, .. } => format!("Heartbeat(c{commit})"),
+        Message::HeartbeatResponse { .. } => "HeartbeatResponse".to_owned(),
+        other => format!("{other:?}"),
+    }
+}
+
+/// Entries: `[1@1=a 2@1=b]`.
+pub(crate) fn entries<'a>(entries: impl IntoIterator<Item = &'a Entry<Command>>) -> String {
+    let entry = |entry: &Entry<Command>| match &entry.payload {
+        Payload::Command(command) => format!("{}={}", entry.id, commands::text(*command)),
+        Payload::Noop => format!("{}=noop", entry.id),
+        Payload::Configuration(members) => format!("{}={members}", entry.id),
+    };
+    let list: Vec<String> = entries.into_iter().map(entry).collect();
+    format!("[{}]", list.join(" "))
+}
+
+/// What a client was told: `n0 told its client that read 1 was served with what holds at 2@2`.
+pub(crate) fn told(teller: Option<NodeId>, told: &Told) -> String {
+    let teller = teller.map_or_else(|| "a member that is down".to_owned(), |id| id.to_string());
+    let what = match (&told.answer.outcome, &told.view) {
+        (Ok(Reply::Applied { id, response }), _) => format!("took effect at {id}, with {response:?}"),
+        (Ok(Reply::Read { .. }), Some((applied, _))) => format!("was served with what holds at {applied}"),
+        (Ok(Reply::Read { index }), None) => format!("may be served from {index} on"),
+        (Ok(Reply::MembersChanged(members)), _) => format!("is made: {members}"),
+        (Ok(Reply::Transferred), _) => "is done".to_owned(),
+        (Err(Failure::Refused(_)), _) => "is refused".to_owned(),
+        (Err(Failure::Lost), _) => "is lost, and never takes effect".to_owned(),
+        (Err(Failure::Unknown), _) => "may or may not take effect".to_owned(),
+    };
+    format!("{teller} told its client that {} {what}", request(told.answer.request))
+}
+
+fn request(request: RequestId) -> String {
+    if let Some(read) = requests::read_of(request) {
+        format!("read {}", read + 1)
+    } else if let Some(change) = requests::change_of(request) {
+        format!("change {} of the members", change + 1)
+    } else if let Some(to) = requests::transferee_of(request) {
+        format!("the transfer to {to}")
+    } else {
+        format!("proposal {}", requests::proposal_of(request).unwrap_or_default())
+    }
+}

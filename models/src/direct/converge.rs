@@ -1,0 +1,344 @@
+//! Convergence: healed, started again and left alone, the replicas become equal and go on.
+//!
+//! A checker of states cannot judge "eventually" on a graph with joins and cycles. So from a state one
+//! fair run is made: all links are restored and all members started, then in rounds every disk completes and
+//! every packet arrives in a fixed order. When all is quiet time passes: with a leader to the next heartbeat,
+//! without one to the next election timeout, of one member after the other. Within a few rounds there is a
+//! leader, everything in its log is committed, and every member of its configuration holds that, applied,
+//! and nothing else; no change of members is under way; and then one more command is proposed, the same holds of it, and a
+//! read is served. By then no client waits for anything but what others have to tell it, and if nothing was ever lost not for that.
+//!
+//! **From every state.** Healing, starting, syncing, working and delivering cost no budget. So whatever they make of a state of an
+//! exhausted configuration is one too, and in whatever order they happen, they end in one that is healed and quiet, or go round a
+//! cycle. A [check](mod@crate::checker::check) makes the run from each that is healed and quiet, and fails at any cycle: that judges all
+//! states. The runs from a sample of the others are for what this leaves out: messages that multiply, so that no search ends, and the
+//! member that stays deaf.
+//!
+//! **Nothing waits for a timer** while the first leader leads and nothing was ever lost: all are equal as soon as everything has
+//! arrived.
+//!
+//! **One stays deaf.** Where a configuration asks for it, the same holds of the others if one member alone goes on
+//! hearing nobody, whom all others hear: for a majority is connected both ways. If it leads it must step down. Its own
+//! clients are not judged, since it cannot know what became of their requests.
+//!
+//! Where steps are remembered ([`memo`](crate::direct::memo)), so is from where such runs came to a good end. States that
+//! are near each other meet after a message or two, and the rest of the way is followed once.
+
+use dkv::cluster::Worker;
+use dkv::cluster::invariants::healed_replicas_converge;
+use dkv::raft::{Index, NodeId, Timer};
+use dkv::replica::{Replica, StateMachine};
+
+use crate::cluster::local::Event;
+use crate::cluster::state::{Member, READS_MAX, State, id_of};
+use crate::configurations::{DiskSync, LAST_PROPOSAL, Network};
+use crate::direct::environment::{act, fire_if_set};
+use crate::direct::memo::Memo;
+use crate::inputs::actions::{Action, Kind, Way};
+use crate::inputs::budgets::{Budget, Counts};
+use crate::inputs::commands::{Node, Subject};
+use crate::inputs::requests;
+use crate::properties::witnesses::Witness;
+use crate::properties::{Broken, CONVERGENCE};
+
+/// Rounds within which all must be equal. One heartbeat suffices where there is a leader: its answer lets
+/// the leader send what was lost, and that tells the commit index too. The rest is for elections: eight were the
+/// most in any configuration where all are healed, twelve where one stays deaf and is in the way.
+pub const ROUNDS_MAX: u32 = 24;
+/// Steps in one round; more is a loop.
+const STEPS_MAX: u32 = 1000;
+/// Every so many rounds, leaders check their quorum and give up transfers.
+const ROUNDS_IN_A_TIMEOUT: u32 = 3;
+
+/// Whether it is judged from this state, before which so many were: from all that are healed and quiet, and from a sample of
+/// the others.
+pub(crate) fn is_judged<P: Subject>(state: &State<P>, number: u64) -> bool {
+    let every = state.configuration.converge_every;
+    every != 0 && state.violated.is_none() && (number.is_multiple_of(every) || state.is_healed_and_quiet())
+}
+
+/// Runs on from a state, fairly and without faults. Returns how many rounds it took until all
+/// replicas were equal.
+///
+/// # Errors
+/// They are not equal in time, or a step on the way broke a property.
+pub fn healed<P: Subject>(memo: &mut Memo<P>, state: &State<P>) -> Result<u32, Broken> {
+    // What these runs show is beyond the bounds, and shows nothing of what is within.
+    let (most, _) = memo.ahead(|memo| {
+        let rounds = runs(state).map(|deaf| match run_on(memo, &mut state.clone(), deaf)? {
+            1.. if is_undisturbed(state, deaf) => {
+                Err(stuck("nothing was lost, and only a heartbeat makes all equal"))
+            }
+            rounds => Ok(rounds),
+        });
+        rounds.reduce(|one, other| Ok(one?.max(other?))).expect("there is one run")
+    });
+    most.map_err(|broken| Broken {
+        detail: format!("healed and left alone from here: {}", broken.detail),
+        ..broken
+    })
+}
+
+/// The runs by which a state is judged: who alone goes on hearing nobody in each, if somebody does.
+pub(crate) fn runs<P: Subject>(state: &State<P>) -> impl Iterator<Item = Option<usize>> + use<P> {
+    let deaf = if state.configuration.one_stays_deaf { state.count() } else { 0 };
+    std::iter::once(None).chain((0..deaf).map(Some))
+}
+
+/// Runs on from a state, up to where all are equal or to what is wrong.
+pub(crate) fn run_on<P: Subject>(
+    memo: &mut Memo<P>,
+    state: &mut State<P>,
+    deaf: Option<usize>,
+) -> Result<u32, Broken> {
+    act(memo, DiskSync::Instant, state, Action::Heal)?;
+    if let Some(deaf) = deaf {
+        (0..state.count()).filter(|from| *from != deaf).for_each(|from| state.cut(from, deaf));
+    }
+    for id in 0..state.count() {
+        if state.member(id).node().is_none() {
+            act(memo, DiskSync::Instant, state, Action::Restart { id })?;
+        }
+    }
+    let mut way = Vec::new();
+    for _ in 0..STEPS_MAX {
+        if memo.remembers() {
+            way.push(fingerprint(state, deaf));
+        }
+        let known = way.last().and_then(|here| memo.followed.rounds(*here));
+        if known.is_some() || !settle_once(memo, state)? {
+            let rounds = known.map_or_else(|| go_on(memo, state, deaf), Ok)?;
+            way.into_iter().for_each(|place| memo.followed.note(place, rounds));
+            return Ok(rounds);
+        }
+    }
+    Err(endless())
+}
+
+/// States from which a healed cluster was followed until all were equal, and in how many rounds they were: the last one of
+/// each place. As with the states that a [search](crate::search::visited) has met, a fingerprint stands for a state.
+#[derive(Default)]
+pub(crate) struct Followed {
+    /// The fingerprint, but for the bits that say its place: there is one more than the rounds. 0 is none.
+    places: Vec<u64>,
+}
+
+impl Followed {
+    /// More would be far from the core, fewer forget too much.
+    const PLACES: usize = 1 << 18;
+
+    fn rounds(&self, fingerprint: u64) -> Option<u32> {
+        let (place, rest) = Followed::split(fingerprint);
+        let rounds = (self.places.get(place)? ^ rest).checked_sub(1)?;
+        u32::try_from(rounds).ok().filter(|rounds| *rounds <= ROUNDS_MAX)
+    }
+
+    fn note(&mut self, fingerprint: u64, rounds: u32) {
+        if self.places.is_empty() {
+            self.places = vec![0; Followed::PLACES];
+        }
+        let (place, rest) = Followed::split(fingerprint);
+        self.places[place] = rest | u64::from(rounds + 1);
+    }
+
+    #[allow(clippy::cast_possible_truncation)] // it is below the number of places
+    fn split(fingerprint: u64) -> (usize, u64) {
+        let place = fingerprint as usize % Followed::PLACES;
+        (place, fingerprint - place as u64)
+    }
+}
+
+/// Whether every message arrives where it was sent, so that whoever waits will hear.
+fn loses_nothing<P: Subject>(state: &State<P>, deaf: Option<usize>) -> bool {
+    let losses = [Budget::Partitions, Budget::Cuts, Budget::Crashes, Budget::Drops];
+    deaf.is_none() && losses.iter().all(|loss| state.spent.get(*loss) == 0)
+}
+
+/// Whether the first leader leads on and all has arrived in order: then no timer needs to help.
+fn is_undisturbed<P: Subject>(state: &State<P>, deaf: Option<usize>) -> bool {
+    let others =
+        [Budget::Elections, Budget::QuorumChecks, Budget::Transfers, Budget::Changes, Budget::Damages];
+    loses_nothing(state, deaf)
+        && others.iter().all(|other| state.spent.get(*other) == 0)
+        && state.configuration.network == Network::Fifo
+        && state.configuration.limits.eager_commit
+}
+
+/// What a healed cluster is known by. Of what was spent only that counts which [`go_on`] or a judge asks for, and who is deaf
+/// shows in the cuts.
+fn fingerprint<P: Subject>(state: &State<P>, deaf: Option<usize>) -> u64 {
+    let spent = |budget| state.spent.get(budget);
+    let counts = Counts::of(&[
+        (Budget::Reads, u8::from(usize::from(spent(Budget::Reads)) == READS_MAX)),
+        (Budget::Drops, u8::from(!loses_nothing(state, deaf))),
+    ]);
+    state.hash_as_if(&counts)
+}
+
+fn go_on<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>, deaf: Option<usize>) -> Result<u32, Broken> {
+    let rounds = until_equal(memo, state, deaf)?;
+    let Some(leader) = leader(state) else { return Err(stuck("nobody leads")) };
+    fire_if_set(memo, state, leader, Timer::Transfer)?;
+    let (request, command) =
+        (requests::proposal(LAST_PROPOSAL, 0), state.configuration.command(LAST_PROPOSAL));
+    let committed = state.ledger().len();
+    memo.step(DiskSync::Instant, state, leader, &Event::Propose(request, command))?;
+    until_equal(memo, state, deaf)?;
+    if state.ledger().len() <= committed {
+        return Err(stuck("a command of a client at the leader is not committed"));
+    }
+    if usize::from(state.spent.get(Budget::Reads)) < READS_MAX {
+        let leader = self::leader(state).expect("all are equal only with a leader");
+        let (read, shown) = memo.ahead(|memo| {
+            act(memo, DiskSync::Instant, state, Action::Read { at: leader })?;
+            until_equal(memo, state, deaf)
+        });
+        read?;
+        if !shown.has(Witness::ReadServed) {
+            return Err(stuck("a read at the leader is not served"));
+        }
+    }
+    Ok(rounds)
+}
+
+fn until_equal<P: Subject>(
+    memo: &mut Memo<P>,
+    state: &mut State<P>,
+    deaf: Option<usize>,
+) -> Result<u32, Broken> {
+    for round in 0..=ROUNDS_MAX {
+        settle(memo, state)?;
+        match judge(state, deaf) {
+            Ok(()) => return Ok(round),
+            Err(broken) if round == ROUNDS_MAX => return Err(broken),
+            Err(_) => pass_time(memo, state, round)?,
+        }
+    }
+    unreachable!("the last round returns")
+}
+
+/// Who leads the highest term.
+fn leader<P: Subject>(state: &State<P>) -> Option<usize> {
+    let leaders = state.members().enumerate().filter(|(_, member)| member.is_leader());
+    leaders.max_by_key(|(_, member)| member.node().map(Node::<P>::term)).map(|(id, _)| id)
+}
+
+/// The next timers fire.
+fn pass_time<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>, round: u32) -> Result<(), Broken> {
+    let ids = 0..state.count();
+    if leader(state).is_some() {
+        let is_timeout = round % ROUNDS_IN_A_TIMEOUT == ROUNDS_IN_A_TIMEOUT - 1;
+        for id in ids.filter(|id| state.member(*id).is_leader()).collect::<Vec<_>>() {
+            if is_timeout {
+                fire_if_set(memo, state, id, Timer::Transfer)?;
+                fire_if_set(memo, state, id, Timer::CheckQuorum)?;
+            }
+            fire_if_set(memo, state, id, Timer::Heartbeat)?;
+        }
+        return Ok(());
+    }
+    for id in ids {
+        fire_if_set(memo, state, id, Timer::LeaderFresh)?;
+    }
+    let candidate = round as usize % state.count();
+    fire_if_set(memo, state, candidate, Timer::Election)
+}
+
+/// Completes disks, has all work done and delivers packets, in a fixed order, until nothing is left.
+pub(crate) fn settle<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<(), Broken> {
+    for _ in 0..STEPS_MAX {
+        if !settle_once(memo, state)? {
+            return Ok(());
+        }
+    }
+    Err(endless())
+}
+
+/// Completes disks, has all work done, and delivers one packet of each link that has any. Returns whether there was one.
+fn settle_once<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<bool, Broken> {
+    for id in 0..state.count() {
+        let pending = state.member(id).pending();
+        if pending > 0 && state.member(id).node().is_some() {
+            let count = u32::try_from(pending).expect("few writes are pending");
+            act(memo, DiskSync::Instant, state, Action::Sync { id, count })?;
+        }
+        for worker in Worker::ALL {
+            while state.member(id).executor.has_work(worker) {
+                act(memo, DiskSync::Instant, state, Action::Work { id, worker })?;
+            }
+        }
+    }
+    let loaded = state.parts.busy();
+    for link in loaded.iter() {
+        let (from, to) = state.direction(link);
+        let way = Way { from, to, kind: Kind::Answer, position: 0 };
+        act(memo, DiskSync::Instant, state, Action::Deliver(way))?;
+    }
+    Ok(!loaded.is_empty())
+}
+
+fn judge<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), Broken> {
+    if deaf.is_some_and(|deaf| state.member(deaf).is_leader()) {
+        return Err(stuck("a leader that hears nobody leads on"));
+    }
+    let Some(leader) = leader(state).map(|id| state.member(id)) else { return Err(stuck("nobody leads")) };
+    let configuration = leader.node().map(Node::<P>::configuration);
+    let mut longest = Index::ZERO;
+    let mut members: Vec<(NodeId, Index, Vec<u8>)> = Vec::with_capacity(state.count());
+    for (id, member) in state.members().enumerate() {
+        if deaf == Some(id) {
+            continue;
+        }
+        let id = id_of(id);
+        let is_member = configuration.is_some_and(|configuration| configuration.contains(id));
+        if member.waiting_here() > 0 && (is_member || knows_it_left(member)) {
+            return Err(stuck("a client waits for ever, for nothing that others have to tell"));
+        }
+        if member.waiting_requests() > 0 && (is_member || knows_it_left(member)) && loses_nothing(state, deaf)
+        {
+            return Err(stuck("a client waits for ever for what others have to tell, and nothing was lost"));
+        }
+        if member.node().is_some_and(|node| node.log().purged() != member.synced().purged) {
+            return Err(stuck("a log is compacted in memory, and never on the disk"));
+        }
+        if member.executor.replica().is_some_and(Replica::is_taking_snapshot) {
+            return Err(stuck("a member waits for ever for a snapshot of its state machine"));
+        }
+        if is_member {
+            longest = member.node().map_or(longest, |node| longest.max(node.log().last().index));
+            let machine = member.executor.machine();
+            let bytes = machine.snapshot().map_err(|fault| stuck(&fault.to_string()))?;
+            members.push((id, machine.applied().index, bytes));
+        }
+    }
+    if leader.node().is_some_and(|node| node.waiting_reads().next().is_some()) {
+        return Err(stuck("a leader never confirms that it may answer a read"));
+    }
+    if configuration.is_some_and(dkv::raft::Configuration::is_joint) {
+        return Err(stuck("a change of members never ends"));
+    }
+    // Nothing is uncommitted for ever either: the end of the longest log counts as what must be applied.
+    healed_replicas_converge(&members, longest.max(state.ledger().last().index))?;
+    // A request that was forwarded may be lost with a link, and its client gives up by itself.
+    let may_wait = state.configuration.ask_anybody && state.ledger().leaders().len() > 1;
+    if state.ledger().last().index < longest || leader.waiting_requests() > 0 && !may_wait {
+        return Err(stuck("an entry is not committed, or a client of the leader waits for ever"));
+    }
+    Ok(())
+}
+
+/// Whether a member knows that it was removed for good: then it will not hear what becomes of its log.
+fn knows_it_left<P: Subject>(member: &Member<P>) -> bool {
+    member.node().is_some_and(|node| {
+        let (since, configuration) = node.log().configuration();
+        since <= node.commit_index() && !configuration.contains(node.id())
+    })
+}
+
+fn endless() -> Broken {
+    stuck("messages never end")
+}
+
+fn stuck(detail: &str) -> Broken {
+    Broken { property: CONVERGENCE, detail: detail.to_owned() }
+}

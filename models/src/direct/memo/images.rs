@@ -1,0 +1,104 @@
+//! What is computed for all images at once, where a configuration has [symmetry](crate::cluster::symmetry).
+
+use super::*;
+
+impl<P: Subject> Known<P> {
+    /// Whether the image of this under a renaming is the other: what is sent to each member, in this order, what
+    /// is told, and what is shown and broken.
+    fn corresponds(&self, other: &Known<P>, renaming: &Renaming) -> bool {
+        let mut sent: Vec<Packet> = self.sent.iter().map(|(_, packet)| renaming.packet(packet)).collect();
+        let mut others: Vec<&Packet> = other.sent.iter().map(|(_, packet)| &**packet).collect();
+        sent.sort_by_key(Packet::to);
+        others.sort_by_key(|packet| packet.to());
+        let told = |known: &Known<P>| known.moved.map_or(Vec::new(), |moved| moved.told.clone());
+        let told_now: Vec<Told> = told(self).iter().map(|told| renaming.told(told)).collect();
+        sent.iter().eq(others)
+            && told_now == told(other)
+            && (self.noted, self.moved.is_some()) == (other.noted, other.moved.is_some())
+            && self.broken.as_ref().map(|broken| broken.property)
+                == other.broken.as_ref().map(|broken| broken.property)
+    }
+}
+
+impl<P: Subject> Tables<P> {
+    /// The images of a queue, and of what is left without its oldest packets, are noted.
+    pub(super) fn relate_queue(&mut self, network: Network, renamings: &Renamings, queue: Interned<Queue>) {
+        if queue.is_related() {
+            return;
+        }
+        let images = renamings.iter().map(|(_, renaming)| self.queue_image(network, renaming, &queue));
+        renamings.relate(&images.collect::<Vec<_>>()).expect("packets are rewritten, one image each");
+        if let Link(Some(rest)) = queue.rest {
+            self.relate_queue(network, renamings, rest);
+        }
+    }
+
+    fn queue_image(&mut self, network: Network, renaming: &Renaming, queue: &Queue) -> Interned<Queue> {
+        let rest = queue.rest.queue().map(|rest| self.queue_image(network, renaming, rest));
+        let images = queue.packets.iter().map(|packet| self.packets.intern(renaming.packet(packet)).into());
+        let image = Queue::of(network, images.collect(), Link(rest));
+        self.queues.intern(image)
+    }
+
+    /// Computes a step under every renaming, the first of which changes nothing. They must correspond.
+    pub(super) fn run_images(
+        &mut self,
+        renamings: &Renamings,
+        configuration: &Configuration,
+        sync: DiskSync,
+        id: usize,
+        before: Interned<Member<P>>,
+        event: &Event,
+    ) -> Result<Vec<(StepKey, Known<P>)>, Broken> {
+        let mut images: Vec<(StepKey, Known<P>)> = Vec::new();
+        for (number, renaming) in renamings.iter() {
+            let before = self.members.named(before.image_hash(number));
+            let event = renaming.event(event, |packet| self.packets.intern(packet).into());
+            let (key, known) = self.run(configuration, sync, renaming.position(id), before, &event);
+            if known.moved.is_some_and(|moved| moved.midway.is_some()) {
+                return Err(asymmetric("what is compacted as soon as it is committed is not renamed"));
+            }
+            if images.first().is_some_and(|(_, first)| !first.corresponds(&known, renaming)) {
+                return Err(asymmetric(&format!("{event:?} does something else")));
+            }
+            images.push((key, known));
+        }
+        let members = images.iter().map(|(_, known)| known.member);
+        renamings.relate(&members.collect::<Vec<_>>())?;
+        Ok(images)
+    }
+
+    /// Judges a step under every renaming, as [`Tables::judge`] does. The verdicts must correspond.
+    pub(super) fn judge_images(
+        &mut self,
+        renamings: &Renamings,
+        before: Interned<Member<P>>,
+        id: usize,
+        state: &State<P>,
+        told: &[Told],
+    ) -> Result<Vec<(VerdictKey, Learned)>, Broken> {
+        let mut images: Vec<(VerdictKey, Learned)> = Vec::new();
+        for (number, renaming) in renamings.iter() {
+            let (mut image, row) = (state.clone(), state.parts.row());
+            let image_of = |member: Interned<Member<P>>| self.members.named(member.image_hash(number));
+            let mut members: Vec<_> =
+                (0..state.count()).map(|at| image_of(row.member(renaming.origin(at)))).collect();
+            // The scene is still that of before the step.
+            let (before, id) = (image_of(before), renaming.position(id));
+            let after = std::mem::replace(&mut members[id], before);
+            let ledger = self.ledgers.named(row.scene().ledger.image_hash(number));
+            *image.parts.row_mut() = Row::new(&members, self.scene(members.iter().copied(), ledger));
+            image.parts.row_mut().place(id, after);
+            let moved = self.moved(id, None, &after, told.iter().map(|told| renaming.told(told)).collect());
+            images.push(self.judge(&before, moved, &image));
+        }
+        let ledgers: Vec<_> =
+            images.iter().filter_map(|(_, verdict)| Some(verdict.as_ref().ok()?.ledger)).collect();
+        match ledgers.len() {
+            0 => {}
+            all if all == images.len() => renamings.relate(&ledgers)?,
+            _ => return Err(asymmetric("one verdict is good and another is not")),
+        }
+        Ok(images)
+    }
+}

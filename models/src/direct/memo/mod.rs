@@ -1,0 +1,290 @@
+//! Every distinct step is computed once.
+//!
+//! A cluster of three has far fewer distinct members than distinct states: in the largest configuration
+//! millions of states are made of thousands of members. So what was computed is remembered:
+//!
+//! | what | depends on | remembered under |
+//! |---|---|---|
+//! | a member's [step](crate::cluster::local::run), what it sends and tells, the invariants over it alone | the member, the event, when its disk syncs | exactly these |
+//! | the verdict over the cluster, and the next *scene* | the scene: the ledger and the [standings](crate::cluster::state::Standing) of all; the *move*: who steps, its new standing, what it answers, whom it takes for the leader then; what clients were [promised](crate::cluster::promises) | a word for each of the three |
+//! | a queue with one more packet | the queue, the packet | exactly these |
+//!
+//! A member that moved and whose standing did not change, and who told nobody anything, needs no verdict:
+//! what would be judged is what was judged before.
+//!
+//! **Why a key of hashes is exact.** Everything that enters a key is [interned](crate::support::interned) here,
+//! and a table stops the run when two contents have one hash. So an equal key means equal content.
+//!
+//! **Bugs.** A memo has the [bug](crate::bugs) that was active where it was made and makes it active
+//! wherever it computes, so nothing computed under one bug is ever answered under another.
+//!
+//! **Plain.** [`Stepping::Plain`] computes everything anew, with the same code behind it and neither
+//! tables nor maps. It is what the memo is tested against. [`Stepping::Once`] is that without the verdicts that would be
+//! what was judged before: for walks on which few steps are met again. Both change a state's parts where they are (`src/cluster/parts.rs`).
+//!
+//! **Symmetry.** Where a configuration has it, what is computed for the first time is computed under every renaming of
+//! the members and compared ([`symmetry`](crate::cluster::symmetry)), and remembered for all of them.
+//!
+//! Left out: sharing between models, since a bug, a limit or a policy may differ; and forgetting.
+
+mod computed;
+mod images;
+mod lookup;
+mod recalled;
+
+use std::hash::{Hash, Hasher};
+
+use dkv::cluster::invariants::Ledger;
+use dkv::cluster::links::LinkRules;
+use dkv::kv;
+use dkv::raft::{Configuration as Members, NodeId};
+
+use self::lookup::Lookup;
+use self::recalled::{Known, Learned, StepKey, Tables, VerdictKey};
+use crate::bugs::{self, Bug, with_bug};
+use crate::cluster::links::{Link, LinkSet, Queue};
+use crate::cluster::local::{Event, Outcome, Told};
+use crate::cluster::parts::{Owned, Parts, Row, Scene};
+use crate::cluster::state::{MEMBERS_MAX, Member, Packet, Standing, State, index_of, link_between};
+use crate::cluster::symmetry::{Renaming, Renamings, asymmetric};
+use crate::configurations::{Configuration, DiskSync, Network};
+use crate::direct::converge::Followed;
+use crate::direct::steps::Given;
+use crate::inputs::commands::{Command, Subject};
+use crate::properties::committed::Replay;
+use crate::properties::witnesses::Noted;
+use crate::properties::{Broken, NO_PANIC, judge_step};
+use crate::support::guard::guarded;
+use crate::support::interned::{Interned, Shared, Table, content_hash, placed_hash};
+
+/// Whether steps are remembered.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Stepping {
+    /// Every distinct step is computed once.
+    #[default]
+    Memoised,
+    /// Every step is computed when it is taken, and forgotten.
+    Once,
+    /// So is every verdict, whether it can differ from the last or not.
+    Plain,
+}
+
+/// What a model has computed so far.
+pub struct Memo<P: Subject> {
+    stepping: Stepping,
+    bug: Option<Bug>,
+    /// Whether a cut link carries what is sent over it, as only a bug lets it.
+    cut_links_carry: bool,
+    /// What the steps so far have shown.
+    pub(crate) noted: Noted,
+    /// What clients were told so far, if somebody listens.
+    pub(crate) heard: Option<Vec<Told>>,
+    /// What members were given so far, if somebody explains it.
+    pub(crate) given: Option<Vec<Given<P>>>,
+    /// Stands in for the ledger of a state while that learns.
+    no_ledger: Ledger<Command>,
+    /// Of the last step that was computed.
+    outcome: Outcome<P>,
+    tables: Tables<P>,
+    steps: Lookup<StepKey, Known<P>>,
+    verdicts: Lookup<VerdictKey, Scene>,
+    /// From where healed clusters were followed until all were equal.
+    pub(crate) followed: Followed,
+}
+
+/// How much a memo holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sizes {
+    /// Distinct members.
+    pub members: usize,
+    /// Distinct standings of members.
+    pub standings: usize,
+    /// Distinct queues.
+    pub queues: usize,
+    /// Distinct steps of one member.
+    pub steps: usize,
+    /// Distinct verdicts over the cluster.
+    pub verdicts: usize,
+}
+
+impl Sizes {
+    /// All of it.
+    pub(crate) fn total(self) -> usize {
+        self.members + self.standings + self.queues + self.steps + self.verdicts
+    }
+}
+
+impl<P: Subject> Memo<P> {
+    /// Nothing is computed yet. Members have the bug that is active now, if `R` has bugs.
+    #[must_use]
+    pub fn new(stepping: Stepping) -> Memo<P> {
+        Memo {
+            stepping,
+            bug: bugs::active(),
+            cut_links_carry: P::Links::carries(true),
+            noted: Noted::default(),
+            heard: None,
+            given: None,
+            no_ledger: Ledger::new(&Members::default()),
+            outcome: Outcome::default(),
+            tables: Tables::default(),
+            steps: Lookup::default(),
+            verdicts: Lookup::default(),
+            followed: Followed::default(),
+        }
+    }
+
+    /// What somebody finds who only looks ahead, and what that has shown: nobody has come there, and nothing of it is noted.
+    pub(crate) fn ahead<T>(&mut self, look: impl FnOnce(&mut Memo<P>) -> T) -> (T, Noted) {
+        let noted = std::mem::take(&mut self.noted);
+        let found = look(self);
+        (found, std::mem::replace(&mut self.noted, noted))
+    }
+
+    /// How much it holds.
+    #[must_use]
+    pub fn sizes(&self) -> Sizes {
+        Sizes {
+            members: self.tables.members.len(),
+            standings: self.tables.standings.len(),
+            queues: self.tables.queues.len(),
+            steps: self.steps.len(),
+            verdicts: self.verdicts.len(),
+        }
+    }
+
+    /// Whether what becomes of a healed cluster is remembered, and nobody wants to hear it again.
+    pub(crate) fn remembers(&self) -> bool {
+        self.stepping == Stepping::Memoised && self.heard.is_none()
+    }
+
+    /// The bug that its members have.
+    pub(crate) fn bug(&self) -> Option<Bug> {
+        self.bug
+    }
+
+    /// Puts a state together, interned if its steps are remembered.
+    pub(crate) fn compose(
+        &mut self,
+        configuration: &'static Configuration,
+        members: Vec<Member<P>>,
+        ledger: Ledger<Command>,
+    ) -> State<P> {
+        let count = members.len();
+        let parts = if self.stepping == Stepping::Memoised {
+            let members: Vec<_> = members.into_iter().map(|member| self.tables.member(member)).collect();
+            let ledger = self.tables.ledgers.intern(ledger);
+            Parts::Interned(Row::new(&members, self.tables.scene(members.iter().copied(), ledger)))
+        } else {
+            Parts::Owned(Box::new(Owned::new(members, ledger)))
+        };
+        State::founded(configuration, count, parts)
+    }
+
+    /// Sets under which renamings everything new is computed.
+    pub(crate) fn rename_by(&mut self, renamings: Option<&'static Renamings>) {
+        if self.tables.renamings.is_none() && renamings.is_none() {
+            return;
+        }
+        // What is known was computed under others.
+        self.steps.clear();
+        self.verdicts.clear();
+        self.followed = Followed::default();
+        self.tables.pushes.clear();
+        self.tables.takes.clear();
+        self.tables.renamings = renamings;
+    }
+
+    /// From here on everything new is computed under every renaming of the members. Those of this state, in which
+    /// nothing is on its way, become each other's images.
+    pub(crate) fn relate(&mut self, state: &State<P>) -> Result<(), Broken> {
+        assert!(self.stepping == Stepping::Memoised, "images are looked up where everything is kept");
+        if !state.cut.is_empty() || state.packets().next().is_some() {
+            return Err(asymmetric("something is cut or on its way at the start"));
+        }
+        let renamings = Renamings::of(state.count());
+        self.rename_by(Some(renamings));
+        for id in 0..state.count() {
+            let image = |(_, renaming): (usize, &Renaming)| state.parts.row().member(renaming.position(id));
+            renamings.relate(&renamings.iter().map(image).collect::<Vec<_>>())?;
+        }
+        let ledgers: Vec<_> = renamings.iter().map(|_| state.parts.row().scene().ledger).collect();
+        renamings.relate(&ledgers)
+    }
+
+    /// Takes a packet off a link.
+    #[inline(always)]
+    pub(crate) fn take(
+        &mut self,
+        state: &mut State<P>,
+        from: usize,
+        to: usize,
+        position: u8,
+    ) -> Shared<Packet> {
+        let (network, at) = (state.configuration.network, state.link(from, to));
+        if self.stepping != Stepping::Memoised {
+            return state.parts.owned_mut().on_link(at, |queue| queue.take(position));
+        }
+        let row = state.parts.row_mut();
+        let queue = row.link(at).0.expect("only what is on a link is taken");
+        let rest = match network {
+            Network::Fifo => queue.rest,
+            Network::Unordered => self.tables.without(queue, position),
+        };
+        row.put(at, rest);
+        queue.packets[usize::from(position)].clone()
+    }
+
+    /// Gives the member `id` an event, does what it asks for, and judges it. Returns whether that made any
+    /// difference, which only timers and compactions do not always.
+    #[inline(always)]
+    pub(crate) fn step(
+        &mut self,
+        sync: DiskSync,
+        state: &mut State<P>,
+        id: usize,
+        event: &Event,
+    ) -> Result<bool, Broken> {
+        if let Some(given) = &mut self.given {
+            given.push(Given::to(state, id, event, sync));
+        }
+        match self.stepping {
+            Stepping::Memoised => self.recall(sync, state, id, event),
+            Stepping::Once | Stepping::Plain => self.compute(sync, state, id, event),
+        }
+    }
+
+    /// The links that lose what is sent over them.
+    fn losing(&self, state: &State<P>) -> LinkSet {
+        if self.cut_links_carry { LinkSet::NONE } else { state.cut }
+    }
+}
+
+/// A panic of the judge is a verdict too.
+fn judged(judge: impl FnOnce() -> Result<(), Broken>) -> Result<(), Broken> {
+    guarded(judge).unwrap_or_else(|detail| Err(Broken { property: NO_PANIC, detail }))
+}
+
+/// What clients were told becomes part of the state.
+#[inline(always)]
+fn conclude<P: Subject>(
+    heard: &mut Option<Vec<Told>>,
+    state: &mut State<P>,
+    verdict: Result<(), Broken>,
+    told: &[Told],
+) -> Result<(), Broken> {
+    if let Some(heard) = heard {
+        heard.extend_from_slice(told);
+    }
+    verdict?;
+    state.promises.judge(state.configuration, state.ledger())?;
+    told.iter().for_each(|told| promise(state, told));
+    Ok(())
+}
+
+#[inline(never)] // most steps tell nobody anything
+fn promise<P: Subject>(state: &mut State<P>, told: &Told) {
+    let mut promises = state.promises;
+    promises.answer(told, state.configuration, state.ledger(), state.packets());
+    state.promises = promises;
+}

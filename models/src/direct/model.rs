@@ -1,0 +1,220 @@
+//! The stateright model: actions and steps of the [`environment`], and properties by name. It is what the Explorer shows, and what
+//! is searched breadth first for a shorter path; [`check`](mod@crate::checker::check) exhausts the same states by a search of its own.
+//!
+//! Stateright checks in threads of its own, so a model keeps the [memo](crate::direct::memo) of its steps, with the
+//! bug that was active where it was made.
+//!
+//! **One property for all invariants.** At every state the checker looks up every property's name among
+//! its discoveries. One for all is faster. Which invariant broke is in the state that broke
+//! it. The Explorer gets them [one by one](Replication::itemised).
+//!
+//! Left out: a boundary; whatever bounds a run is in the state.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+
+use stateright::{Model, Path, Property};
+
+use crate::bugs::with_bug;
+use crate::cluster::diagram;
+use crate::cluster::state::State;
+use crate::cluster::symmetry::SYMMETRY;
+use crate::configurations::Configuration;
+use crate::direct::converge;
+use crate::direct::environment;
+use crate::direct::memo::{Memo, Stepping};
+use crate::inputs::actions::Action;
+use crate::inputs::commands::Subject;
+use crate::properties::witnesses::Witness;
+use crate::properties::{Broken, CONVERGENCE, STEPWISE};
+
+/// What stateright asks of a state.
+type Condition<P> = fn(&Replication<P>, &State<P>) -> bool;
+
+/// Every invariant, in one property: the checker pays for each property at each state.
+pub const HOLDS: &str = "every_invariant_holds";
+
+/// Replicas of the shipped code under the rules of `P`, in one configuration.
+pub struct Replication<P: Subject> {
+    configuration: &'static Configuration,
+    /// States whose actions were asked for.
+    expanded: AtomicU64,
+    /// What was reported, a bit for each property. Later ones are not, since the checker would overwrite the first.
+    reported: AtomicU64,
+    /// Whoever steps or judges has it to himself; with one thread there is nobody to wait for.
+    memo: Mutex<Memo<P>>,
+    is_itemised: bool,
+}
+
+impl<P: Subject> Replication<P> {
+    /// The model of a configuration. Replicas have the bug that is active now, if `P` has bugs.
+    #[must_use]
+    pub fn new(configuration: Configuration, stepping: Stepping) -> Replication<P> {
+        Replication {
+            configuration: configuration.kept(),
+            expanded: AtomicU64::new(0),
+            reported: AtomicU64::new(0),
+            memo: Mutex::new(Memo::new(stepping)),
+            is_itemised: false,
+        }
+    }
+
+    /// Every invariant and every witness is a property of its own, for the Explorer to list.
+    #[must_use]
+    pub fn itemised(self) -> Replication<P> {
+        Replication { is_itemised: true, ..self }
+    }
+
+    /// The configuration.
+    #[must_use]
+    pub fn configuration(&self) -> &'static Configuration {
+        self.configuration
+    }
+
+    fn memo(&self) -> MutexGuard<'_, Memo<P>> {
+        self.memo.lock().expect("a table that found a collision stops the run")
+    }
+
+    /// Whether a violation of the property of this number is the first to be reported: the first of all, unless properties are
+    /// listed one by one.
+    fn fails(&self, number: usize) -> bool {
+        self.reports(if self.is_itemised { number } else { 0 })
+    }
+
+    fn reports(&self, number: usize) -> bool {
+        self.reported.fetch_or(1 << number, Ordering::Relaxed) & (1 << number) == 0
+    }
+}
+
+/// The numbers of properties: first those that each step judges, then these two, then the witnesses.
+const CONVERGES: usize = STEPWISE.len();
+const IS_SYMMETRIC: usize = CONVERGES + 1;
+const FIRST_WITNESS: usize = IS_SYMMETRIC + 1;
+const _: () = assert!(FIRST_WITNESS + Witness::ALL.len() <= u64::BITS as usize, "each has a bit");
+
+/// The condition of a property that each step judges.
+fn holds<P: Subject, const S: usize>(model: &Replication<P>, state: &State<P>) -> bool {
+    match &state.violated {
+        Some(broken) if broken.property == STEPWISE[S] => !model.fails(S),
+        _ => true,
+    }
+}
+
+/// The condition of [`SYMMETRY`], where members are renamed.
+fn is_symmetric<P: Subject>(model: &Replication<P>, state: &State<P>) -> bool {
+    match &state.violated {
+        Some(broken) if broken.property == SYMMETRY => !model.fails(IS_SYMMETRIC),
+        _ => true,
+    }
+}
+
+/// Convergence, from a sample of the states. What else breaks on the way has a property of its own, if they are listed one by
+/// one.
+fn converges<P: Subject>(model: &Replication<P>, state: &State<P>) -> bool {
+    let expanded = model.expanded.load(Ordering::Relaxed);
+    if !converge::is_judged(state, expanded) {
+        return true;
+    }
+    let is_told = |broken: &Broken| !model.is_itemised || broken.property == CONVERGENCE;
+    !converge::healed(&mut model.memo(), state)
+        .is_err_and(|broken| is_told(&broken) && model.fails(CONVERGES))
+}
+
+/// The condition of [`HOLDS`].
+fn everything_holds<P: Subject>(model: &Replication<P>, state: &State<P>) -> bool {
+    match &state.violated {
+        Some(_) => !model.fails(0),
+        None => converges(model, state),
+    }
+}
+
+/// The condition of a witness: this state shows it, or a step from it does.
+fn shows<P: Subject, const W: usize>(model: &Replication<P>, state: &State<P>) -> bool {
+    let is_reported = model.reported.load(Ordering::Relaxed) & (1 << (FIRST_WITNESS + W)) != 0;
+    if state.violated.is_some() || is_reported {
+        return false;
+    }
+    let (mut memo, witness) = (model.memo(), Witness::ALL[W]);
+    let is_shown = with_bug(memo.bug(), || match witness.in_state::<P>() {
+        Some(shows) => shows(&mut memo, state),
+        None => is_shown_by_a_step(&mut memo, witness, state),
+    });
+    is_shown && model.reports(FIRST_WITNESS + W)
+}
+
+fn is_shown_by_a_step<P: Subject>(memo: &mut Memo<P>, witness: Witness, state: &State<P>) -> bool {
+    let mut actions = Vec::new();
+    environment::enabled(state, &mut actions);
+    actions.into_iter().any(|action| {
+        let (_, shown) = memo.ahead(|memo| environment::step(memo, state, action));
+        shown.has(witness)
+    })
+}
+
+impl<P: Subject> Model for Replication<P> {
+    type State = State<P>;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State<P>> {
+        vec![environment::found(&mut self.memo(), self.configuration)]
+    }
+
+    fn actions(&self, state: &State<P>, actions: &mut Vec<Action>) {
+        self.expanded.fetch_add(1, Ordering::Relaxed);
+        environment::enabled(state, actions);
+    }
+
+    fn next_state(&self, state: &State<P>, action: Action) -> Option<State<P>> {
+        // It is made where it is returned: to move it would take as long as to look up what becomes of it.
+        let mut next = Some(state.clone());
+        next.iter_mut().for_each(|next| environment::go_on(&mut self.memo(), state, action, next));
+        next
+    }
+
+    fn format_action(&self, action: &Action) -> String {
+        action.to_string()
+    }
+
+    /// The state that a step leads to, which is what the Explorer shows first.
+    fn format_step(&self, last_state: &State<P>, action: Action) -> Option<String> {
+        let next = self.next_state(last_state, action)?;
+        Some(format!("{next:?}"))
+    }
+
+    fn as_svg(&self, path: Path<State<P>, Action>) -> Option<String> {
+        Some(diagram::svg(&path.into_vec()))
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        if !self.is_itemised {
+            return vec![Property::always(HOLDS, everything_holds::<P>)];
+        }
+        let mut list: Vec<Property<Self>> = STEPWISE.into_iter().zip(stepwise()).map(always).collect();
+        list.push(Property::always(CONVERGENCE, converges::<P>));
+        if self.configuration.symmetry {
+            list.push(Property::always(SYMMETRY, is_symmetric::<P>));
+        }
+        let conditions = witnessing();
+        for witness in self.configuration.shows {
+            list.push(Property::sometimes(witness.name(), conditions[*witness as usize]));
+        }
+        list
+    }
+}
+
+fn always<P: Subject>((name, condition): (&'static str, Condition<P>)) -> Property<Replication<P>> {
+    Property::always(name, condition)
+}
+
+/// One function per number: conditions are plain functions, and know nothing but their type.
+macro_rules! per_number {
+    ($function:ident, $($number:literal)*) => { [$($function::<P, $number>),*] };
+}
+
+fn stepwise<P: Subject>() -> [Condition<P>; STEPWISE.len()] {
+    per_number!(holds, 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15)
+}
+
+fn witnessing<P: Subject>() -> [Condition<P>; Witness::ALL.len()] {
+    per_number!(shows, 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32 33 34 35 36 37 38 39 40 41 42)
+}

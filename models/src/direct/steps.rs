@@ -1,0 +1,95 @@
+//! The direct model step by step, with what each member was given: for whoever explains its steps to somebody else.
+//!
+//! A step of the model gives at most one member one event. [`Given`] is which, with the member before it; so
+//! [`Given::observe`] can run the shipped code on it once more and show every input of the replica by itself.
+//!
+//! Left out: the order in which states are visited, and what is made of them.
+
+use crate::cluster::local::{self, Event, Seen};
+use crate::cluster::state::{Member, State};
+use crate::configurations::{Configuration, DiskSync};
+use crate::direct::environment;
+use crate::direct::memo::{Memo, Stepping};
+use crate::inputs::actions::Action;
+use crate::inputs::commands::Subject;
+use crate::properties::Broken;
+use crate::support::interned::Shared;
+
+/// What one member was given.
+#[derive(Clone, Debug)]
+pub struct Given<P: Subject> {
+    /// Which member.
+    pub id: usize,
+    /// The member before.
+    pub before: Shared<Member<P>>,
+    /// What happened to it.
+    pub event: Event,
+    /// When its disk completes writes.
+    pub sync: DiskSync,
+}
+
+impl<P: Subject> Given<P> {
+    /// What the member `id` of `state` is given now.
+    #[cold]
+    pub(crate) fn to(state: &State<P>, id: usize, event: &Event, sync: DiskSync) -> Given<P> {
+        Given { id, before: state.parts.share(id), event: event.clone(), sync }
+    }
+
+    /// Does it once more, and shows every input of the replica. Returns the member afterwards. The bug that is active
+    /// now is active.
+    ///
+    /// # Errors
+    /// The member broke a property by itself, or it panicked. What was shown until then happened.
+    pub fn observe(
+        &self,
+        configuration: &Configuration,
+        observer: &mut dyn FnMut(&Seen<'_, P>),
+    ) -> Result<Member<P>, Broken> {
+        let mut member = Member::clone(&self.before);
+        local::observe(configuration, self.sync, &mut member, &self.event, observer)?;
+        Ok(member)
+    }
+}
+
+/// A configuration whose steps are taken one by one.
+pub struct Steps<P: Subject> {
+    configuration: &'static Configuration,
+    memo: Memo<P>,
+}
+
+impl<P: Subject> Steps<P> {
+    /// Members have the bug that is active now.
+    #[must_use]
+    pub fn new(configuration: &'static Configuration, stepping: Stepping) -> Steps<P> {
+        let mut memo = Memo::new(stepping);
+        memo.given = Some(Vec::new());
+        Steps { configuration, memo }
+    }
+
+    /// The cluster as a run begins, and what its members were given after they were founded.
+    pub fn found(&mut self) -> (State<P>, Vec<Given<P>>) {
+        let state = environment::found(&mut self.memo, self.configuration);
+        (state, self.given())
+    }
+
+    /// Everything that may happen next, in a fixed order.
+    pub fn enabled(&self, state: &State<P>, actions: &mut Vec<Action>) {
+        environment::enabled(state, actions);
+    }
+
+    /// Carries out one action, and says what a member was given, if one was. What a step breaks is in the state.
+    pub fn step(&mut self, state: &State<P>, action: Action) -> (State<P>, Option<Given<P>>) {
+        let next = environment::step(&mut self.memo, state, action);
+        (next, self.given().pop())
+    }
+
+    /// How much is remembered.
+    #[must_use]
+    pub fn remembered(&self) -> usize {
+        self.memo.sizes().total()
+    }
+
+    fn given(&mut self) -> Vec<Given<P>> {
+        self.memo.given.as_mut().map_or_else(Vec::new, std::mem::take)
+    }
+}

@@ -1,0 +1,119 @@
+//! The kept path of every bug in one Explorer: each begins in a world of its own, whose replicas have its bug.
+//!
+//! Left out: searching, since each of these worlds is exhausted by itself; and bugs of which a scenario is kept, which
+//! have no path.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+
+use stateright::{Model, Path, Property};
+
+use crate::bugs::{Bug, Injected, with_bug};
+use crate::checker::trace::Trace;
+use crate::cluster::diagram;
+use crate::cluster::state::State;
+use crate::direct::memo::Stepping;
+use crate::direct::model::{HOLDS, Replication};
+use crate::inputs::actions::Action;
+
+/// What is on show.
+pub struct Gallery(Vec<World>);
+
+struct World {
+    trace: Trace,
+    model: Replication<Injected>,
+    /// Where a run begins: the Explorer asks for it again and again.
+    first: State<Injected>,
+}
+
+/// A state of one of the worlds.
+#[derive(Clone, PartialEq)]
+pub struct Moment {
+    world: usize,
+    bug: Option<Bug>,
+    state: State<Injected>,
+}
+
+impl Hash for Moment {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.world.hash(hasher);
+        self.state.hash(hasher);
+    }
+}
+
+/// What is said of a state depends on the bug that its members have.
+impl fmt::Debug for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        with_bug(self.bug, || self.state.fmt(f))
+    }
+}
+
+impl Gallery {
+    /// Shows these paths.
+    #[must_use]
+    pub fn new(traces: impl IntoIterator<Item = Trace>) -> Gallery {
+        let world = |trace: Trace| {
+            let model = with_bug(trace.bug, || {
+                Replication::<Injected>::new(trace.configuration.clone(), Stepping::Memoised)
+            });
+            let first = model.init_states().pop().expect("a run begins somewhere");
+            World { trace, model, first }
+        };
+        Gallery(traces.into_iter().map(world).collect())
+    }
+
+    /// Each path, and where the Explorer shows its end, behind the address that it serves.
+    pub fn links(&self) -> impl Iterator<Item = (&Trace, String)> {
+        self.0.iter().enumerate().map(|(at, World { trace, .. })| {
+            let played = with_bug(trace.bug, || trace.play::<Injected>());
+            (trace, played.fragment_from(at))
+        })
+    }
+
+    fn moment(&self, world: usize, state: State<Injected>) -> Moment {
+        Moment { world, bug: self.0[world].trace.bug, state }
+    }
+
+    fn holds(&self, moment: &Moment) -> bool {
+        let model = &self.0[moment.world].model;
+        let holds = |property: &Property<_>| (property.condition)(model, &moment.state);
+        with_bug(moment.bug, || model.properties().iter().all(holds))
+    }
+}
+
+impl Model for Gallery {
+    type State = Moment;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<Moment> {
+        self.0.iter().enumerate().map(|(at, world)| self.moment(at, world.first.clone())).collect()
+    }
+
+    fn actions(&self, moment: &Moment, actions: &mut Vec<Action>) {
+        self.0[moment.world].model.actions(&moment.state, actions);
+    }
+
+    fn next_state(&self, moment: &Moment, action: Action) -> Option<Moment> {
+        let next = self.0[moment.world].model.next_state(&moment.state, action)?;
+        Some(self.moment(moment.world, next))
+    }
+
+    fn format_action(&self, action: &Action) -> String {
+        action.to_string()
+    }
+
+    fn format_step(&self, moment: &Moment, action: Action) -> Option<String> {
+        self.next_state(moment, action).map(|next| format!("{next:?}"))
+    }
+
+    fn as_svg(&self, path: Path<Moment, Action>) -> Option<String> {
+        let path = path.into_vec();
+        let bug = path.first()?.0.bug;
+        let states: Vec<_> = path.into_iter().map(|(moment, action)| (moment.state, action)).collect();
+        Some(with_bug(bug, || diagram::svg(&states)))
+    }
+
+    fn properties(&self) -> Vec<Property<Gallery>> {
+        vec![Property::always(HOLDS, Gallery::holds)]
+    }
+}

@@ -1,0 +1,168 @@
+//! Stateright's Explorer over a configuration or the actor model: states as text, verdicts at the state shown, a
+//! sequence diagram of the path, and links to saved paths.
+//!
+//! Left out: exhausting a configuration there; `cargo model check` does that a hundred times as fast.
+
+pub mod counterexamples;
+pub mod walkthrough;
+
+use std::fs;
+use std::io;
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::path::Path;
+
+use dkv::cluster::Shipped;
+use dkv::raft::Raft;
+use stateright::Model;
+
+use crate::bugs::{Bug, Injected, inject_everywhere, with_bug};
+use crate::checker::exhaust::nearest_violation;
+use crate::checker::report::program;
+use crate::checker::trace::Trace;
+use crate::cluster::diagram::Drawn;
+use crate::configurations::Configuration;
+use crate::direct::memo::Stepping;
+use crate::direct::model::Replication;
+use crate::explorer::counterexamples::Gallery;
+use crate::inputs::commands::Subject;
+use crate::suite::auxiliary::Layer;
+
+/// Where `cargo model bugs --save` keeps what it finds.
+pub const TRACES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/traces");
+
+/// The saved paths, in the order of their names; what cannot be read is left out.
+///
+/// # Errors
+/// The folder cannot be read.
+pub fn saved_paths(folder: &Path) -> io::Result<Vec<(String, Trace)>> {
+    let mut traces = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        let Some(name) = path.file_stem().and_then(|stem| stem.to_str()) else { continue };
+        if path.extension().is_some_and(|extension| extension == "trace")
+            && let Ok(trace) = fs::read_to_string(&path)?.parse()
+        {
+            traces.push((name.to_owned(), trace));
+        }
+    }
+    traces.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(traces)
+}
+
+/// The saved path of a bug, if it was found by a configuration.
+#[must_use]
+pub fn saved_path_of(bug: Bug) -> Option<Trace> {
+    let path = Path::new(TRACES).join(bug.name()).with_extension("trace");
+    fs::read_to_string(path).ok()?.parse().ok()
+}
+
+/// Serves the Explorer until the process ends, after saying where, and where saved paths are.
+///
+/// # Errors
+/// The address has no meaning, or nothing can listen there.
+pub fn serve(
+    configuration: Configuration,
+    bug: Option<Bug>,
+    address: &str,
+    say: impl Fn(&str),
+) -> io::Result<()> {
+    let address = free(address)?;
+    match bug {
+        None => {
+            show_saved_paths(address, &say)?;
+            guide(&configuration, bug, address).iter().for_each(|line| say(line));
+            run::<Shipped>(configuration, address);
+        }
+        Some(bug) => {
+            // Threads that are not ours step and judge.
+            inject_everywhere(bug).map_err(|other| io::Error::other(format!("{other} is served already")))?;
+            guide(&configuration, Some(bug), address).iter().for_each(|line| say(line));
+            run::<Injected>(configuration, address);
+        }
+    }
+    Ok(())
+}
+
+/// [`serve`] for the actor model. No paths through it are saved, so that to a bug's violation is looked for first, for a few seconds
+/// at most.
+///
+/// # Errors
+/// The address has no meaning, or nothing can listen there.
+///
+/// # Panics
+/// The layer [has no replicas](Layer::has_replicas).
+pub fn serve_actors(layer: &Layer, bug: Option<Bug>, address: &str, say: impl Fn(&str)) -> io::Result<()> {
+    let name = layer.name;
+    let Some(bug) = bug else {
+        let address = free(address)?;
+        say(&format!("{name} at http://{address}"));
+        layer.actors::<Raft>().checker().serve(address);
+        return Ok(());
+    };
+    let model = || with_bug(Some(bug), || layer.actors::<Injected>());
+    let found = nearest_violation(model(), None);
+    let address = free(address)?;
+    say(&format!("{name} with {bug} at http://{address}: {}", bug.summary()));
+    say(&match found.and_then(|path| Some((path.last_state().broken()?, path.encode(&model())))) {
+        Some((property, choices)) => {
+            format!("{:<36} {property} http://{address}/#/steps/{choices}", bug.name())
+        }
+        None => format!("no short path shows it here; `{} explore --bug {bug}` says what does", program()),
+    });
+    model().checker().serve(address);
+    Ok(())
+}
+
+/// An address at which somebody can listen now. The server of the Explorer panics if it cannot, and keeps to itself which port it
+/// was given.
+fn free(address: impl ToSocketAddrs) -> io::Result<SocketAddr> {
+    TcpListener::bind(address)?.local_addr()
+}
+
+/// Serves the saved paths of all bugs beside, at any port that is free, and gives a link to each violation.
+fn show_saved_paths(beside: SocketAddr, say: impl Fn(&str)) -> io::Result<()> {
+    let traces = saved_paths(Path::new(TRACES)).unwrap_or_default();
+    let address = free((beside.ip(), 0))?;
+    let gallery = Gallery::new(traces.into_iter().map(|(_, trace)| trace));
+    for (trace, fragment) in gallery.links() {
+        let name = trace.bug.map_or("", Bug::name);
+        say(&format!("{name:<36} {:<28} http://{address}{fragment}", trace.property));
+    }
+    std::thread::spawn(move || gallery.checker().serve(address));
+    Ok(())
+}
+
+/// What whoever looks at a configuration is told: where it is served, and where the paths are that lead to violations.
+/// A link goes to what this server shows; for a path of another bug, or through another configuration, there is the
+/// command that serves it.
+#[must_use]
+pub fn guide(configuration: &Configuration, bug: Option<Bug>, address: SocketAddr) -> Vec<String> {
+    let (here, program) = (configuration.name, program());
+    let Some(bug) = bug else { return vec![format!("{here} at http://{address}")] };
+    let path = match saved_path_of(bug) {
+        // The link counts what was possible, and that depends on the bounds.
+        Some(trace)
+            if trace.configuration.name == here && trace.configuration.budgets == configuration.budgets =>
+        {
+            let fragment = with_bug(Some(bug), || trace.play::<Injected>().fragment());
+            format!("{:<36} {} http://{address}{fragment}", bug.name(), trace.property)
+        }
+        Some(trace) => {
+            let there = trace.configuration.name;
+            format!("its saved path is in {there}, within its own bounds: `{program} explore --bug {bug}`")
+        }
+        None if bug.killed_by().is_empty() => {
+            "it breaks no promise to clients, or is a mistake of the network: no path is kept".to_owned()
+        }
+        None if Path::new(TRACES).join(bug.name()).with_extension("scn").exists() => {
+            format!("no saved path shows it, but a simulated world does: `{program} replay {bug}`")
+        }
+        None => format!("no path to it is kept; `{program} bugs {bug} --save models/traces` looks for one"),
+    };
+    vec![format!("{here} with {bug} at http://{address}: {}", bug.summary()), path]
+}
+
+fn run<P: Subject>(configuration: Configuration, address: SocketAddr) {
+    let model = Replication::<P>::new(configuration, Stepping::Memoised).itemised();
+    let _ = model.checker().serve(address);
+}

@@ -1,0 +1,154 @@
+//! A path told to a person: where it begins, what happens, and what is wrong in the end.
+//!
+//! Where a cluster does not converge, nothing is wrong at the end of the path yet. What is comes
+//! later, when all is healed and left alone; so that is told as well, up to where it ends. A path may also break
+//! something before its first step, while the cluster is prepared: then the preparations say how.
+//!
+//! Left out: pictures; the Explorer draws them ([`explorer`](crate::explorer)).
+
+use std::fmt::Write as _;
+
+use stateright::Model as _;
+
+use crate::checker::trace::{End, Played, Trace};
+use crate::cluster::local::Event;
+use crate::cluster::shorthand;
+use crate::cluster::state::State;
+use crate::configurations::Configuration;
+use crate::direct::converge;
+use crate::direct::memo::{Memo, Stepping};
+use crate::direct::model::Replication;
+use crate::direct::steps::Given;
+use crate::inputs::actions::Action;
+use crate::inputs::commands::Subject;
+
+/// Lines of one round; a round of messages that never end has hundreds.
+const ROUND_LINES_MAX: usize = 30;
+
+/// Tells a path that was played under the rules of `P`, with the state at its end, or after every step if that is wanted. The
+/// last line is the verdict.
+#[must_use]
+pub fn tell<P: Subject>(trace: &Trace, played: &Played<P>, with_states: bool) -> String {
+    let mut story = String::new();
+    let mut line = |text: &str| _ = writeln!(story, "{text}");
+    let (first, last) = (&played.states[0], &played.states[played.states.len() - 1]);
+    for action in preparations::<P>(&trace.configuration, first) {
+        line(&format!("   –  {action}"));
+    }
+    line(&picture(first));
+    for (number, (action, state)) in (1..).zip(trace.actions.iter().zip(&played.states[1..])) {
+        line(&format!("{number:>4}  {action}"));
+        if with_states {
+            line(&format!("{state:?}\n"));
+        }
+    }
+    let is_shown = with_states || played.choices.is_empty();
+    if !is_shown {
+        line(&format!("in the end:\n{}", picture(last)));
+    }
+    match &played.end {
+        End::Holds => line("every property holds"),
+        End::Impossible => {
+            let done = played.choices.len();
+            line(&format!("step {} is impossible: {}", done + 1, trace.actions[done]));
+        }
+        End::Broken(broken) => {
+            if last.violated.is_none() {
+                line(&aftermath(last));
+            }
+            line(&format!("VIOLATED {broken}"));
+        }
+    }
+    story.truncate(story.trim_end().len());
+    story
+}
+
+/// Members, links and what is committed, without what is spent and without verdicts.
+fn picture<P: Subject>(state: &State<P>) -> String {
+    let text = format!("{state:?}");
+    text.lines().take_while(|line| !line.starts_with("spent: ")).collect::<Vec<_>>().join("\n")
+}
+
+/// What had happened before the first state: the configuration's prelude, up to what broke something, and its opening.
+fn preparations<P: Subject>(configuration: &Configuration, first: &State<P>) -> Vec<Action> {
+    let prelude = &configuration.prelude;
+    let is_broken = |count: &usize| {
+        let prelude = prelude[..*count].to_vec();
+        // Between preparations members need not be equal.
+        let shorter =
+            Configuration { prelude, opening: Vec::new(), symmetry: false, ..configuration.clone() };
+        let states = Replication::<P>::new(shorter, Stepping::Memoised).init_states();
+        states.iter().any(|state| state.violated.is_some())
+    };
+    let count = first.violated.as_ref().and_then(|_| (0..prelude.len()).find(is_broken));
+    count.map_or_else(|| [&prelude[..], &configuration.opening].concat(), |count| prelude[..count].to_vec())
+}
+
+/// What becomes of a cluster that does not converge, when all is healed and left alone.
+fn aftermath<P: Subject>(state: &State<P>) -> String {
+    let failing = converge::runs(state).find_map(|deaf| {
+        let mut memo = Memo::new(Stepping::Plain);
+        memo.given = Some(Vec::new());
+        let mut last = state.clone();
+        converge::run_on(&mut memo, &mut last, deaf).err()?;
+        Some((deaf, memo.given.unwrap_or_default(), last))
+    });
+    let Some((deaf, given, last)) = failing else { return String::new() };
+    let except = deaf.map_or(String::new(), |deaf| format!(", but n{deaf} goes on hearing nobody"));
+    let mut text = format!("healed and left alone from here{except}:\n");
+    let mut told: Vec<Vec<String>> = Vec::new();
+    let mut again = 0;
+    for round in rounds(&given) {
+        if told.contains(&round) {
+            again += 1;
+            continue;
+        }
+        tell_again(&mut text, &mut again);
+        round.iter().take(ROUND_LINES_MAX).for_each(|line| _ = writeln!(text, "      {line}"));
+        if round.len() > ROUND_LINES_MAX {
+            let _ = writeln!(text, "      … and {} more", round.len() - ROUND_LINES_MAX);
+        }
+        told.push(round);
+    }
+    tell_again(&mut text, &mut again);
+    let _ = write!(text, "and then:\n{}", picture(&last));
+    text
+}
+
+fn tell_again(text: &mut String, again: &mut usize) {
+    match std::mem::take(again) {
+        0 => {}
+        1 => text.push_str("      … and once more what was told above\n"),
+        count => _ = writeln!(text, "      … and {count} times more what was told above"),
+    }
+}
+
+/// What members were given, a line each, in rounds. Each but the first begins with timers that fire.
+fn rounds<P: Subject>(given: &[Given<P>]) -> Vec<Vec<String>> {
+    let mut rounds = vec![Vec::new()];
+    let mut is_time = false;
+    for Given { id, event, .. } in given {
+        let was_time = std::mem::replace(&mut is_time, matches!(event, Event::Timeout(_)));
+        if is_time && !was_time {
+            rounds.push(Vec::new());
+        }
+        rounds.last_mut().expect("there is one from the start").push(event_line(*id, event));
+    }
+    rounds.retain(|round| !round.is_empty());
+    rounds
+}
+
+fn event_line(id: usize, event: &Event) -> String {
+    match event {
+        Event::Packet(packet) => {
+            format!("n{}→n{}: {}", packet.from().0, packet.to().0, shorthand::packet(packet))
+        }
+        Event::Persisted(count) => Action::Sync { id, count: *count }.to_string(),
+        Event::Work(worker) => Action::Work { id, worker: *worker }.to_string(),
+        Event::Timeout(timer) => Action::Fire { id, timer: *timer }.to_string(),
+        Event::Restart(_) => Action::Restart { id }.to_string(),
+        Event::Propose(..) => Action::Propose { at: id }.to_string(),
+        // Nobody who is left alone is given anything else.
+        other => format!("{other:?} at n{id}"),
+    }
+}

@@ -1,0 +1,173 @@
+//! How fast a checker is when there is nothing to compute: the ceiling of every model under it. There is that of
+//! stateright's depth-first checker, and that of the search (`src/search/mod.rs`) which the direct model has instead.
+//!
+//! Five counters, any of which may grow. Like the large configurations it has millions of states, five
+//! transitions out of each, and nearly every order of two actions leads to the same state; a state is
+//! eight bytes and a step is one addition. What is left is the checker: its set of states, which is far
+//! larger than a cache and is asked once per transition, and a path for each state. The larger that set, the longer
+//! it takes to answer, so there are about as many states as in the largest configuration.
+//!
+//! Left out: a state of realistic size, so that no model can be expected to reach this.
+
+use std::fmt;
+use std::hash::Hash;
+use std::ops::ControlFlow;
+use std::time::Instant;
+
+use stateright::{Checker, Model, Property};
+
+use crate::search::progress::process_seconds;
+use crate::search::visited::Visited;
+use crate::search::{Extent, Space, depth_first};
+use crate::support::interned::content_hash;
+
+const COUNTERS: usize = 5;
+
+/// Counters that grow up to a bound.
+struct Counting {
+    most: u8,
+}
+
+impl Model for Counting {
+    type State = [u8; COUNTERS];
+    type Action = usize;
+
+    fn init_states(&self) -> Vec<[u8; COUNTERS]> {
+        vec![[0; COUNTERS]]
+    }
+
+    fn actions(&self, state: &[u8; COUNTERS], actions: &mut Vec<usize>) {
+        actions.extend((0..COUNTERS).filter(|at| state[*at] < self.most));
+    }
+
+    fn next_state(&self, state: &[u8; COUNTERS], action: usize) -> Option<[u8; COUNTERS]> {
+        let mut next = *state;
+        next[action] += 1;
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<Counting>> {
+        // As many as a replication model has.
+        vec![Property::always("within bounds", |model: &Counting, state| model.is_within(state))]
+    }
+}
+
+impl Counting {
+    fn is_within(&self, state: &[u8; COUNTERS]) -> bool {
+        state.iter().all(|count| *count <= self.most)
+    }
+}
+
+impl Space for Counting {
+    type State = [u8; COUNTERS];
+    type Action = usize;
+
+    fn expand(&mut self, state: &[u8; COUNTERS], _: &Extent, actions: &mut Vec<usize>) -> ControlFlow<()> {
+        self.actions(state, actions);
+        if self.is_within(state) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+
+    fn step(&mut self, state: &[u8; COUNTERS], action: &usize, next: &mut [u8; COUNTERS]) {
+        *next = *state;
+        next[*action] += 1;
+    }
+
+    fn fingerprint(&self, state: &[u8; COUNTERS]) -> u64 {
+        content_hash(state)
+    }
+
+    fn closes_a_cycle(&mut self, _: &[u8; COUNTERS], _: &usize) -> ControlFlow<()> {
+        unreachable!("counters only grow")
+    }
+}
+
+/// How fast that is.
+#[derive(Clone, Copy, Debug)]
+pub struct Ceiling {
+    /// Who searches.
+    pub checker: &'static str,
+    states: usize,
+    transitions: usize,
+    seconds: f64,
+}
+
+impl Ceiling {
+    /// Distinct states per second, on one core.
+    #[must_use]
+    pub fn speed(&self) -> f64 {
+        self.states as f64 / self.seconds.max(1e-9)
+    }
+}
+
+impl fmt::Display for Ceiling {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Ceiling { checker, states, transitions, seconds } = self;
+        let speed = self.speed();
+        write!(
+            f,
+            "nothing to compute, {checker}: {states} distinct states, {transitions} transitions, {seconds:.2} core-s: {speed:.0} \
+             states/s"
+        )
+    }
+}
+
+/// The bound with which there are about so many states, and at least three million.
+fn bound_for(states: usize) -> u8 {
+    const LEAST: f64 = 20.0;
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // the conversion saturates
+    let most = ((states as f64).powf(1.0 / COUNTERS as f64).max(LEAST).round() - 1.0) as u8;
+    most
+}
+
+/// Measures what returns how many distinct states and transitions it met.
+fn timed(checker: &'static str, search: impl FnOnce() -> (usize, usize)) -> Ceiling {
+    let (start, start_core) = (Instant::now(), process_seconds());
+    let (states, transitions) = search();
+    let seconds = start.elapsed().as_secs_f64();
+    let seconds = process_seconds().zip(start_core).map_or(seconds, |(end, start)| end - start);
+    Ceiling { checker, states, transitions, seconds }
+}
+
+/// How fast stateright's own checker is with about so many states, at least three million.
+#[must_use]
+pub fn of_stateright(states: usize) -> Ceiling {
+    under_stateright(Counting { most: bound_for(states) })
+}
+
+/// How fast it is with any model, depth first on one thread.
+#[must_use]
+pub fn under_stateright<M>(model: M) -> Ceiling
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Hash + Clone + PartialEq + Send + Sync,
+    M::Action: Clone + PartialEq + Send + Sync,
+{
+    timed("stateright's checker", || {
+        let checker = model.checker().threads(1).spawn_dfs().join();
+        (checker.unique_state_count(), checker.state_count() - 1)
+    })
+}
+
+/// How fast the search of the direct model is with as many.
+#[must_use]
+pub fn of_the_search(states: usize) -> Ceiling {
+    timed("the search of the direct model", || {
+        let most = bound_for(states);
+        let expected = (usize::from(most) + 1).pow(COUNTERS as u32);
+        let mut visited = Visited::with_room_for(expected);
+        let (extent, _) = depth_first(&mut Counting { most }, [0; COUNTERS], &mut visited);
+        (extent.distinct_states, extent.transitions)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_checkers_count_the_same() {
+        let (one, other) = (of_stateright(0), of_the_search(0));
+        assert_eq!((one.states, one.transitions), (20_usize.pow(5), 5 * 19 * 20_usize.pow(4)));
+        assert_eq!((other.states, other.transitions), (one.states, one.transitions));
+    }
+}

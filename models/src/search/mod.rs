@@ -1,0 +1,334 @@
+//! Depth first through every state that can be reached: the checker of the large runs.
+//!
+//! Stateright's own checker keeps for each state that waits the path to it, asks a concurrent set, and is shown a new
+//! state for each step. In a search on one thread none of that is needed. There is one path, and a successor is made of a
+//! state that nobody needs any more: what the two have in common is not copied. Whether it was met before is asked at once
+//! and looked at when it is its turn, since the answer comes from far away.
+//!
+//! The last action is taken first, as by stateright. But a state counts as met when it is expanded, and not when it is made. Only so
+//! every cycle has a step back onto the path (Tarjan, 1972), and the space [learns of it](Space::closes_a_cycle). Both checkers meet as
+//! many states and transitions, which `tests/it/gate.rs` compares.
+//!
+//! Left out: several threads, since configurations run side by side; and properties, which are the [space](Space)'s.
+
+pub mod baseline;
+pub mod progress;
+pub(crate) mod visited;
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::{iter, mem};
+
+use crate::search::visited::Visited;
+
+/// What is searched.
+pub(crate) trait Space {
+    /// A state.
+    type State: Clone;
+    /// What leads from one to another.
+    type Action: Copy;
+
+    /// Judges a state that is met for the first time, and adds what may happen in it. Whoever breaks ends the search
+    /// here.
+    fn expand(
+        &mut self,
+        state: &Self::State,
+        extent: &Extent,
+        actions: &mut Vec<Self::Action>,
+    ) -> ControlFlow<()>;
+
+    /// Makes of `next`, which was any other state, the one that an action leads to.
+    fn step(&mut self, state: &Self::State, action: &Self::Action, next: &mut Self::State);
+
+    /// What a state is known by: 64 bits that two states do not share but by an accident.
+    fn fingerprint(&self, state: &Self::State) -> u64;
+
+    /// An action leads from a state back onto the path to it, or to itself. Of states that can all be reached from each other, this
+    /// is told of at least one. Whoever breaks ends the search at that state.
+    fn closes_a_cycle(&mut self, state: &Self::State, action: &Self::Action) -> ControlFlow<()>;
+}
+
+/// How far a search is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Extent {
+    /// Distinct states that were met.
+    pub(crate) distinct_states: usize,
+    /// Those of them whose successors were made.
+    pub(crate) expanded: usize,
+    /// Successors that wait for their turn.
+    pub(crate) waiting: usize,
+    /// Steps that were made.
+    pub(crate) transitions: usize,
+    /// States on the longest path.
+    pub(crate) depth: usize,
+}
+
+struct Waiting<S: Space> {
+    state: Box<S::State>,
+    fingerprint: u64,
+    /// What led here; nothing did to the first.
+    by: Option<S::Action>,
+    depth: usize,
+}
+
+/// The fingerprints of the states on the path. Every successor is looked for among them, and hardly any is there.
+struct Ancestors {
+    /// Each with the depth of the last one before it that has the same place; 0 is none.
+    path: Vec<(u64, u32)>,
+    /// The depth of the last one of each place.
+    places: Box<[u32; Ancestors::PLACES]>,
+}
+
+impl Ancestors {
+    /// Most stay empty, with paths of some tens of states.
+    const PLACES: usize = 1 << 11;
+
+    fn new() -> Ancestors {
+        Ancestors { path: Vec::new(), places: Box::new([0; Ancestors::PLACES]) }
+    }
+
+    #[inline]
+    #[allow(clippy::cast_possible_truncation)] // only its low bits are used
+    fn place(fingerprint: u64) -> usize {
+        fingerprint as usize % Ancestors::PLACES
+    }
+
+    /// The path ends with this one from now on, at this depth.
+    #[inline]
+    fn end_with(&mut self, fingerprint: u64, depth: usize) {
+        while let Some((left, before)) = (self.path.len() >= depth).then(|| self.path.pop()).flatten() {
+            self.places[Ancestors::place(left)] = before;
+        }
+        let depth = u32::try_from(depth).expect("a path is in memory");
+        self.path.push((fingerprint, mem::replace(&mut self.places[Ancestors::place(fingerprint)], depth)));
+    }
+
+    #[inline]
+    fn contains(&self, fingerprint: u64) -> bool {
+        let at = |depth: u32| self.path.get((depth as usize).checked_sub(1)?);
+        iter::successors(at(self.places[Ancestors::place(fingerprint)]), |(_, before)| at(*before))
+            .any(|(other, _)| *other == fingerprint)
+    }
+}
+
+/// Where a space ended a search, and the way there.
+pub(crate) type End<S> = (<S as Space>::State, Vec<<S as Space>::Action>);
+
+/// Searches everything that can be reached from `start`, and has met it afterwards. Returns how much that was, and where it ended
+/// if the space ended it.
+pub(crate) fn depth_first<S: Space>(
+    space: &mut S,
+    start: S::State,
+    visited: &mut Visited,
+) -> (Extent, Option<End<S>>) {
+    let (fingerprint, mut extent) = (space.fingerprint(&start), Extent::default());
+    let mut stack = vec![Waiting::<S> { state: Box::new(start), fingerprint, by: None, depth: 1 }];
+    let (mut path, mut ancestors, mut actions, mut spare) =
+        (Vec::new(), Ancestors::new(), Vec::new(), Vec::new());
+    while let Some(Waiting { state, fingerprint, by, depth }) = stack.pop() {
+        if !visited.insert(fingerprint) {
+            spare.push(state);
+            continue;
+        }
+        // There is a state more than actions on a path, and the last action is `by`.
+        path.truncate(depth.saturating_sub(2));
+        path.extend(by);
+        ancestors.end_with(fingerprint, depth);
+        (extent.distinct_states, extent.waiting) = (visited.len(), stack.len());
+        extent.depth = extent.depth.max(depth);
+        if space.expand(&state, &extent, &mut actions).is_break() {
+            return (extent, Some((*state, path)));
+        }
+        extent.expanded += 1;
+        extent.transitions += actions.len();
+        for action in &actions {
+            let mut next = spare.pop().unwrap_or_else(|| state.clone());
+            space.step(&state, action, &mut next);
+            let fingerprint = space.fingerprint(&next);
+            if ancestors.contains(fingerprint) && space.closes_a_cycle(&state, action).is_break() {
+                return (extent, Some((*state, path)));
+            }
+            match visited.ask(fingerprint) {
+                true => stack.push(Waiting { state: next, fingerprint, by: Some(*action), depth: depth + 1 }),
+                false => spare.push(next),
+            }
+        }
+        actions.clear();
+        spare.push(state);
+    }
+    (extent, None)
+}
+
+/// Looks breadth first for the nearest state whose fingerprint is wanted. Returns how many were met, and the wanted one: none
+/// if it cannot be reached, or if the space ended the search.
+pub(crate) fn nearest<S: Space>(
+    space: &mut S,
+    start: S::State,
+    is_wanted: impl Fn(u64) -> bool,
+) -> (usize, Option<End<S>>) {
+    let fingerprint = space.fingerprint(&start);
+    if is_wanted(fingerprint) {
+        return (1, Some((start, Vec::new())));
+    }
+    let (mut visited, mut extent, mut actions) = (Visited::with_room_for(0), Extent::default(), Vec::new());
+    visited.insert(fingerprint);
+    // Of each state but the first, which is number 0, the state before it and what led from there.
+    let mut steps: Vec<(usize, S::Action)> = Vec::new();
+    let mut waiting = VecDeque::from([(start, 0)]);
+    while let Some((state, number)) = waiting.pop_front() {
+        (extent.distinct_states, extent.waiting) = (visited.len(), waiting.len());
+        if space.expand(&state, &extent, &mut actions).is_break() {
+            return (visited.len(), None);
+        }
+        extent.expanded += 1;
+        for action in actions.drain(..) {
+            let mut next = state.clone();
+            space.step(&state, &action, &mut next);
+            let fingerprint = space.fingerprint(&next);
+            if !visited.insert(fingerprint) {
+                continue;
+            }
+            steps.push((number, action));
+            if is_wanted(fingerprint) {
+                let back = iter::successors(steps.last(), |(before, _)| steps.get(before.checked_sub(1)?));
+                let mut path: Vec<_> = back.map(|(_, action)| *action).collect();
+                path.reverse();
+                return (visited.len(), Some((next, path)));
+            }
+            waiting.push_back((next, steps.len()));
+        }
+    }
+    (visited.len(), None)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// A graph: to where from each. The search is ended at one of its nodes.
+    #[derive(Debug)]
+    struct Graph {
+        edges: Vec<Vec<usize>>,
+        end: usize,
+        expanded: Vec<usize>,
+        /// Between which nodes a cycle was closed.
+        closed: Vec<(usize, usize)>,
+    }
+
+    impl Space for Graph {
+        type State = usize;
+        type Action = usize;
+
+        fn expand(&mut self, state: &usize, extent: &Extent, actions: &mut Vec<usize>) -> ControlFlow<()> {
+            assert_eq!(extent.expanded, self.expanded.len());
+            if *state == self.end {
+                return ControlFlow::Break(());
+            }
+            self.expanded.push(*state);
+            actions.extend(0..self.edges[*state].len());
+            ControlFlow::Continue(())
+        }
+
+        fn step(&mut self, state: &usize, action: &usize, next: &mut usize) {
+            *next = self.edges[*state][*action];
+        }
+
+        fn fingerprint(&self, state: &usize) -> u64 {
+            // Many have one place among the ancestors.
+            (*state / 3 * Ancestors::PLACES + *state % 3) as u64 + 1
+        }
+
+        fn closes_a_cycle(&mut self, state: &usize, action: &usize) -> ControlFlow<()> {
+            self.closed.push((*state, self.edges[*state][*action]));
+            ControlFlow::Continue(())
+        }
+    }
+
+    fn graph() -> impl Strategy<Value = Graph> {
+        const NODES: usize = 30;
+        let edges = prop::collection::vec(prop::collection::vec(0..NODES, 0..4), NODES);
+        (edges, 0..2 * NODES).prop_map(|(edges, end)| Graph {
+            edges,
+            end,
+            expanded: Vec::new(),
+            closed: Vec::new(),
+        })
+    }
+
+    fn reachable(edges: &[Vec<usize>], from: usize) -> BTreeSet<usize> {
+        let (mut open, mut seen) = (vec![from], BTreeSet::from([from]));
+        while let Some(node) = open.pop() {
+            open.extend(edges[node].iter().filter(|next| seen.insert(**next)));
+        }
+        seen
+    }
+
+    /// How many steps there are between the first node and another, if there is a way.
+    fn distance(edges: &[Vec<usize>], end: usize) -> Option<usize> {
+        let (mut near, mut steps) = (BTreeSet::from([0]), 0);
+        while !near.contains(&end) {
+            let next = near.iter().flat_map(|node| edges[*node].iter().copied()).chain(near.iter().copied());
+            let next: BTreeSet<usize> = next.collect();
+            if next == near {
+                return None;
+            }
+            (near, steps) = (next, steps + 1);
+        }
+        Some(steps)
+    }
+
+    proptest! {
+        #[test]
+        fn the_nearest_state_is_found_by_a_shortest_path(graph in graph()) {
+            let (edges, wanted) = (graph.edges.clone(), graph.fingerprint(&graph.end));
+            let end = graph.end;
+            let mut graph = Graph { end: usize::MAX, ..graph };
+            let (visited, found) = nearest(&mut graph, 0, |fingerprint| fingerprint == wanted);
+            prop_assert_eq!(found.as_ref().map(|(_, path)| path.len()), distance(&edges, end));
+            match found {
+                Some((state, path)) => {
+                    prop_assert_eq!(state, end);
+                    prop_assert_eq!(path.iter().fold(0, |node, action| edges[node][*action]), state);
+                }
+                None => prop_assert_eq!(visited, reachable(&edges, 0).len()),
+            }
+        }
+
+        #[test]
+        fn every_cycle_is_closed_and_nothing_else(graph in graph()) {
+            let mut graph = Graph { end: usize::MAX, ..graph };
+            depth_first(&mut graph, 0, &mut Visited::with_room_for(0));
+            let Graph { mut edges, closed, expanded, .. } = graph;
+            for (from, to) in &closed {
+                prop_assert!(reachable(&edges, *to).contains(from), "{from} to {to} is on no cycle");
+            }
+            closed.iter().for_each(|(from, to)| edges[*from].retain(|next| next != to));
+            for from in expanded {
+                let is_on_a_cycle = edges[from].iter().any(|to| reachable(&edges, *to).contains(&from));
+                prop_assert!(!is_on_a_cycle, "nobody was told of a cycle through {from}");
+            }
+        }
+
+        #[test]
+        fn every_state_is_expanded_once_unless_the_search_is_ended(mut graph in graph()) {
+            let (extent, end) = depth_first(&mut graph, 0, &mut Visited::with_room_for(0));
+            let reachable = reachable(&graph.edges, 0);
+            let expanded: BTreeSet<usize> = graph.expanded.iter().copied().collect();
+            prop_assert_eq!((expanded.len(), extent.expanded), (graph.expanded.len(), expanded.len()));
+            prop_assert_eq!(end.is_some(), reachable.contains(&graph.end));
+            if let Some((state, path)) = end {
+                prop_assert_eq!(state, graph.end);
+                prop_assert_eq!(path.iter().fold(0, |node, action| graph.edges[node][*action]), state);
+                prop_assert!(extent.depth > path.len() && extent.distinct_states <= reachable.len());
+            } else {
+                let steps: usize = reachable.iter().map(|node| graph.edges[*node].len()).sum();
+                prop_assert_eq!((extent.distinct_states, extent.transitions), (reachable.len(), steps));
+                prop_assert_eq!(expanded, reachable);
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The models beside the direct one, by name: the abstract cluster, the actor model that refines it, and the store and
+//! its map of keys by themselves.
+//!
+//! They are exhausted and reported as the [configurations](crate::configurations) of the direct model are.
+//!
+//! Left out: bugs and the Explorer for any of them but the actor model, whose states show the abstract cluster too.
+
+use std::num::NonZeroUsize;
+
+use dkv::raft::{Limits, Raft, Timer};
+use dkv::replica::Rules;
+
+use crate::actors::{Actors, Budgets};
+use crate::bugs::{self, Injected};
+use crate::checker::check::{Report, Verdict};
+use crate::checker::exhaust::watched;
+use crate::configurations::Set;
+use crate::refinement::spec::explore::Bounds;
+use crate::search::progress::Watch;
+use crate::store::sequences::Sequences;
+use crate::store::trees::Trees;
+
+/// A named and bounded model.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Layer {
+    /// Its name.
+    pub name: &'static str,
+    /// Why it exists.
+    pub reason: &'static str,
+    /// The smallest set that it is in.
+    pub set: Set,
+    /// How many distinct states and transitions it has. Others show that the code or the model has changed.
+    pub frozen: (usize, usize),
+    bounds: Bound,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Bound {
+    /// So many replicas and values.
+    Abstract(usize, u8),
+    /// So many proposals, partitions, elections, heartbeats, of three members.
+    Actors(u8, u8, u8, u8),
+    /// So many commands in a row.
+    Sequences(u8),
+    /// So many changes in a row.
+    Trees(u8),
+}
+
+/// Every layer.
+pub const ALL: [Layer; 7] = [
+    Layer {
+        name: "abstract-quick",
+        reason: "the abstract cluster by itself, with two values",
+        set: Set::Quick,
+        frozen: (4_470, 75_816),
+        bounds: Bound::Abstract(3, 2),
+    },
+    Layer {
+        name: "abstract",
+        reason: "the abstract cluster by itself: what it allows is safe and converges",
+        set: Set::Ci,
+        frozen: (181_730, 6_915_286),
+        bounds: Bound::Abstract(3, 3),
+    },
+    Layer {
+        name: "actors-quick",
+        reason: "the actor model, with one partition and no heartbeat",
+        set: Set::Quick,
+        frozen: (31_827, 90_817),
+        bounds: Bound::Actors(1, 1, 1, 0),
+    },
+    Layer {
+        name: "actors",
+        reason: "propose, partition and heal over two terms: every step is one of the abstract cluster",
+        set: Set::Ci,
+        frozen: (1_426_906, 6_711_187),
+        bounds: Bound::Actors(1, 3, 1, 1),
+    },
+    Layer {
+        name: "actors-long",
+        reason: "the actor model, with more heartbeats",
+        set: Set::Deep,
+        frozen: (5_458_051, 24_471_248),
+        bounds: Bound::Actors(1, 1, 1, 2),
+    },
+    Layer {
+        name: "store",
+        reason: "the store by itself: every sequence of four commands does what they mean",
+        set: Set::Quick,
+        frozen: (24_778, 155_021),
+        bounds: Bound::Sequences(4),
+    },
+    Layer {
+        name: "tree",
+        reason: "the map of keys by itself: every two changes where its nodes are about to split or to join",
+        set: Set::Quick,
+        frozen: (3_601, 3_600),
+        bounds: Bound::Trees(2),
+    },
+];
+
+/// The layer of a name.
+#[must_use]
+pub fn named(name: &str) -> Option<Layer> {
+    ALL.into_iter().find(|layer| layer.name == name)
+}
+
+/// Budgets of the actor model. To be elected takes an election timeout and somebody whose leader is not fresh.
+#[must_use]
+pub fn budgets(proposals: u8, partitions: u8, elections: u8, heartbeats: u8) -> Budgets {
+    let mut timers = [0; Timer::ALL.len()];
+    timers[Timer::Election as usize] = elections;
+    timers[Timer::LeaderFresh as usize] = elections;
+    timers[Timer::Heartbeat as usize] = heartbeats;
+    Budgets { proposals, partitions, timers }
+}
+
+impl Layer {
+    /// Whether it is of the actor model, whose replicas can have a bug and which the Explorer can show.
+    #[must_use]
+    pub fn has_replicas(&self) -> bool {
+        matches!(self.bounds, Bound::Actors(..))
+    }
+
+    /// The actor model within its bounds, with the bug that is active now if `R` has bugs. It must [have replicas](Layer::has_replicas).
+    pub(crate) fn actors<R: Rules>(&self) -> Actors<R> {
+        let Bound::Actors(proposals, partitions, elections, heartbeats) = self.bounds else {
+            panic!("{} is not of the actor model", self.name)
+        };
+        let actors = Actors::new(3, Limits::default(), budgets(proposals, partitions, elections, heartbeats));
+        // The others stay a check on everything that remembers (decision 0016).
+        if self.set == Set::Deep { actors.remembering() } else { actors }
+    }
+
+    /// Visits every reachable state. `states_max` bounds the states that are generated, as for
+    /// [`check`](crate::checker::check::check). An exhausted run with other than the frozen counts fails. Replicas have the bug
+    /// that is active now.
+    #[must_use]
+    pub fn check(&self, states_max: Option<NonZeroUsize>, watch: &Watch) -> Report {
+        let mut report = self.exhaust(states_max, watch);
+        let counts = (report.distinct_states, report.transitions);
+        if report.verdict == Verdict::Holds && counts != self.frozen {
+            report.verdict = Verdict::Changed { pinned: self.frozen };
+        }
+        report
+    }
+
+    fn exhaust(&self, states_max: Option<NonZeroUsize>, watch: &Watch) -> Report {
+        let (name, expected) = (self.name, Some(self.frozen.0));
+        match self.bounds {
+            Bound::Abstract(replicas, values) => {
+                watched(name, expected, states_max, watch, || Bounds::new(replicas, values))
+            }
+            Bound::Actors(..) => match bugs::active() {
+                None => watched(name, expected, states_max, watch, || self.actors::<Raft>()),
+                Some(_) => watched(name, expected, states_max, watch, || self.actors::<Injected>()),
+            },
+            Bound::Sequences(length) => watched(name, expected, states_max, watch, || Sequences::new(length)),
+            Bound::Trees(changes) => watched(name, expected, states_max, watch, || Trees::new(changes)),
+        }
+    }
+}

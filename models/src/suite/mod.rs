@@ -1,0 +1,3 @@
+//! Runs a set of configurations and auxiliary models in parallel.
+
+pub mod auxiliary;

@@ -1,0 +1,61 @@
+//! What a pure function has returned so far, for the [layers](crate::suite::auxiliary).
+//!
+//! Their models are stateright's, which are asked through a shared reference; hence the lock. The direct model has
+//! a [`memo`](crate::direct::memo) of its own.
+//!
+//! Left out: forgetting; and noticing two arguments with one hash, which is an accident like two states with one fingerprint.
+
+use std::hash::Hash;
+use std::sync::{Mutex, MutexGuard};
+
+use crate::support::interned::{Map, content_hash};
+
+/// Results by the hashes of their arguments. By default nothing is kept.
+#[derive(Debug)]
+pub(crate) struct Remembered<V>(Option<Mutex<Map<u64, V>>>);
+
+impl<V> Default for Remembered<V> {
+    fn default() -> Remembered<V> {
+        Remembered(None)
+    }
+}
+
+impl<V: Clone> Remembered<V> {
+    /// Keeps every result.
+    pub(crate) fn everything() -> Remembered<V> {
+        Remembered(Some(Mutex::default()))
+    }
+
+    /// What `compute` returns, which must depend on nothing but `arguments`. It does on the [bug](crate::bugs) that is active, so a
+    /// model serves one bug or none. If it panics, nothing is kept.
+    pub(crate) fn of(&self, arguments: &impl Hash, compute: impl FnOnce() -> V) -> V {
+        let Some(results) = &self.0 else { return compute() };
+        let key = content_hash(arguments);
+        let known = locked(results).get(&key).cloned();
+        known.unwrap_or_else(|| {
+            let result = compute();
+            locked(results).insert(key, result.clone());
+            result
+        })
+    }
+}
+
+fn locked<V>(results: &Mutex<Map<u64, V>>) -> MutexGuard<'_, Map<u64, V>> {
+    results.lock().expect("nothing is computed under the lock")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::support::guard::guarded;
+
+    #[test]
+    fn the_first_result_of_equal_arguments_stays_if_any_does() {
+        let results = |remembered: Remembered<u8>| {
+            assert!(guarded(|| remembered.of(&"a", || panic!("no result"))).is_err());
+            [("a", 1), ("b", 2), ("a", 3)].map(|(argument, result)| remembered.of(&argument, || result))
+        };
+        assert_eq!(results(Remembered::everything()), [1, 2, 1]);
+        assert_eq!(results(Remembered::default()), [1, 2, 3]);
+    }
+}

@@ -1,0 +1,55 @@
+//! A value that is hashed when it is made, and shared instead of copied.
+//!
+//! Stateright copies and hashes a whole state for each transition, of which a step changes little. Unlike what is
+//! [interned](crate::support::interned), such a value is in no table: it is freed with its last state, and nothing is ever looked up.
+//!
+//! Left out: noticing two contents with one hash. That is an accident like two states with one fingerprint.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::ops::Deref;
+use std::sync::Arc;
+
+use crate::support::interned::content_hash;
+
+/// A value that never changes. It is compared, ordered and printed as its content is.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Hashed<T> {
+    value: Arc<T>,
+    hash: u64,
+}
+
+impl<T: Hash> From<T> for Hashed<T> {
+    fn from(value: T) -> Hashed<T> {
+        Hashed { hash: content_hash(&value), value: Arc::new(value) }
+    }
+}
+
+impl<T: Clone + Hash> Hashed<T> {
+    /// A copy, to which this is done where it will stay.
+    #[must_use]
+    pub fn changed(&self, change: impl FnOnce(&mut T)) -> Hashed<T> {
+        let mut value = Arc::clone(&self.value);
+        change(Arc::make_mut(&mut value));
+        Hashed { hash: content_hash(&value), value }
+    }
+}
+
+impl<T> Deref for Hashed<T> {
+    type Target = T;
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+impl<T> Hash for Hashed<T> {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write_u64(self.hash);
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for Hashed<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.value.fmt(f)
+    }
+}
