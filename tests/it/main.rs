@@ -32,6 +32,7 @@ mod recipes;
 mod recording;
 mod reference;
 mod regressions;
+mod release;
 mod replica;
 mod scenarios;
 mod seeds;
