@@ -95,11 +95,38 @@ pub mod support;
 // The module paths of release 0.1.0.
 #[doc(hidden)]
 pub use self::{
-    bug_search as hunt, checker::check, checker::difference, checker::exhaust, checker::history,
-    checker::recorded, checker::report, checker::simulate, checker::trace, cluster::links, cluster::local,
-    cluster::promises, cluster::state, cluster::symmetry, direct::converge, direct::environment,
-    direct::memo, direct::model, direct::steps, explorer::counterexamples as gallery, explorer::walkthrough,
-    inputs::actions, inputs::budgets, inputs::commands, inputs::requests, properties::reference as meaning,
-    properties::witnesses, refinement::spec, search::baseline as ceiling, search::progress, store::sequences,
-    store::trees, suite::auxiliary as layers, support::guard, support::hashed, support::interned,
+    bug_search as hunt, checker::difference, checker::exhaust, checker::history, checker::recorded,
+    checker::report, checker::simulate, checker::trace, cluster::links, cluster::promises, direct::converge,
+    direct::environment, direct::memo, direct::model, explorer::counterexamples as gallery,
+    explorer::walkthrough, inputs::actions, inputs::budgets, inputs::requests,
+    properties::reference as meaning, properties::witnesses, refinement::spec, search::baseline as ceiling,
+    search::progress, store::sequences, store::trees, suite::auxiliary as layers, support::guard,
+    support::hashed, support::interned,
 };
+
+/// Declares module paths of release 0.1.0 whose items have moved apart or have new names.
+macro_rules! old_modules {
+    ($($name:ident = $items:tt;)*) => {
+        $(
+            #[doc(hidden)]
+            pub mod $name {
+                pub use crate::$items;
+            }
+        )*
+    };
+}
+
+old_modules! {
+    check = {checker::check::*, checker::report::{Report, Verdict}, suite::{Order, check_all}};
+    commands = {inputs::commands::*, cluster::member::{Machine, Node, Subject}};
+    local = {cluster::local::*, cluster::member::{Effects, Event, Input, Outcome, Told}};
+    state = {
+        cluster::member::{Executor, Member, Standing},
+        cluster::state::State,
+        cluster::topology::MEMBERS_MAX,
+        configurations::READS_MAX,
+        inputs::commands::Packet,
+    };
+    steps = {direct::steps::*, cluster::input::Given};
+    symmetry = {cluster::symmetry::*, cluster::state::orbit};
+}

@@ -9,27 +9,21 @@ macro_rules! tell {
 
 mod cli;
 
-use std::io::{ErrorKind, Write as _};
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
-use clap::{Args, Parser, Subcommand};
-use dkv::cluster::Shipped;
-use dkv_models::bug_search::{self, Verdict, table};
-use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::checker::report::program;
-use dkv_models::checker::simulate::{self, Bound, simulate};
+use clap::{Parser, Subcommand};
+use dkv_models::bugs::Bug;
 use dkv_models::configurations::{self, Configuration, Set};
-use dkv_models::explorer;
-use dkv_models::search::progress::Watch;
 use dkv_models::suite::auxiliary;
 
-use cli::check::{self, Budgets, Selection};
-use cli::{figures, names, replay};
+use crate::cli::check::{self, Budgets, Selection};
+use crate::cli::explore::explore;
+use crate::cli::process::{cores, refuse, say};
+use crate::cli::replay::{self, Window};
+use crate::cli::simulate::Simulation;
+use crate::cli::{figures, names};
 
 /// Walks make and drop a member at every other step. Sets of states are in large pages where the environment allows it
 /// (`.cargo/config.toml`).
@@ -152,129 +146,6 @@ enum Command {
     },
 }
 
-/// Which part of recordings, and what to do with it.
-#[derive(Args)]
-pub(crate) struct Window {
-    /// Of recordings, the first step; the last ones if nothing is said.
-    #[arg(long, value_name = "STEP")]
-    from: Option<u64>,
-    /// Of recordings, the last step.
-    #[arg(long, value_name = "STEP")]
-    to: Option<u64>,
-    /// Of recordings, serve these steps in stateright's Explorer; port 0 is any that is free.
-    #[arg(long, value_name = "HOST:PORT")]
-    explore: Option<String>,
-}
-
-impl Window {
-    /// One of its options that was given, if any was.
-    pub(crate) fn option(&self) -> Option<&'static str> {
-        let given = [
-            self.from.map(|_| "--from"),
-            self.to.map(|_| "--to"),
-            self.explore.as_ref().map(|_| "--explore"),
-        ];
-        given.into_iter().flatten().next()
-    }
-}
-
-/// Random walks.
-#[derive(Args)]
-struct Simulation {
-    /// These configurations, of any set; those for simulation if there are none.
-    #[arg(value_name = "CONFIG", value_parser = names::direct)]
-    configurations: Vec<&'static str>,
-    /// The same seed makes the same walks, on any number of threads.
-    #[arg(long, default_value_t = 0)]
-    seed: u64,
-    /// Steps in each configuration, and the rest of the last walks; up to ten times as many while something was not met that it
-    /// exists for.
-    #[arg(long, value_name = "COUNT", default_value_t = 5_000_000, value_parser = clap::value_parser!(u64).range(1..))]
-    steps: u64,
-    /// Seconds in each configuration, instead of steps.
-    #[arg(long, value_name = "COUNT", conflicts_with = "steps", value_parser = clap::value_parser!(u64).range(1..))]
-    seconds: Option<u64>,
-    /// Plant this bug.
-    #[arg(long, value_name = "NAME", value_parser = names::bug)]
-    bug: Option<Bug>,
-    /// How many threads; as many as there are cores unless told.
-    #[arg(long, value_name = "COUNT", value_parser = names::threads)]
-    threads: Option<NonZeroUsize>,
-    /// Print one JSON object with the reports.
-    #[arg(long)]
-    json: bool,
-    /// Keep the path of a violation in this folder, for `replay`.
-    #[arg(long, value_name = "FOLDER")]
-    save: Option<PathBuf>,
-}
-
-impl Simulation {
-    fn configurations(&self) -> Vec<Configuration> {
-        let is_wanted = |configuration: &Configuration| match self.configurations.as_slice() {
-            [] => configuration.set == Set::Simulation,
-            names => names.contains(&configuration.name),
-        };
-        configurations::all().into_iter().filter(is_wanted).collect()
-    }
-
-    /// Walks through one configuration after the other, and returns the exit status.
-    fn run(&self) -> u8 {
-        if let Err(error) = prepare(self.save.as_deref()) {
-            return refuse(error);
-        }
-        let watch = Arc::new(Watch::default());
-        stop_when_interrupted(&watch);
-        let bound = self
-            .seconds
-            .map_or(Bound::Steps(self.steps), |seconds| Bound::Time(Duration::from_secs(seconds)));
-        let threads = self.threads.unwrap_or_else(cores);
-        if !self.json {
-            say(&simulate::Report::head());
-        }
-        let mut reports = Vec::new();
-        for configuration in self.configurations() {
-            if watch.is_stopped() {
-                break;
-            }
-            let report = match self.bug {
-                None => simulate::<Shipped>(&configuration, self.seed, bound, threads, &watch),
-                bug => {
-                    with_bug(bug, || simulate::<Injected>(&configuration, self.seed, bound, threads, &watch))
-                }
-            };
-            if !self.json {
-                say(&report.line());
-            }
-            match self.save.as_deref().map(|folder| report.save(folder)) {
-                None if report.violation.is_some() => {
-                    tell!("`--save FOLDER` keeps such a path for `replay`")
-                }
-                None | Some(Ok(None)) => {}
-                Some(Ok(Some(path))) => tell!("`{} replay {}` plays it", program(), path.display()),
-                Some(Err(error)) => tell!("the path is not kept: {error}"),
-            }
-            reports.push(report);
-        }
-        if self.json {
-            say(&simulate::json(&reports).to_string());
-        } else if reports.len() > 1 {
-            say(&simulate::summary(&reports));
-        }
-        let worst = |status| reports.iter().any(|report| report.status() == status);
-        if worst(1) {
-            1
-        } else if worst(3) || watch.is_stopped() {
-            3
-        } else {
-            0
-        }
-    }
-}
-
-fn cores() -> NonZeroUsize {
-    std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)
-}
-
 fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Check { selection, json, states_max, save } => {
@@ -289,7 +160,7 @@ fn main() -> ExitCode {
         }
         Command::Simulate(simulation) => ExitCode::from(simulation.run()),
         Command::Bugs { bugs, json, save, threads } => {
-            ExitCode::from(hunt_all(bugs, json, save.as_deref(), threads.unwrap_or_else(cores)))
+            ExitCode::from(cli::bugs::search(bugs, json, save.as_deref(), threads.unwrap_or_else(cores)))
         }
         Command::Explore { configuration, bug, budgets, address } => {
             ExitCode::from(explore(configuration, bug, &budgets, &address).map_or_else(refuse, |()| 0))
@@ -320,112 +191,5 @@ fn main() -> ExitCode {
                 .for_each(|layer| tell(layer.name, layer.set, Some(layer.frozen.0), layer.reason));
             ExitCode::SUCCESS
         }
-    }
-}
-
-/// Serves the Explorer until the process ends.
-fn explore(name: Option<&str>, bug: Option<Bug>, budgets: &Budgets, address: &str) -> Result<(), String> {
-    let served = if let Some(layer) = name.and_then(auxiliary::named) {
-        budgets.refuse_for(&layer)?;
-        explorer::serve_actors(&layer, bug, address, say)
-    } else {
-        let saved = bug.and_then(explorer::saved_path_of).map(|trace| trace.configuration);
-        let chosen =
-            name.and_then(configurations::named).or(saved).or_else(|| configurations::named("replication"));
-        explorer::serve(budgets.change(chosen.expect("it is one of them"))?, bug, address, say)
-    };
-    served.map_err(|error| format!("cannot serve at {address}: {error}"))
-}
-
-/// Says what is wrong with the arguments, and returns the exit status.
-fn refuse(error: String) -> u8 {
-    tell!("error: {error}");
-    2
-}
-
-/// Whether something can be kept in a folder, before it has taken long to find. The error says what to print.
-fn prepare(folder: Option<&Path>) -> Result<(), String> {
-    let Some(folder) = folder else { return Ok(()) };
-    table::prepare(folder).map_err(|error| format!("nothing can be kept in {}: {error}", folder.display()))
-}
-
-/// Whoever closed standard output does not want to know. Where it cannot be written, nobody may take this for a success.
-fn say(text: &str) {
-    if let Err(error) = writeln!(std::io::stdout(), "{text}")
-        && error.kind() != ErrorKind::BrokenPipe
-    {
-        tell!("error: cannot say what came of it: {error}");
-        std::process::exit(2);
-    }
-}
-
-/// Interrupts that follow each other so closely are one: some who end a program tell it and its group.
-const ONE_INTERRUPT: Duration = Duration::from_millis(500);
-
-/// The first interrupt ends what is watched, the second the process.
-fn stop_when_interrupted(watch: &Arc<Watch>) {
-    let (watch, mut first) = (watch.clone(), None);
-    if let Err(error) = ctrlc::set_handler(move || {
-        if first.get_or_insert_with(Instant::now).elapsed() > ONE_INTERRUPT {
-            std::process::exit(3);
-        }
-        watch.stop();
-    }) {
-        tell!("an interrupt will end this without a report: {error}");
-    }
-}
-
-/// Looks for bugs, and returns the exit status.
-fn hunt_all(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: NonZeroUsize) -> u8 {
-    if let Some(harmless) = bugs.iter().find(|bug| bug.killed_by().is_empty()) {
-        tell!(
-            "{harmless} breaks no promise of a member, so that there is nothing to look for: {}",
-            harmless.summary()
-        );
-        return 2;
-    }
-    if let Err(error) = prepare(save) {
-        return refuse(error);
-    }
-    let watch = Arc::new(Watch::default());
-    stop_when_interrupted(&watch);
-    let is_wanted = |bug: &Bug| bugs.contains(bug);
-    let bugs: Vec<Bug> = if bugs.is_empty() {
-        bug_search::quarry()
-    } else {
-        Bug::ALL.iter().copied().filter(is_wanted).collect()
-    };
-    if !json {
-        say(&table::head());
-    }
-    let start = Instant::now();
-    let (done, unsaved) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    let verdicts = bug_search::hunt_all(
-        &bugs,
-        threads,
-        || watch.is_stopped(),
-        |bug, verdict| {
-            if !json {
-                say(&table::line(bug, verdict));
-            }
-            if let (Some(found), Some(folder)) = (verdict.found(), save)
-                && let Err(error) = table::save(found, folder)
-            {
-                tell!("{bug} is not kept: {error}");
-                unsaved.fetch_add(1, Ordering::Relaxed);
-            }
-            let done = 1 + done.fetch_add(1, Ordering::Relaxed);
-            tell!("tried {done} of {} bugs in {:.0} s", bugs.len(), start.elapsed().as_secs_f64());
-        },
-    );
-    let seconds = start.elapsed().as_secs_f64();
-    say(&if json { table::json(&verdicts, seconds).to_string() } else { table::summary(&verdicts, seconds) });
-    let is_any = |is: fn(&Verdict) -> bool| verdicts.iter().any(|(_, verdict)| is(verdict));
-    if unsaved.into_inner() > 0 || is_any(|verdict| matches!(verdict, Verdict::NotFound)) {
-        1
-    } else if is_any(|verdict| matches!(verdict, Verdict::Unknown)) {
-        3
-    } else {
-        0
     }
 }

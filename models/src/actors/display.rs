@@ -10,8 +10,8 @@ use dkv::replica::Rules;
 use stateright::actor::{ActorModelAction, Network};
 
 use super::{Action, Budgets, Ghost, NO_PANIC, Packet, REFINES, Response, State};
-use crate::cluster::diagram::{Drawn, Event, Fate, Flight};
-use crate::cluster::shorthand;
+use crate::cluster::diagram::{Drawn, Event, Fate};
+use crate::cluster::shorthand::{self, Flight};
 use crate::inputs::commands;
 use crate::refinement::spec;
 

@@ -4,31 +4,29 @@
 
 use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::bugs::{active, with_bug};
-pub use crate::checker::report::{Report, Verdict};
+use crate::checker::report::{Report, Verdict};
 use crate::checker::trace::Trace;
-use crate::cluster::state::State;
+use crate::cluster::member::Subject;
+use crate::cluster::state::{State, orbit};
 use crate::cluster::symmetry;
-use crate::configurations::{Configuration, counts};
-use crate::direct::converge;
-use crate::direct::environment;
+use crate::configurations::Configuration;
 use crate::direct::memo::{Memo, Stepping};
 use crate::direct::model::{HOLDS, Replication};
+use crate::direct::{converge, coverage, environment};
 use crate::inputs::actions::Action;
 use crate::inputs::budgets::{Budget, Counts};
-use crate::inputs::commands::Subject;
 use crate::properties::witnesses::Witness;
 use crate::properties::{Broken, CONVERGENCE};
 use crate::search::progress::{Pace, Watch, resident_bytes, thread_seconds};
 use crate::search::visited::Visited;
 use crate::search::{Extent, Space, depth_first};
-use crate::suite::auxiliary::Layer;
 
 /// States that the search for a shorter path may generate.
 const SHORTEN_STATES_MAX: usize = 3_000_000;
@@ -38,68 +36,6 @@ const SHORTEN_STATES_MAX: usize = 3_000_000;
 #[must_use]
 pub fn check<P: Subject>(configuration: &Configuration, states_max: Option<NonZeroUsize>) -> Report {
     check_by::<P>(configuration, states_max, Stepping::Memoised)
-}
-
-/// Which runs begin first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
-    /// So that all threads have something to do until the end.
-    LargestFirst,
-    /// So that what is broken shows soon, and in a world that is easy to read.
-    SmallestFirst,
-}
-
-/// A transition of a layer takes about as long as so many of a configuration.
-const LAYER_COST: usize = 20;
-
-/// Checks configurations and layers side by side, so many at a time. Each report is handed on
-/// as soon as it is there; they are returned in the order of the configurations, then of the layers. Of those that had not
-/// begun when somebody ended the runs there is none.
-#[must_use]
-pub fn check_all<P: Subject>(
-    configurations: &[Configuration],
-    layers: &[Layer],
-    order: Order,
-    states_max: Option<NonZeroUsize>,
-    threads: NonZeroUsize,
-    watch: &Watch,
-    on_report: impl Fn(&Report) + Sync,
-) -> Vec<Report> {
-    let (count, all) = (configurations.len(), configurations.len() + layers.len());
-    let mut runs: Vec<usize> = (0..all).collect();
-    runs.sort_by_key(|at| match at.checked_sub(count) {
-        Some(layer) => layers[layer].frozen.1 * LAYER_COST,
-        // With other bounds the order is much the same.
-        None => counts::reviewed(configurations[*at].name).map_or(0, |(_, transitions)| transitions),
-    });
-    if order == Order::LargestFirst {
-        runs.reverse();
-    }
-    let (left, reports) = (Mutex::new(runs.into_iter()), Mutex::new(Vec::new()));
-    let (bug, threads) = (active(), threads.get().min(all));
-    std::thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                while !watch.is_stopped() {
-                    let next = left.lock().expect("nobody panics with it").next();
-                    let Some(at) = next else { return };
-                    let run = || match at.checked_sub(count) {
-                        Some(layer) => layers[layer].check(states_max, watch),
-                        None => run::<P>(&configurations[at], states_max, Stepping::Memoised, watch),
-                    };
-                    let mut report = with_bug(bug, run);
-                    if threads > 1 {
-                        report.bytes = None;
-                    }
-                    on_report(&report);
-                    reports.lock().expect("nobody panics with it").push((at, report));
-                }
-            });
-        }
-    });
-    let mut reports = reports.into_inner().expect("nobody panics with it");
-    reports.sort_by_key(|(at, _)| *at);
-    reports.into_iter().map(|(_, report)| report).collect()
 }
 
 /// [`check`], with every step remembered or none.
@@ -112,7 +48,7 @@ pub fn check_by<P: Subject>(
     run::<P>(configuration, states_max, stepping, &Watch::default())
 }
 
-fn run<P: Subject>(
+pub(crate) fn run<P: Subject>(
     configuration: &Configuration,
     states_max: Option<NonZeroUsize>,
     stepping: Stepping,
@@ -276,7 +212,7 @@ impl<'a, P: Subject> Clusters<'a, P> {
             if memo.noted.has(*witness) {
                 return false;
             }
-            let Some(shows) = witness.in_state::<P>() else { return true };
+            let Some(shows) = coverage::predicate::<P>(*witness) else { return true };
             !with_bug(memo.bug(), || memo.ahead(|memo| shows(memo, state)).0)
         });
     }
@@ -298,7 +234,7 @@ impl<P: Subject> Space for Clusters<'_, P> {
             self.unspent.retain(|budget| state.spent.get(*budget) == self.spent_before.get(*budget));
         }
         if self.configuration.symmetry {
-            self.represented += symmetry::orbit(state).1 as u64;
+            self.represented += orbit(state).1 as u64;
         }
         environment::enabled(state, actions);
         ControlFlow::Continue(())

@@ -17,11 +17,11 @@ use std::sync::Arc;
 
 use crate::checker::check::Clusters;
 use crate::checker::trace::Trace;
+use crate::cluster::member::Subject;
 use crate::configurations::Configuration;
 use crate::direct::memo::Stepping;
 use crate::direct::model::HOLDS;
 use crate::inputs::actions::Action;
-use crate::inputs::commands::Subject;
 use crate::search::progress::{Pace, Watch};
 use crate::search::visited::Visited;
 use crate::search::{depth_first, nearest};

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use stateright::{Checker, CheckerBuilder, Expectation, HasDiscoveries, Model, Path, Property};
 
-use crate::checker::check::{Report, Verdict};
+use crate::checker::report::{Report, Verdict};
 use crate::direct::memo::Sizes;
 use crate::direct::model::HOLDS;
 use crate::properties::Broken;

@@ -32,13 +32,13 @@ use dkv::raft::{EntryId, Index, Payload, RequestId, Term};
 use dkv::replica::{Failure, Reply, StateMachine};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-use crate::cluster::local::Told;
+use crate::cluster::member::{Subject, Told};
 use crate::configurations::Configuration;
 use crate::direct::environment;
 use crate::direct::memo::{Memo, Stepping};
 use crate::inputs::actions::Action;
 use crate::inputs::budgets::Budget;
-use crate::inputs::commands::{Command, Letters, Subject, View};
+use crate::inputs::commands::{Command, Letters, View};
 use crate::inputs::requests;
 use crate::properties::{ANSWERS_ARE_TRUE, Broken};
 

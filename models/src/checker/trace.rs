@@ -22,6 +22,7 @@ use std::{fmt, fs, io};
 use stateright::Model;
 
 use crate::bugs::Bug;
+use crate::cluster::member::Subject;
 use crate::cluster::state::State;
 use crate::cluster::symmetry::SYMMETRY;
 use crate::configurations::{self, Configuration};
@@ -30,7 +31,6 @@ use crate::direct::memo::{Memo, Stepping};
 use crate::direct::model::{HOLDS, Replication};
 use crate::inputs::actions::Action;
 use crate::inputs::budgets::Budget;
-use crate::inputs::commands::Subject;
 use crate::properties::{BEGINS, Broken, CONVERGENCE, STEPWISE};
 
 /// Actions in a file; more are refused.

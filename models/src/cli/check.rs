@@ -12,9 +12,8 @@ use std::time::Instant;
 use clap::Args;
 use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::checker::check::{Order, Report, Verdict, check_all};
 use dkv_models::checker::difference::{Difference, States};
-use dkv_models::checker::report::program;
+use dkv_models::checker::report::{Report, Verdict, program};
 use dkv_models::checker::trace;
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::direct::memo::Stepping;
@@ -24,10 +23,11 @@ use dkv_models::properties::BEGINS;
 use dkv_models::search::baseline::{self, Ceiling};
 use dkv_models::search::progress::{Watch, peak_bytes, per_second, process_seconds, speed_text};
 use dkv_models::suite::auxiliary::{self, Layer};
+use dkv_models::suite::{Order, check_all};
 use serde_json::{Value, json};
 
 use super::names;
-use crate::{cores, prepare, say, stop_when_interrupted};
+use super::process::{cores, prepare, say, stop_when_interrupted};
 
 /// Bounds that are not those of the configurations.
 #[derive(Args)]

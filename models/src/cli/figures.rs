@@ -6,17 +6,15 @@
 //! Left out: the totals of the sets. A test says what they are.
 
 use std::collections::BTreeMap;
-use std::env;
-use std::fs;
-use std::io;
 use std::process::{Command, Stdio};
+use std::{env, fs, io};
 
 use dkv_models::checker::report::program;
 use dkv_models::configurations::counts::{self, Pinned, grouped};
 use dkv_models::configurations::{self, Set};
 use serde_json::Value;
 
-use crate::say;
+use super::process::say;
 
 /// With fewer states a run is over before its speed can be told.
 const MEASURED_STATES_MIN: u64 = 100_000;

@@ -1,6 +1,10 @@
 //! The subcommands of `cargo model`. This folder belongs to the binary, not to the library.
 
+pub(crate) mod bugs;
 pub(crate) mod check;
+pub(crate) mod explore;
 pub(crate) mod figures;
 pub(crate) mod names;
+pub(crate) mod process;
 pub(crate) mod replay;
+pub(crate) mod simulate;

@@ -9,6 +9,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use dkv::cluster::Shipped;
 use dkv::cluster::scenario::Scenario;
 use dkv_models::bug_search;
@@ -16,17 +17,42 @@ use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::checker::recorded;
 use dkv_models::checker::report::program;
 use dkv_models::checker::trace::{End, Played, Trace};
-use dkv_models::explorer::TRACES;
-use dkv_models::explorer::walkthrough;
-use dkv_models::inputs::commands::Subject;
+use dkv_models::cluster::member::Subject;
+use dkv_models::explorer::{TRACES, walkthrough};
 use dkv_models::properties::NO_PANIC;
 use dkv_models::support::guard::guarded;
 
 use super::check::budget_options;
-use crate::{Window, say};
+use super::process::say;
 
 /// More than a path or a scenario of any use has.
 const TEXT_BYTES_MAX: u64 = 16 << 20;
+
+/// Which part of recordings, and what to do with it.
+#[derive(Args)]
+pub(crate) struct Window {
+    /// Of recordings, the first step; the last ones if nothing is said.
+    #[arg(long, value_name = "STEP")]
+    from: Option<u64>,
+    /// Of recordings, the last step.
+    #[arg(long, value_name = "STEP")]
+    to: Option<u64>,
+    /// Of recordings, serve these steps in stateright's Explorer; port 0 is any that is free.
+    #[arg(long, value_name = "HOST:PORT")]
+    explore: Option<String>,
+}
+
+impl Window {
+    /// One of its options that was given, if any was.
+    pub(crate) fn option(&self) -> Option<&'static str> {
+        let given = [
+            self.from.map(|_| "--from"),
+            self.to.map(|_| "--to"),
+            self.explore.as_ref().map(|_| "--explore"),
+        ];
+        given.into_iter().flatten().next()
+    }
+}
 
 /// Plays what is saved in these files, and returns the exit status.
 pub(crate) fn replay(files: &[PathBuf], window: &Window, shipped: bool, states: bool) -> u8 {

@@ -5,10 +5,7 @@
 
 use std::fmt::{Display, Write as _};
 
-use dkv::replica::Packet;
-
-use crate::cluster::shorthand;
-use crate::inputs::commands::Command;
+use crate::cluster::shorthand::{self, Flight};
 
 const COLUMN: usize = 260;
 const ROW: usize = 26;
@@ -30,14 +27,6 @@ pub(crate) trait Drawn {
     fn event(&self, action: &Self::Action) -> Event<Self::Response>;
     /// The property that the step into this state broke.
     fn broken(&self) -> Option<&'static str>;
-}
-
-/// A packet on a link.
-#[derive(Clone, PartialEq)]
-pub(crate) struct Flight<A> {
-    pub(crate) from: usize,
-    pub(crate) to: usize,
-    pub(crate) packet: Packet<Command, A>,
 }
 
 /// Where something happens.

@@ -5,9 +5,9 @@
 
 use std::hash::{Hash, Hasher};
 
-use crate::cluster::state::Packet;
 use crate::configurations::Network;
 use crate::inputs::actions::{Kind, kind_of};
+use crate::inputs::commands::Packet;
 use crate::support::interned::{Interned, Shared};
 
 /// Some of the links of a cluster, each known by its [position](crate::cluster::state::State::link).

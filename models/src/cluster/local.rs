@@ -13,126 +13,43 @@
 //! that nothing leaves or is applied before it is durable. Left out: whatever needs the other members or
 //! the past of the cluster ([`properties`](crate::properties)).
 
-use std::collections::VecDeque;
-
-use dkv::cluster::Worker;
+use dkv::cluster::Shipped;
 use dkv::cluster::invariants::{Before, applies_only_durable, leaves_only_durable};
-use dkv::kv::Response;
+use dkv::kv::{self, Response};
 use dkv::raft::invariants::{Verdict, check_step};
-use dkv::raft::{EntryId, Index, NodeId, RequestId, Timer};
-use dkv::replica::{self, Answer, Reply, Request, StateMachine};
+use dkv::raft::{Index, NodeId, RequestId};
+use dkv::replica::{Answer, Reply, Request, StateMachine};
 
-use crate::cluster::state::{Executor, Member, Packet, Standing};
+use crate::bugs::Injected;
+use crate::cluster::coverage::{self, Past};
+use crate::cluster::member::{Effects, Event, Executor, Input, Member, Outcome, Subject, Told};
 use crate::configurations::{Configuration, DiskSync};
-use crate::inputs::commands::{Command, Subject, View};
+use crate::inputs::commands::Packet;
 use crate::inputs::requests;
-use crate::properties::witnesses::{self, Noted, Past};
 use crate::properties::{Broken, NO_PANIC};
 use crate::support::guard::guarded;
-use crate::support::interned::Shared;
 
-/// What a replica is given.
-pub type Input = replica::Input<Command, Response>;
-/// What it asks for.
-pub type Effects = replica::Effects<Command, Response>;
+/// A subject, by the rules of its store.
+macro_rules! subject {
+    ($subject:ty, $store:ty) => {
+        impl Subject for $subject {
+            type Store = $store;
 
-/// What happens to a member.
-#[derive(Clone, Debug)]
-pub enum Event {
-    /// A packet arrives. At a member that is down it is lost.
-    Packet(Shared<Packet>),
-    /// Its disk completes the oldest writes.
-    Persisted(u32),
-    /// Its worker does the next thing that it was given.
-    Work(Worker),
-    /// A client asks for this command.
-    Propose(RequestId, Command),
-    /// A client asks for so many proposals of the configuration at once, from this number on.
-    ProposeTogether(u8, u8),
-    /// A client reads.
-    Read(RequestId),
-    /// A client gives up.
-    Cancel(RequestId),
-    /// A timer fires.
-    Timeout(Timer),
-    /// An operator asks for this change of the configuration's list.
-    Change(RequestId, usize),
-    /// An operator asks for a transfer.
-    Transfer(RequestId, NodeId),
-    /// An operator asks for a snapshot.
-    Compact,
-    /// The pieces of a snapshot that it has are damaged.
-    Damage,
-    /// It stops, and so many of its unsynced writes survive.
-    Crash(usize),
-    /// It starts from its disk, under its id.
-    Restart(NodeId),
-}
-
-impl Event {
-    /// Words that are different for different events. The last is a small number.
-    #[inline]
-    pub fn key(&self) -> (u8, u64, u64) {
-        match self {
-            Event::Packet(packet) => (0, packet.content_hash(), 0),
-            Event::Persisted(count) => (1, u64::from(*count), 0),
-            Event::Propose(request, command) => (2, request.0, u64::from(*command)),
-            Event::Read(request) => (3, request.0, 0),
-            Event::Timeout(timer) => (4, *timer as u64, 0),
-            Event::Change(request, number) => (5, request.0, *number as u64),
-            Event::Transfer(request, to) => (6, request.0, to.0),
-            Event::Compact => (7, 0, 0),
-            Event::Crash(keep) => (8, *keep as u64, 0),
-            Event::Restart(id) => (9, id.0, 0),
-            Event::ProposeTogether(first, count) => (10, u64::from(*first), u64::from(*count)),
-            Event::Cancel(request) => (11, request.0, 0),
-            Event::Work(worker) => (12, *worker as u64, 0),
-            Event::Damage => (13, 0, 0),
+            fn run(
+                world: &Configuration,
+                sync: DiskSync,
+                member: &mut Member<Self>,
+                event: &Event,
+                outcome: &mut Outcome<Self>,
+            ) {
+                run(world, sync, member, event, outcome);
+            }
         }
-    }
+    };
 }
 
-/// What a client is told, and what its read saw.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Told {
-    /// The answer.
-    pub answer: Answer<Response>,
-    /// For a read that is served: what was applied, and what it saw of it.
-    pub view: Option<(EntryId, View)>,
-}
-
-/// What a member said, and what is to be said of its step. One is used for step after step, so that its lists keep their room.
-pub struct Outcome<P: Subject> {
-    /// Its standing before, if that is another now: then others see a difference.
-    pub before: Option<Shared<Standing<P>>>,
-    /// The member in the middle, when it had committed something that it then compacted: afterwards nobody can see
-    /// what that was.
-    pub midway: Option<Box<Member<P>>>,
-    /// What it sent, in order.
-    pub sent: Vec<Shared<Packet>>,
-    /// What it told clients.
-    pub told: Vec<Told>,
-    /// What this step shows.
-    pub noted: Noted,
-    /// What it broke by itself.
-    pub verdict: Result<(), Broken>,
-    /// What its executor has reported and its replica not taken yet.
-    inputs: VecDeque<Input>,
-}
-
-impl<P: Subject> Default for Outcome<P> {
-    fn default() -> Outcome<P> {
-        Outcome {
-            before: None,
-            midway: None,
-            sent: Vec::new(),
-            told: Vec::new(),
-            noted: Noted::default(),
-            verdict: Ok(()),
-            inputs: VecDeque::new(),
-        }
-    }
-}
+subject!(Shipped, kv::Shipped);
+subject!(Injected, Injected);
 
 /// One input of a step, for whoever observes it: what the replica made of it, before anything of that is done.
 pub struct Seen<'a, P: Subject> {
@@ -193,7 +110,7 @@ fn run_observed<P: Subject>(
         let has_written = running.has_written;
         outcome.before = member.stand(has_written);
         let standing = outcome.before.as_ref().unwrap_or(&member.standing);
-        outcome.noted = witnesses::noted(standing, &before, member, event, &outcome.sent, &outcome.told);
+        outcome.noted = coverage::noted(standing, &before, member, event, &outcome.sent, &outcome.told);
     };
     if let Err(detail) = guarded(run) {
         *outcome = Outcome { verdict: Err(Broken { property: NO_PANIC, detail }), ..Outcome::default() };

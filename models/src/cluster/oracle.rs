@@ -17,13 +17,14 @@ use dkv::raft::invariants::{Invariant, Verdict, ensure};
 use dkv::raft::{Configuration as Members, Entry, Index, MemberChange, NodeId, Payload, Refusal, Term};
 use dkv::replica::{Failure, Reply, StateMachine};
 
-use crate::cluster::local::Told;
+use crate::cluster::member::{Machine, Member, Subject, Told};
 use crate::cluster::promises::is_dead;
 use crate::cluster::shorthand;
-use crate::cluster::state::{Member, State, id_of};
+use crate::cluster::state::State;
+use crate::cluster::topology::id_of;
 use crate::configurations::Configuration;
 use crate::inputs::budgets::Budget;
-use crate::inputs::commands::{Command, Letters, Machine, Subject};
+use crate::inputs::commands::{Command, Letters};
 use crate::inputs::requests;
 use crate::properties::committed::{Replay, Replayed};
 use crate::properties::{ANSWERS_ARE_TRUE, Broken};

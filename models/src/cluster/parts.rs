@@ -10,8 +10,9 @@
 use dkv::cluster::invariants::Ledger;
 
 use crate::cluster::links::{Link, LinkSet, Queue};
-use crate::cluster::state::{LINKS_MAX, MEMBERS_MAX, Member};
-use crate::inputs::commands::{Command, Subject};
+use crate::cluster::member::{Member, Subject};
+use crate::cluster::topology::{LINKS_MAX, MEMBERS_MAX};
+use crate::inputs::commands::Command;
 use crate::support::interned::{Interned, Shared, content_hash, placed_hash};
 
 /// The parts of a state. Those of two kinds are never equal.
@@ -33,7 +34,7 @@ pub(crate) struct Row<P: Subject> {
     links: [Link; LINKS_MAX],
 }
 
-/// All that a step is judged against: the ledger, and the [standings](crate::cluster::state::Standing) of all members.
+/// All that a step is judged against: the ledger, and the [standings](crate::cluster::member::Standing) of all members.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Scene {
     /// Stands for both, as the hash of an interned value does.

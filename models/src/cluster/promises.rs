@@ -7,10 +7,9 @@ use dkv::cluster::invariants::Ledger;
 use dkv::raft::{Entry, EntryId, Message, Payload};
 use dkv::replica::{Failure, Forward};
 
-use crate::cluster::local::Told;
-use crate::cluster::state::{Packet, READS_MAX};
-use crate::configurations::{Configuration, LAST_PROPOSAL};
-use crate::inputs::commands::Command;
+use crate::cluster::member::Told;
+use crate::configurations::{Configuration, LAST_PROPOSAL, READS_MAX};
+use crate::inputs::commands::{Command, Packet};
 use crate::inputs::requests;
 use crate::properties::{ANSWERS_ARE_TRUE, Broken};
 

@@ -5,10 +5,17 @@ use std::fmt;
 use dkv::raft::{Entry, Message, NodeId, Payload, RequestId};
 use dkv::replica::{Failure, Forward, Packet, Reply};
 
-use crate::cluster::diagram::Flight;
-use crate::cluster::local::Told;
+use crate::cluster::member::Told;
 use crate::inputs::commands::{self, Command};
 use crate::inputs::requests;
+
+/// A packet on a link.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Flight<A> {
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+    pub(crate) packet: Packet<Command, A>,
+}
 
 /// A line for each link that carries something, and one for the directions that are cut, if any are.
 pub(crate) fn network<A>(

@@ -35,9 +35,11 @@ use dkv::raft::{
 };
 use dkv::replica::{Answer, Failure, Forward, Reply};
 
-use crate::cluster::local::{Event, Told};
-use crate::cluster::state::{MEMBERS_MAX, Packet, State, id_of, index_of};
-use crate::inputs::commands::{Command, Subject};
+use crate::cluster::links::LinkSet;
+use crate::cluster::member::{Event, Subject, Told};
+use crate::cluster::parts::Row;
+use crate::cluster::topology::{MEMBERS_MAX, id_of, index_of};
+use crate::inputs::commands::{Command, Packet};
 use crate::inputs::requests;
 use crate::properties::Broken;
 use crate::support::interned::{Interned, Shared, row_hash};
@@ -284,20 +286,19 @@ impl Renaming {
     }
 }
 
-/// The hash that all images of a state share, and how many states there are that are images of it.
-#[must_use]
+/// [`state::orbit`](super::state::orbit) for the state with this row, member count and set of cut links.
 #[inline]
-pub fn orbit<P: Subject>(state: &State<P>) -> (u64, usize) {
-    let renamings = Renamings::of(state.count());
+pub(crate) fn orbit_of<P: Subject>(row: &Row<P>, count: usize, cut: LinkSet) -> (u64, usize) {
+    let renamings = Renamings::of(count);
     // The least hash of any image of a member is the same for all of them. So only renamings that put
     // members in the order of these need be looked at, and mostly that is one.
     let mut ranks = [0; MEMBERS_MAX];
-    for (rank, member) in ranks.iter_mut().zip(state.parts.row().members()) {
+    for (rank, member) in ranks.iter_mut().zip(row.members()) {
         *rank = member.rank();
     }
     let (mut least, mut times) = (u64::MAX, 0);
-    for number in renamings.sorting(&ranks[..state.count()]) {
-        let hash = image_hash(state, number, &renamings.all[number]);
+    for number in renamings.sorting(&ranks[..count]) {
+        let hash = image_hash(row, cut, number, &renamings.all[number]);
         match hash.cmp(&least) {
             Ordering::Less => (least, times) = (hash, 1),
             Ordering::Equal => times += 1,
@@ -308,9 +309,9 @@ pub fn orbit<P: Subject>(state: &State<P>) -> (u64, usize) {
 }
 
 /// The hash of all that renaming changes in the image of a state.
-fn image_hash<P: Subject>(state: &State<P>, number: usize, renaming: &Renaming) -> u64 {
-    let parts = state.parts.row().image_hash(number, &renaming.new, &renaming.new_links);
-    let cut = state.cut.iter().fold(0, |cut, link| cut | 1 << renaming.new_links[link]);
+fn image_hash<P: Subject>(row: &Row<P>, cut: LinkSet, number: usize, renaming: &Renaming) -> u64 {
+    let parts = row.image_hash(number, &renaming.new, &renaming.new_links);
+    let cut = cut.iter().fold(0, |cut, link| cut | 1 << renaming.new_links[link]);
     row_hash(&[parts, cut])
 }
 

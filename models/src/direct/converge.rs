@@ -24,19 +24,18 @@
 //! Where steps are remembered ([`memo`](crate::direct::memo)), so is from where such runs came to a good end. States that
 //! are near each other meet after a message or two, and the rest of the way is followed once.
 
-use dkv::cluster::Worker;
 use dkv::cluster::invariants::healed_replicas_converge;
 use dkv::raft::{Index, NodeId, Timer};
 use dkv::replica::{Replica, StateMachine};
 
-use crate::cluster::local::Event;
-use crate::cluster::state::{Member, READS_MAX, State, id_of};
-use crate::configurations::{DiskSync, LAST_PROPOSAL, Network};
-use crate::direct::environment::{act, fire_if_set};
+use crate::cluster::member::{Event, Member, Node, Subject};
+use crate::cluster::state::State;
+use crate::cluster::topology::id_of;
+use crate::configurations::{DiskSync, LAST_PROPOSAL, Network, READS_MAX};
+use crate::direct::environment::{STEPS_MAX, act, endless, fire_if_set, settle, settle_once};
 use crate::direct::memo::Memo;
-use crate::inputs::actions::{Action, Kind, Way};
+use crate::inputs::actions::Action;
 use crate::inputs::budgets::{Budget, Counts};
-use crate::inputs::commands::{Node, Subject};
 use crate::inputs::requests;
 use crate::properties::witnesses::Witness;
 use crate::properties::{Broken, CONVERGENCE};
@@ -45,8 +44,6 @@ use crate::properties::{Broken, CONVERGENCE};
 /// the leader send what was lost, and that tells the commit index too. The rest is for elections: eight were the
 /// most in any configuration where all are healed, twelve where one stays deaf and is in the way.
 pub const ROUNDS_MAX: u32 = 24;
-/// Steps in one round; more is a loop.
-const STEPS_MAX: u32 = 1000;
 /// Every so many rounds, leaders check their quorum and give up transfers.
 const ROUNDS_IN_A_TIMEOUT: u32 = 3;
 
@@ -105,7 +102,7 @@ pub(crate) fn run_on<P: Subject>(
         if memo.remembers() {
             way.push(fingerprint(state, deaf));
         }
-        let known = way.last().and_then(|here| memo.followed.rounds(*here));
+        let known = way.last().and_then(|here| memo.followed.rounds(*here, ROUNDS_MAX));
         if known.is_some() || !settle_once(memo, state)? {
             let rounds = known.map_or_else(|| go_on(memo, state, deaf), Ok)?;
             way.into_iter().for_each(|place| memo.followed.note(place, rounds));
@@ -113,39 +110,6 @@ pub(crate) fn run_on<P: Subject>(
         }
     }
     Err(endless())
-}
-
-/// States from which a healed cluster was followed until all were equal, and in how many rounds they were: the last one of
-/// each place. As with the states that a [search](crate::search::visited) has met, a fingerprint stands for a state.
-#[derive(Default)]
-pub(crate) struct Followed {
-    /// The fingerprint, but for the bits that say its place: there is one more than the rounds. 0 is none.
-    places: Vec<u64>,
-}
-
-impl Followed {
-    /// More would be far from the core, fewer forget too much.
-    const PLACES: usize = 1 << 18;
-
-    fn rounds(&self, fingerprint: u64) -> Option<u32> {
-        let (place, rest) = Followed::split(fingerprint);
-        let rounds = (self.places.get(place)? ^ rest).checked_sub(1)?;
-        u32::try_from(rounds).ok().filter(|rounds| *rounds <= ROUNDS_MAX)
-    }
-
-    fn note(&mut self, fingerprint: u64, rounds: u32) {
-        if self.places.is_empty() {
-            self.places = vec![0; Followed::PLACES];
-        }
-        let (place, rest) = Followed::split(fingerprint);
-        self.places[place] = rest | u64::from(rounds + 1);
-    }
-
-    #[allow(clippy::cast_possible_truncation)] // it is below the number of places
-    fn split(fingerprint: u64) -> (usize, u64) {
-        let place = fingerprint as usize % Followed::PLACES;
-        (place, fingerprint - place as u64)
-    }
 }
 
 /// Whether every message arrives where it was sent, so that whoever waits will hear.
@@ -244,39 +208,6 @@ fn pass_time<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>, round: u32) -
     fire_if_set(memo, state, candidate, Timer::Election)
 }
 
-/// Completes disks, has all work done and delivers packets, in a fixed order, until nothing is left.
-pub(crate) fn settle<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<(), Broken> {
-    for _ in 0..STEPS_MAX {
-        if !settle_once(memo, state)? {
-            return Ok(());
-        }
-    }
-    Err(endless())
-}
-
-/// Completes disks, has all work done, and delivers one packet of each link that has any. Returns whether there was one.
-fn settle_once<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<bool, Broken> {
-    for id in 0..state.count() {
-        let pending = state.member(id).pending();
-        if pending > 0 && state.member(id).node().is_some() {
-            let count = u32::try_from(pending).expect("few writes are pending");
-            act(memo, DiskSync::Instant, state, Action::Sync { id, count })?;
-        }
-        for worker in Worker::ALL {
-            while state.member(id).executor.has_work(worker) {
-                act(memo, DiskSync::Instant, state, Action::Work { id, worker })?;
-            }
-        }
-    }
-    let loaded = state.parts.busy();
-    for link in loaded.iter() {
-        let (from, to) = state.direction(link);
-        let way = Way { from, to, kind: Kind::Answer, position: 0 };
-        act(memo, DiskSync::Instant, state, Action::Deliver(way))?;
-    }
-    Ok(!loaded.is_empty())
-}
-
 fn judge<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), Broken> {
     if deaf.is_some_and(|deaf| state.member(deaf).is_leader()) {
         return Err(stuck("a leader that hears nobody leads on"));
@@ -333,10 +264,6 @@ fn knows_it_left<P: Subject>(member: &Member<P>) -> bool {
         let (since, configuration) = node.log().configuration();
         since <= node.commit_index() && !configuration.contains(node.id())
     })
-}
-
-fn endless() -> Broken {
-    stuck("messages never end")
 }
 
 fn stuck(detail: &str) -> Broken {

@@ -12,17 +12,21 @@ use dkv::cluster::disk::Disk;
 use dkv::raft::{Configuration as Members, Durable, RequestId, Timer, TimerSet};
 
 use crate::bugs::with_bug;
+use crate::cluster::invariants;
 use crate::cluster::links::LinkSet;
-use crate::cluster::local::Event;
-use crate::cluster::state::{Executor, MEMBERS_MAX, Member, READS_MAX, State, id_of};
-use crate::configurations::{Configuration, DiskSync, Network};
-use crate::direct::converge;
+use crate::cluster::member::{Event, Executor, Member, Subject};
+use crate::cluster::state::State;
+use crate::cluster::topology::{MEMBERS_MAX, id_of};
+use crate::configurations::{Configuration, DiskSync, Network, READS_MAX};
 use crate::direct::memo::Memo;
-use crate::inputs::actions::{Action, Asked, Way};
+use crate::inputs::actions::{Action, Asked, Kind, Way};
 use crate::inputs::budgets::{Budget, Left};
-use crate::inputs::commands::{Subject, sequence_of};
+use crate::inputs::commands::sequence_of;
 use crate::inputs::requests;
-use crate::properties::{self, BEGINS, Broken, NO_PANIC};
+use crate::properties::{BEGINS, Broken, CONVERGENCE, NO_PANIC};
+
+/// Steps in one round; more is a loop.
+pub(crate) const STEPS_MAX: u32 = 1000;
 
 /// The cluster as a run begins: as it was founded, with genesis disks and member 0 leading term 1, and after
 /// the configuration's prelude and opening. What that shows is not what the run has shown.
@@ -51,12 +55,12 @@ fn founded<P: Subject>(memo: &mut Memo<P>, configuration: &'static Configuration
         Member::new(executor)
     });
     let members: Vec<_> = members.collect();
-    let ledger = properties::founding_ledger(&founding, &members);
+    let ledger = invariants::founding_ledger(&founding, &members);
     let mut state = memo.compose(configuration, members, ledger);
     let prelude = |memo: &mut Memo<P>, state: &mut State<P>| {
         for action in &configuration.prelude {
             begin(memo, DiskSync::Instant, state, *action)?;
-            converge::settle(memo, state)?;
+            settle(memo, state)?;
         }
         configuration.opening.iter().try_for_each(|action| begin(memo, configuration.sync, state, *action))
     };
@@ -419,4 +423,42 @@ pub(crate) fn fire_if_set<P: Subject>(
 ) -> Result<(), Broken> {
     let is_set = state.member(id).node().is_some_and(|node| node.timers().contains(timer));
     if is_set { act(memo, DiskSync::Instant, state, Action::Fire { id, timer }) } else { Ok(()) }
+}
+
+/// Completes disks, has all work done and delivers packets, in a fixed order, until nothing is left.
+pub(crate) fn settle<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<(), Broken> {
+    for _ in 0..STEPS_MAX {
+        if !settle_once(memo, state)? {
+            return Ok(());
+        }
+    }
+    Err(endless())
+}
+
+/// Completes disks, has all work done, and delivers one packet of each link that has any. Returns whether there was one.
+pub(crate) fn settle_once<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<bool, Broken> {
+    for id in 0..state.count() {
+        let pending = state.member(id).pending();
+        if pending > 0 && state.member(id).node().is_some() {
+            let count = u32::try_from(pending).expect("few writes are pending");
+            act(memo, DiskSync::Instant, state, Action::Sync { id, count })?;
+        }
+        for worker in Worker::ALL {
+            while state.member(id).executor.has_work(worker) {
+                act(memo, DiskSync::Instant, state, Action::Work { id, worker })?;
+            }
+        }
+    }
+    let loaded = state.parts.busy();
+    for link in loaded.iter() {
+        let (from, to) = state.direction(link);
+        let way = Way { from, to, kind: Kind::Answer, position: 0 };
+        act(memo, DiskSync::Instant, state, Action::Deliver(way))?;
+    }
+    Ok(!loaded.is_empty())
+}
+
+/// The violation of a cluster whose messages never stop.
+pub(crate) fn endless() -> Broken {
+    Broken { property: CONVERGENCE, detail: "messages never end".to_owned() }
 }

@@ -17,14 +17,13 @@ use stateright::{Model, Path, Property};
 
 use crate::bugs::with_bug;
 use crate::cluster::diagram;
+use crate::cluster::member::Subject;
 use crate::cluster::state::State;
 use crate::cluster::symmetry::SYMMETRY;
 use crate::configurations::Configuration;
-use crate::direct::converge;
-use crate::direct::environment;
 use crate::direct::memo::{Memo, Stepping};
+use crate::direct::{converge, coverage, environment};
 use crate::inputs::actions::Action;
-use crate::inputs::commands::Subject;
 use crate::properties::witnesses::Witness;
 use crate::properties::{Broken, CONVERGENCE, STEPWISE};
 
@@ -135,7 +134,7 @@ fn shows<P: Subject, const W: usize>(model: &Replication<P>, state: &State<P>) -
         return false;
     }
     let (mut memo, witness) = (model.memo(), Witness::ALL[W]);
-    let is_shown = with_bug(memo.bug(), || match witness.in_state::<P>() {
+    let is_shown = with_bug(memo.bug(), || match coverage::predicate::<P>(witness) {
         Some(shows) => shows(&mut memo, state),
         None => is_shown_by_a_step(&mut memo, witness, state),
     });

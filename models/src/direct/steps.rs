@@ -5,51 +5,13 @@
 //!
 //! Left out: the order in which states are visited, and what is made of them.
 
-use crate::cluster::local::{self, Event, Seen};
-use crate::cluster::state::{Member, State};
-use crate::configurations::{Configuration, DiskSync};
+use crate::cluster::input::Given;
+use crate::cluster::member::Subject;
+use crate::cluster::state::State;
+use crate::configurations::Configuration;
 use crate::direct::environment;
 use crate::direct::memo::{Memo, Stepping};
 use crate::inputs::actions::Action;
-use crate::inputs::commands::Subject;
-use crate::properties::Broken;
-use crate::support::interned::Shared;
-
-/// What one member was given.
-#[derive(Clone, Debug)]
-pub struct Given<P: Subject> {
-    /// Which member.
-    pub id: usize,
-    /// The member before.
-    pub before: Shared<Member<P>>,
-    /// What happened to it.
-    pub event: Event,
-    /// When its disk completes writes.
-    pub sync: DiskSync,
-}
-
-impl<P: Subject> Given<P> {
-    /// What the member `id` of `state` is given now.
-    #[cold]
-    pub(crate) fn to(state: &State<P>, id: usize, event: &Event, sync: DiskSync) -> Given<P> {
-        Given { id, before: state.parts.share(id), event: event.clone(), sync }
-    }
-
-    /// Does it once more, and shows every input of the replica. Returns the member afterwards. The bug that is active
-    /// now is active.
-    ///
-    /// # Errors
-    /// The member broke a property by itself, or it panicked. What was shown until then happened.
-    pub fn observe(
-        &self,
-        configuration: &Configuration,
-        observer: &mut dyn FnMut(&Seen<'_, P>),
-    ) -> Result<Member<P>, Broken> {
-        let mut member = Member::clone(&self.before);
-        local::observe(configuration, self.sync, &mut member, &self.event, observer)?;
-        Ok(member)
-    }
-}
 
 /// A configuration whose steps are taken one by one.
 pub struct Steps<P: Subject> {

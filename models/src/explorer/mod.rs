@@ -6,10 +6,9 @@
 pub mod counterexamples;
 pub mod walkthrough;
 
-use std::fs;
-use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::Path;
+use std::{fs, io};
 
 use dkv::cluster::Shipped;
 use dkv::raft::Raft;
@@ -20,11 +19,11 @@ use crate::checker::exhaust::nearest_violation;
 use crate::checker::report::program;
 use crate::checker::trace::Trace;
 use crate::cluster::diagram::Drawn;
+use crate::cluster::member::Subject;
 use crate::configurations::Configuration;
 use crate::direct::memo::Stepping;
 use crate::direct::model::Replication;
 use crate::explorer::counterexamples::Gallery;
-use crate::inputs::commands::Subject;
 use crate::suite::auxiliary::Layer;
 
 /// Where `cargo model bugs --save` keeps what it finds.

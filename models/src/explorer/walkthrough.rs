@@ -11,16 +11,15 @@ use std::fmt::Write as _;
 use stateright::Model as _;
 
 use crate::checker::trace::{End, Played, Trace};
-use crate::cluster::local::Event;
+use crate::cluster::input::Given;
+use crate::cluster::member::{Event, Subject};
 use crate::cluster::shorthand;
 use crate::cluster::state::State;
 use crate::configurations::Configuration;
 use crate::direct::converge;
 use crate::direct::memo::{Memo, Stepping};
 use crate::direct::model::Replication;
-use crate::direct::steps::Given;
 use crate::inputs::actions::Action;
-use crate::inputs::commands::Subject;
 
 /// Lines of one round; a round of messages that never end has hundreds.
 const ROUND_LINES_MAX: usize = 30;

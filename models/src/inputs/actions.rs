@@ -9,7 +9,7 @@ use dkv::cluster::Worker;
 use dkv::raft::{MessageKind, Timer};
 use dkv::replica::Forward;
 
-use crate::cluster::state::Packet;
+use crate::inputs::commands::Packet;
 
 /// Something the world may do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -16,10 +16,8 @@
 //! Left out: leases and everything else of the store that consensus does not see: [`sequences`](crate::store::sequences) has it.
 
 use std::fmt::Debug;
-
 use std::sync::Arc;
 
-use dkv::cluster::{Policies, Shipped};
 use dkv::codec::kv::ApplyError;
 use dkv::kv::{
     self, BTreeEngine, ClientId, Compare, Delete, EngineError, KeyRange, Op, Put, Range, RangeOutcome,
@@ -27,11 +25,6 @@ use dkv::kv::{
 };
 use dkv::raft::EntryId;
 use dkv::replica::StateMachine;
-
-use crate::bugs::Injected;
-use crate::cluster::local::{self, Event, Outcome};
-use crate::cluster::state::Member;
-use crate::configurations::{Configuration, DiskSync};
 
 /// What the models' clients ask for.
 pub type Command = u8;
@@ -146,46 +139,5 @@ impl<K: kv::Rules> StateMachine for Letters<K> {
     }
 }
 
-/// The rules of a whole cluster: consensus, disks, links, store.
-pub trait Subject: Policies<Rules: Send + Sync> + Send + Sync + Sized + 'static {
-    /// The rules of the store.
-    type Store: kv::Rules + Send + Sync;
-
-    /// [`local::run`]. Whoever explores runs all of consensus by it, and would compile all of it again if it were generic: so
-    /// each subject has it compiled, in this crate.
-    #[doc(hidden)]
-    fn run(
-        world: &Configuration,
-        sync: DiskSync,
-        member: &mut Member<Self>,
-        event: &Event,
-        outcome: &mut Outcome<Self>,
-    );
-}
-
-/// A subject, by the rules of its store.
-macro_rules! subject {
-    ($subject:ty, $store:ty) => {
-        impl Subject for $subject {
-            type Store = $store;
-
-            fn run(
-                world: &Configuration,
-                sync: DiskSync,
-                member: &mut Member<Self>,
-                event: &Event,
-                outcome: &mut Outcome<Self>,
-            ) {
-                local::run(world, sync, member, event, outcome);
-            }
-        }
-    };
-}
-
-subject!(Shipped, kv::Shipped);
-subject!(Injected, Injected);
-
-/// The state machine under a subject's rules.
-pub type Machine<P> = Letters<<P as Subject>::Store>;
-/// The node under a subject's rules.
-pub type Node<P> = dkv::raft::Node<Command, <P as Policies>::Rules>;
+/// What travels on a link.
+pub type Packet = dkv::replica::Packet<Command, Response>;

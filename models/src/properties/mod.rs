@@ -16,18 +16,9 @@ pub mod reference;
 pub mod witnesses;
 
 use std::fmt;
-use std::sync::Arc;
 
-use dkv::cluster::invariants::Ledger;
-use dkv::kv;
-use dkv::raft::invariants::{self, Invariant, Verdict, Violation, Vitals, ensure, state_machine_safety};
-use dkv::raft::{Configuration as Members, EntryId, NodeId, Payload, SnapshotMeta};
+use dkv::raft::invariants::Violation;
 
-use crate::cluster::local::Told;
-use crate::cluster::oracle;
-use crate::cluster::state::{Member, Standing, State, id_of, index_of};
-use crate::inputs::commands::{Command, Subject};
-use crate::properties::committed::Replay;
 use crate::properties::witnesses::Witness::{self, *};
 
 /// No handler panics and no assertion of the core fails.
@@ -109,113 +100,4 @@ impl From<Violation> for Broken {
     fn from(violation: Violation) -> Broken {
         Broken { property: violation.invariant.name(), detail: violation.detail }
     }
-}
-
-// --- judged at each step -----------------------------------------------------------------------------
-
-/// The ledger of a cluster that has just been founded, with its first leader.
-pub(crate) fn founding_ledger<P: Subject>(founding: &Members, founders: &[Member<P>]) -> Ledger<Command> {
-    let mut ledger = Ledger::new(founding);
-    let nodes = founders.iter().filter_map(|member| member.node());
-    for node in nodes.clone() {
-        let disks = |id: NodeId| founders.get(index_of(id)).map(|member| member.synced());
-        let verdict = ledger.observe_step(None, node, &[], nodes.clone(), disks);
-        assert_eq!(verdict, Ok(()), "a cluster is founded with nothing in it");
-    }
-    ledger
-}
-
-/// Judges one step of the member `id`, which stands among the members already, was like `before`, and in the
-/// middle like `midway` if it compacted what it had just committed. The ledger learns what was committed for the first
-/// time; that of the state is not looked at.
-pub(crate) fn judge_step<P: Subject>(
-    before: &Standing<P>,
-    midway: Option<&Member<P>>,
-    id: usize,
-    state: &State<P>,
-    told: &[Told],
-    ledger: &mut Ledger<Command>,
-    replay: &mut Replay<kv::Shipped>,
-) -> Result<(), Broken> {
-    let member = state.member(id);
-    let disks = |id: NodeId| Some(state.member(index_of(id)).synced());
-    let sworn = before.synced.hard_state;
-    let (node, mut vitals) = match (member.node(), before.vitals) {
-        (None, None) => return Ok(()),
-        // What a ledger remembers of crashes is forgotten: until a member starts again, it is on its disk.
-        (None, Some(_)) => {
-            let mut ghost = ledger.clone();
-            ghost.observe_crash(id_of(id), sworn, disks)?;
-            ghost.observe_restart(id_of(id), member.synced().hard_state)?;
-            return Ok(());
-        }
-        (Some(node), None) => {
-            let mut ghost = ledger.clone();
-            ghost.observe_crash(id_of(id), sworn, disks)?;
-            ghost.observe_restart(id_of(id), node.hard_state())?;
-            (node, Vitals { leads: None, ..Vitals::of(node) })
-        }
-        (Some(node), Some(vitals)) => (node, vitals),
-    };
-    // What two logs say of each other was judged when one of them last changed.
-    let is_log_same = is_same(before.log.as_ref(), member.standing.log.as_ref());
-    let peers = state.nodes().filter(|peer| peer.id() != node.id());
-    for peer in peers.clone() {
-        invariants::election_safety(node, peer)?;
-        if !is_log_same || node.commit_index() != vitals.commit {
-            state_machine_safety(node, peer)?;
-        }
-    }
-    if let Some(midway) = midway.and_then(Member::node) {
-        ledger.observe_step(Some(&vitals), midway, &[], peers.clone(), disks)?;
-        vitals = Vitals::of(midway);
-    }
-    // Log matching over all that the log holds, and not only over what this step appended.
-    let changed = (!is_log_same).then(|| node.log().entries()).into_iter().flatten();
-    let committed = ledger.last();
-    ledger.observe_step(Some(&vitals), node, changed, peers, disks)?;
-    if ledger.last() != committed || !is_same(Some(&before.synced), Some(&member.standing.synced)) {
-        ledger.outlives_crashes(disks)?;
-    }
-    // Since its log last changed others may have committed more.
-    snapshot_is_of_the_log(node.log().snapshot(), ledger, state)?;
-    oracle::judge_machine(
-        node.id(),
-        &before.machine,
-        member.executor.machine(),
-        ledger,
-        replay,
-        told,
-        state,
-    )?;
-    told.iter().try_for_each(|told| oracle::judge_answer(told, member, ledger, replay, state))?;
-    Ok(())
-}
-
-/// Whether a member kept its log: then [`Member::stand`] shares it.
-fn is_same<T>(before: Option<&Arc<T>>, now: Option<&Arc<T>>) -> bool {
-    before.zip(now).is_some_and(|(before, now)| Arc::ptr_eq(before, now))
-}
-
-/// A snapshot says of its members what the last entry up to there does that says anything.
-fn snapshot_is_of_the_log<P: Subject>(
-    snapshot: &SnapshotMeta,
-    ledger: &Ledger<Command>,
-    state: &State<P>,
-) -> Verdict {
-    let SnapshotMeta { last, configuration, .. } = snapshot;
-    if *last == EntryId::ZERO {
-        return Ok(()); // A member without a snapshot knows of nobody.
-    }
-    let covered = ledger.entries().take_while(|entry| entry.id.index <= last.index);
-    let configurations = covered.filter_map(|entry| match &entry.payload {
-        Payload::Configuration(configuration) => Some(configuration),
-        Payload::Noop | Payload::Command(_) => None,
-    });
-    let expected = configurations.last().cloned().unwrap_or_else(|| {
-        Arc::new(Members::of_voters((0..usize::from(state.configuration.founders)).map(id_of)))
-    });
-    ensure(*configuration == expected, Invariant::StateMachineSafety, || {
-        format!("a snapshot up to {last} is of {configuration}, and by the log it is of {expected}")
-    })
 }

@@ -12,8 +12,8 @@ use dkv::replica::Rules;
 
 use crate::actors::{Actors, Budgets};
 use crate::bugs::{self, Injected};
-use crate::checker::check::{Report, Verdict};
 use crate::checker::exhaust::watched;
+use crate::checker::report::{Report, Verdict};
 use crate::configurations::Set;
 use crate::refinement::spec::explore::Bounds;
 use crate::search::progress::Watch;

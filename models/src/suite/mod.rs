@@ -1,3 +1,77 @@
 //! Runs a set of configurations and auxiliary models in parallel.
 
 pub mod auxiliary;
+
+use std::num::NonZeroUsize;
+use std::sync::Mutex;
+
+use crate::bugs::{active, with_bug};
+use crate::checker::check::run;
+use crate::checker::report::Report;
+use crate::cluster::member::Subject;
+use crate::configurations::{Configuration, counts};
+use crate::direct::memo::Stepping;
+use crate::search::progress::Watch;
+use crate::suite::auxiliary::Layer;
+
+/// Which runs begin first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// So that all threads have something to do until the end.
+    LargestFirst,
+    /// So that what is broken shows soon, and in a world that is easy to read.
+    SmallestFirst,
+}
+
+/// A transition of a layer takes about as long as so many of a configuration.
+const LAYER_COST: usize = 20;
+
+/// Checks configurations and layers side by side, so many at a time. Each report is handed on
+/// as soon as it is there; they are returned in the order of the configurations, then of the layers. Of those that had not
+/// begun when somebody ended the runs there is none.
+#[must_use]
+pub fn check_all<P: Subject>(
+    configurations: &[Configuration],
+    layers: &[Layer],
+    order: Order,
+    states_max: Option<NonZeroUsize>,
+    threads: NonZeroUsize,
+    watch: &Watch,
+    on_report: impl Fn(&Report) + Sync,
+) -> Vec<Report> {
+    let (count, all) = (configurations.len(), configurations.len() + layers.len());
+    let mut runs: Vec<usize> = (0..all).collect();
+    runs.sort_by_key(|at| match at.checked_sub(count) {
+        Some(layer) => layers[layer].frozen.1 * LAYER_COST,
+        // With other bounds the order is much the same.
+        None => counts::reviewed(configurations[*at].name).map_or(0, |(_, transitions)| transitions),
+    });
+    if order == Order::LargestFirst {
+        runs.reverse();
+    }
+    let (left, reports) = (Mutex::new(runs.into_iter()), Mutex::new(Vec::new()));
+    let (bug, threads) = (active(), threads.get().min(all));
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| {
+                while !watch.is_stopped() {
+                    let next = left.lock().expect("nobody panics with it").next();
+                    let Some(at) = next else { return };
+                    let run = || match at.checked_sub(count) {
+                        Some(layer) => layers[layer].check(states_max, watch),
+                        None => run::<P>(&configurations[at], states_max, Stepping::Memoised, watch),
+                    };
+                    let mut report = with_bug(bug, run);
+                    if threads > 1 {
+                        report.bytes = None;
+                    }
+                    on_report(&report);
+                    reports.lock().expect("nobody panics with it").push((at, report));
+                }
+            });
+        }
+    });
+    let mut reports = reports.into_inner().expect("nobody panics with it");
+    reports.sort_by_key(|(at, _)| *at);
+    reports.into_iter().map(|(_, report)| report).collect()
+}

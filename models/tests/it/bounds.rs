@@ -3,7 +3,8 @@
 use std::num::NonZeroUsize;
 
 use dkv::cluster::Shipped;
-use dkv_models::checker::check::{Verdict, check};
+use dkv_models::checker::check::check;
+use dkv_models::checker::report::Verdict;
 use dkv_models::configurations::{all, named};
 use dkv_models::inputs::budgets::Budget;
 

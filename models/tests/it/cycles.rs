@@ -3,15 +3,15 @@
 use dkv::cluster::disk::FaithfulDisk;
 use dkv::cluster::links::FaithfulLinks;
 use dkv::cluster::{Policies, Shipped};
-use dkv::raft::Index;
-use dkv::{kv, raft, replica};
-use dkv_models::checker::check::{Verdict, check};
+use dkv::raft::{self, Index};
+use dkv::{kv, replica};
+use dkv_models::checker::check::check;
+use dkv_models::checker::report::Verdict;
 use dkv_models::checker::trace::End;
-use dkv_models::cluster::local::{self, Event, Outcome};
-use dkv_models::cluster::state::Member;
+use dkv_models::cluster::local;
+use dkv_models::cluster::member::{Event, Member, Outcome, Subject};
 use dkv_models::configurations::{Configuration, DiskSync, named};
 use dkv_models::inputs::budgets::Budget;
-use dkv_models::inputs::commands::Subject;
 use dkv_models::properties::CONVERGENCE;
 
 /// A leader never backs up to the first entry. Whoever lacks that refuses, and is sent the same again at once.

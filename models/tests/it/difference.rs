@@ -7,8 +7,8 @@ use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::checker::difference::{Difference, States};
 use dkv_models::checker::trace::End;
+use dkv_models::cluster::member::Subject;
 use dkv_models::configurations::{Configuration, named};
-use dkv_models::inputs::commands::Subject;
 use dkv_models::search::progress::Watch;
 
 fn elections() -> Configuration {

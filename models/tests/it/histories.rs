@@ -9,8 +9,8 @@ use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::checker::history::{History, Knowledge};
 use dkv_models::checker::simulate::Walks;
+use dkv_models::cluster::member::Subject;
 use dkv_models::configurations::named;
-use dkv_models::inputs::commands::Subject;
 
 /// How the judges' verdicts met.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -8,10 +8,11 @@ use std::panic::catch_unwind;
 use dkv::cluster::Shipped;
 use dkv::raft::{EntryId, Index, Term};
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::checker::check::{Report, Verdict, check_by};
+use dkv_models::checker::check::check_by;
+use dkv_models::checker::report::{Report, Verdict};
+use dkv_models::cluster::member::Subject;
 use dkv_models::configurations::named;
 use dkv_models::direct::memo::Stepping;
-use dkv_models::inputs::commands::Subject;
 use dkv_models::support::interned::{Shared, Table};
 
 /// Every kind of configuration, as small as there is one.

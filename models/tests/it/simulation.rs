@@ -9,8 +9,8 @@ use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::checker::simulate::{Bound, Report, Walks, simulate};
 use dkv_models::checker::trace::{End, Trace};
+use dkv_models::cluster::member::Subject;
 use dkv_models::configurations::{Configuration, Set, all, named};
-use dkv_models::inputs::commands::Subject;
 use dkv_models::search::progress::Watch;
 
 const SEED: u64 = 1;

@@ -8,9 +8,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};
-use dkv_models::checker::check::{Report, Verdict, check};
-use dkv_models::cluster::state::State;
-use dkv_models::cluster::symmetry::{SYMMETRY, orbit};
+use dkv_models::checker::check::check;
+use dkv_models::checker::report::{Report, Verdict};
+use dkv_models::cluster::state::{State, orbit};
+use dkv_models::cluster::symmetry::SYMMETRY;
 use dkv_models::configurations::{Configuration, named};
 use dkv_models::direct::memo::Stepping;
 use dkv_models::direct::model::Replication;

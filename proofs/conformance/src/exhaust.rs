@@ -18,9 +18,9 @@ use std::time::Instant;
 
 use dkv::cluster::Shipped;
 use dkv_models::bugs::{Injected, active};
+use dkv_models::cluster::member::Subject;
 use dkv_models::configurations::Configuration;
 use dkv_models::inputs::budgets::Budget;
-use dkv_models::inputs::commands::Subject;
 use dkv_models::search::progress::{Pace, Watch};
 use dkv_models::support::interned::content_hash;
 

@@ -12,14 +12,15 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use dkv::raft::{self, NodeId};
-use dkv_models::cluster::local::Event;
+use dkv_models::cluster::input::Given;
+use dkv_models::cluster::member::{Event, Subject};
 use dkv_models::cluster::state::State;
 use dkv_models::configurations::{Configuration, DiskSync, Set};
 use dkv_models::direct::memo::Stepping;
-use dkv_models::direct::steps::{Given, Steps};
+use dkv_models::direct::steps::Steps;
 use dkv_models::inputs::actions::Action;
 use dkv_models::inputs::budgets::Budget;
-use dkv_models::inputs::commands::{Command, Subject};
+use dkv_models::inputs::commands::Command;
 use dkv_models::properties::NO_PANIC;
 use dkv_models::support::guard::guarded;
 use dkv_models::support::interned::{Map, content_hash};

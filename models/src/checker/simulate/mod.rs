@@ -40,17 +40,18 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use walk::{Failure, Walker};
+
 use crate::bugs::{active, with_bug};
 use crate::checker::trace::Trace;
+use crate::cluster::member::Subject;
 use crate::configurations::Configuration;
 use crate::inputs::actions::Action;
-use crate::inputs::commands::Subject;
 use crate::properties::Broken;
 use crate::properties::witnesses::Witness;
 use crate::search::progress::{Watch, narrating, process_seconds, resident_bytes};
 pub use report::{Report, json, summary};
 pub use tally::Tally;
-use walk::{Failure, Walker};
 
 /// Walks that one thread makes before it asks for more.
 const BATCH: u64 = 64;

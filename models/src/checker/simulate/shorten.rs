@@ -5,12 +5,11 @@
 //! for which an exhausted configuration is searched breadth first ([`hunt`](crate::bug_search)).
 
 use super::walk::Failure;
+use crate::cluster::member::Subject;
 use crate::configurations::Configuration;
-use crate::direct::converge;
-use crate::direct::environment;
 use crate::direct::memo::{Memo, Stepping};
+use crate::direct::{converge, environment};
 use crate::inputs::actions::Action;
-use crate::inputs::commands::Subject;
 use crate::properties::Broken;
 
 /// Paths that are played to shorten one.

@@ -10,15 +10,16 @@ use dkv::cluster::random::Random;
 use super::tally::Tally;
 use crate::bugs::with_bug;
 use crate::cluster::links::Queue;
-use crate::cluster::state::{MEMBERS_MAX, State};
+use crate::cluster::member::Subject;
+use crate::cluster::state::State;
+use crate::cluster::topology::MEMBERS_MAX;
 use crate::configurations::{Configuration, Network, Set};
-use crate::direct::converge;
 use crate::direct::environment::{self, Outlook};
 use crate::direct::memo::{Memo, Stepping};
+use crate::direct::{converge, coverage};
 use crate::inputs::actions::Action;
-use crate::inputs::commands::Subject;
 use crate::properties::Broken;
-use crate::properties::witnesses::{Noted, Witness};
+use crate::properties::witnesses::Noted;
 use crate::support::interned::content_hash;
 
 /// A walk ends after so many steps, done or not. Budgets end it long before.
@@ -196,7 +197,8 @@ impl<P: Subject> Walker<P> {
         let mut memo = Memo::new(stepping);
         let founded = environment::found(&mut memo, configuration);
         let mut shown_by_states = Noted::default();
-        let in_states = configuration.shows.iter().filter(|witness| witness.in_state::<P>().is_some());
+        let in_states =
+            configuration.shows.iter().filter(|witness| coverage::predicate::<P>(**witness).is_some());
         in_states.for_each(|witness| shown_by_states.note(*witness));
         Walker {
             configuration,
@@ -294,7 +296,7 @@ impl<P: Subject> Walker<P> {
             if self.memo.noted.has(witness) {
                 continue;
             }
-            let Some(shows) = Witness::in_state::<P>(witness) else { continue };
+            let Some(shows) = coverage::predicate::<P>(witness) else { continue };
             let (is_shown, _) = with_bug(self.memo.bug(), || self.memo.ahead(|memo| shows(memo, state)));
             if is_shown {
                 self.memo.noted.note(witness);

@@ -6,7 +6,7 @@
 //! | what | depends on | remembered under |
 //! |---|---|---|
 //! | a member's [step](crate::cluster::local::run), what it sends and tells, the invariants over it alone | the member, the event, when its disk syncs | exactly these |
-//! | the verdict over the cluster, and the next *scene* | the scene: the ledger and the [standings](crate::cluster::state::Standing) of all; the *move*: who steps, its new standing, what it answers, whom it takes for the leader then; what clients were [promised](crate::cluster::promises) | a word for each of the three |
+//! | the verdict over the cluster, and the next *scene* | the scene: the ledger and the [standings](crate::cluster::member::Standing) of all; the *move*: who steps, its new standing, what it answers, whom it takes for the leader then; what clients were [promised](crate::cluster::promises) | a word for each of the three |
 //! | a queue with one more packet | the queue, the packet | exactly these |
 //!
 //! A member that moved and whose standing did not change, and who told nobody anything, needs no verdict:
@@ -28,6 +28,7 @@
 //! Left out: sharing between models, since a bug, a limit or a policy may differ; and forgetting.
 
 mod computed;
+mod followed;
 mod images;
 mod lookup;
 mod recalled;
@@ -39,21 +40,23 @@ use dkv::cluster::links::LinkRules;
 use dkv::kv;
 use dkv::raft::{Configuration as Members, NodeId};
 
+use self::followed::Followed;
 use self::lookup::Lookup;
 use self::recalled::{Known, Learned, StepKey, Tables, VerdictKey};
 use crate::bugs::{self, Bug, with_bug};
+use crate::cluster::input::Given;
+use crate::cluster::invariants::judge_step;
 use crate::cluster::links::{Link, LinkSet, Queue};
-use crate::cluster::local::{Event, Outcome, Told};
+use crate::cluster::member::{Event, Member, Outcome, Standing, Subject, Told};
 use crate::cluster::parts::{Owned, Parts, Row, Scene};
-use crate::cluster::state::{MEMBERS_MAX, Member, Packet, Standing, State, index_of, link_between};
+use crate::cluster::state::State;
 use crate::cluster::symmetry::{Renaming, Renamings, asymmetric};
+use crate::cluster::topology::{MEMBERS_MAX, index_of, link_between};
 use crate::configurations::{Configuration, DiskSync, Network};
-use crate::direct::converge::Followed;
-use crate::direct::steps::Given;
-use crate::inputs::commands::{Command, Subject};
+use crate::inputs::commands::{Command, Packet};
 use crate::properties::committed::Replay;
 use crate::properties::witnesses::Noted;
-use crate::properties::{Broken, NO_PANIC, judge_step};
+use crate::properties::{Broken, NO_PANIC};
 use crate::support::guard::guarded;
 use crate::support::interned::{Interned, Shared, Table, content_hash, placed_hash};
 

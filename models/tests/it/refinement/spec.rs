@@ -1,7 +1,7 @@
 //! The abstract cluster by itself: all of it within bounds, and what its guards refuse.
 
-use dkv_models::checker::check::Verdict;
 use dkv_models::checker::exhaust::exhaust;
+use dkv_models::checker::report::Verdict;
 use dkv_models::refinement::spec::explore::Bounds;
 use dkv_models::refinement::spec::{Action, Cluster, Electorate, Replica};
 

@@ -1,0 +1,68 @@
+//! `cargo model bugs`: searches for each injected bug.
+
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use dkv_models::bug_search::{self, Verdict, table};
+use dkv_models::bugs::Bug;
+use dkv_models::search::progress::Watch;
+
+use super::process::{prepare, refuse, say, stop_when_interrupted};
+
+/// Looks for bugs, and returns the exit status.
+pub(crate) fn search(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: NonZeroUsize) -> u8 {
+    if let Some(harmless) = bugs.iter().find(|bug| bug.killed_by().is_empty()) {
+        tell!(
+            "{harmless} breaks no promise of a member, so that there is nothing to look for: {}",
+            harmless.summary()
+        );
+        return 2;
+    }
+    if let Err(error) = prepare(save) {
+        return refuse(error);
+    }
+    let watch = Arc::new(Watch::default());
+    stop_when_interrupted(&watch);
+    let is_wanted = |bug: &Bug| bugs.contains(bug);
+    let bugs: Vec<Bug> = if bugs.is_empty() {
+        bug_search::quarry()
+    } else {
+        Bug::ALL.iter().copied().filter(is_wanted).collect()
+    };
+    if !json {
+        say(&table::head());
+    }
+    let start = Instant::now();
+    let (done, unsaved) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let verdicts = bug_search::hunt_all(
+        &bugs,
+        threads,
+        || watch.is_stopped(),
+        |bug, verdict| {
+            if !json {
+                say(&table::line(bug, verdict));
+            }
+            if let (Some(found), Some(folder)) = (verdict.found(), save)
+                && let Err(error) = table::save(found, folder)
+            {
+                tell!("{bug} is not kept: {error}");
+                unsaved.fetch_add(1, Ordering::Relaxed);
+            }
+            let done = 1 + done.fetch_add(1, Ordering::Relaxed);
+            tell!("tried {done} of {} bugs in {:.0} s", bugs.len(), start.elapsed().as_secs_f64());
+        },
+    );
+    let seconds = start.elapsed().as_secs_f64();
+    say(&if json { table::json(&verdicts, seconds).to_string() } else { table::summary(&verdicts, seconds) });
+    let is_any = |is: fn(&Verdict) -> bool| verdicts.iter().any(|(_, verdict)| is(verdict));
+    if unsaved.into_inner() > 0 || is_any(|verdict| matches!(verdict, Verdict::NotFound)) {
+        1
+    } else if is_any(|verdict| matches!(verdict, Verdict::Unknown)) {
+        3
+    } else {
+        0
+    }
+}

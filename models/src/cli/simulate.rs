@@ -1,0 +1,110 @@
+//! `cargo model simulate`: random walks through the direct model.
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use dkv::cluster::Shipped;
+use dkv_models::bugs::{Bug, Injected, with_bug};
+use dkv_models::checker::report::program;
+use dkv_models::checker::simulate::{self, Bound, simulate};
+use dkv_models::configurations::{self, Configuration, Set};
+use dkv_models::search::progress::Watch;
+
+use super::names;
+use super::process::{cores, prepare, refuse, say, stop_when_interrupted};
+
+/// Random walks.
+#[derive(Args)]
+pub(crate) struct Simulation {
+    /// These configurations, of any set; those for simulation if there are none.
+    #[arg(value_name = "CONFIG", value_parser = names::direct)]
+    configurations: Vec<&'static str>,
+    /// The same seed makes the same walks, on any number of threads.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// Steps in each configuration, and the rest of the last walks; up to ten times as many while something was not met that it
+    /// exists for.
+    #[arg(long, value_name = "COUNT", default_value_t = 5_000_000, value_parser = clap::value_parser!(u64).range(1..))]
+    steps: u64,
+    /// Seconds in each configuration, instead of steps.
+    #[arg(long, value_name = "COUNT", conflicts_with = "steps", value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: Option<u64>,
+    /// Plant this bug.
+    #[arg(long, value_name = "NAME", value_parser = names::bug)]
+    bug: Option<Bug>,
+    /// How many threads; as many as there are cores unless told.
+    #[arg(long, value_name = "COUNT", value_parser = names::threads)]
+    threads: Option<NonZeroUsize>,
+    /// Print one JSON object with the reports.
+    #[arg(long)]
+    json: bool,
+    /// Keep the path of a violation in this folder, for `replay`.
+    #[arg(long, value_name = "FOLDER")]
+    save: Option<PathBuf>,
+}
+
+impl Simulation {
+    fn configurations(&self) -> Vec<Configuration> {
+        let is_wanted = |configuration: &Configuration| match self.configurations.as_slice() {
+            [] => configuration.set == Set::Simulation,
+            names => names.contains(&configuration.name),
+        };
+        configurations::all().into_iter().filter(is_wanted).collect()
+    }
+
+    /// Walks through one configuration after the other, and returns the exit status.
+    pub(crate) fn run(&self) -> u8 {
+        if let Err(error) = prepare(self.save.as_deref()) {
+            return refuse(error);
+        }
+        let watch = Arc::new(Watch::default());
+        stop_when_interrupted(&watch);
+        let bound = self
+            .seconds
+            .map_or(Bound::Steps(self.steps), |seconds| Bound::Time(Duration::from_secs(seconds)));
+        let threads = self.threads.unwrap_or_else(cores);
+        if !self.json {
+            say(&simulate::Report::head());
+        }
+        let mut reports = Vec::new();
+        for configuration in self.configurations() {
+            if watch.is_stopped() {
+                break;
+            }
+            let report = match self.bug {
+                None => simulate::<Shipped>(&configuration, self.seed, bound, threads, &watch),
+                bug => {
+                    with_bug(bug, || simulate::<Injected>(&configuration, self.seed, bound, threads, &watch))
+                }
+            };
+            if !self.json {
+                say(&report.line());
+            }
+            match self.save.as_deref().map(|folder| report.save(folder)) {
+                None if report.violation.is_some() => {
+                    tell!("`--save FOLDER` keeps such a path for `replay`")
+                }
+                None | Some(Ok(None)) => {}
+                Some(Ok(Some(path))) => tell!("`{} replay {}` plays it", program(), path.display()),
+                Some(Err(error)) => tell!("the path is not kept: {error}"),
+            }
+            reports.push(report);
+        }
+        if self.json {
+            say(&simulate::json(&reports).to_string());
+        } else if reports.len() > 1 {
+            say(&simulate::summary(&reports));
+        }
+        let worst = |status| reports.iter().any(|report| report.status() == status);
+        if worst(1) {
+            1
+        } else if worst(3) || watch.is_stopped() {
+            3
+        } else {
+            0
+        }
+    }
+}

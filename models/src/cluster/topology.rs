@@ -1,0 +1,58 @@
+//! How members and the directed links between them are numbered.
+
+use dkv::raft::NodeId;
+
+/// The most members of a model.
+pub const MEMBERS_MAX: usize = 5;
+/// The directions between that many members.
+pub(crate) const LINKS_MAX: usize = MEMBERS_MAX * (MEMBERS_MAX - 1);
+
+/// The directions between so many members, in the order of their links. Every step asks for them.
+pub(crate) const DIRECTIONS: [[(u8, u8); LINKS_MAX]; MEMBERS_MAX + 1] = {
+    let (mut tables, mut count) = ([[(0, 0); LINKS_MAX]; MEMBERS_MAX + 1], 0);
+    while count <= MEMBERS_MAX {
+        let (mut link, mut pair) = (0, 0);
+        while pair < count * count {
+            let (from, to) = (pair / count, pair % count);
+            if from != to {
+                tables[count][link] = (from as u8, to as u8);
+                link += 1;
+            }
+            pair += 1;
+        }
+        count += 1;
+    }
+    tables
+};
+
+/// The links that lead to each of so many members, and those that leave it, a bit for each link.
+pub(crate) const AROUND: [[(u32, u32); MEMBERS_MAX]; MEMBERS_MAX + 1] = {
+    let (mut tables, mut count) = ([[(0, 0); MEMBERS_MAX]; MEMBERS_MAX + 1], 2);
+    while count <= MEMBERS_MAX {
+        let mut link = 0;
+        while link < count * (count - 1) {
+            let (from, to) = DIRECTIONS[count][link];
+            tables[count][to as usize].0 |= 1 << link;
+            tables[count][from as usize].1 |= 1 << link;
+            link += 1;
+        }
+        count += 1;
+    }
+    tables
+};
+
+/// The position of a direction among the links of so many members.
+#[inline]
+pub(crate) fn link_between(count: usize, from: usize, to: usize) -> usize {
+    from * (count - 1) + to - usize::from(to > from)
+}
+
+/// Members are numbered from 0 and sit at that position.
+pub(crate) fn index_of(id: NodeId) -> usize {
+    usize::try_from(id.0).expect("members are few")
+}
+
+/// The id of the member at a position.
+pub(crate) fn id_of(index: usize) -> NodeId {
+    NodeId(index as u64)
+}
