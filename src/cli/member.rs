@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
+use super::initial_cluster;
 use super::request::{leader_id, run};
-use super::serve;
 use crate::api::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
     MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
@@ -202,7 +202,7 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, String> {
 }
 
 async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<Vec<u8>, String> {
-    serve::check_name(name)?;
+    initial_cluster::check_name(name)?;
     let running = cluster.members().await?;
     if running.iter().any(|member| member.name == *name) {
         return Err(format!("there is a member named {name}: choose another name, or remove that one first"));

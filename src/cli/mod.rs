@@ -9,6 +9,7 @@ mod del;
 mod demo;
 mod doctor;
 mod get;
+mod initial_cluster;
 mod log;
 mod member;
 mod put;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::{FAILED, USAGE, fail, print, serve};
+use super::{FAILED, USAGE, fail, initial_cluster, print};
 use crate::node::damage::{Damage, Kind};
 use crate::node::disk::Directory;
 use crate::node::founding::{BEFORE, Founding, Remains, draw, finish, remains, replace, stranger};
@@ -60,7 +60,7 @@ impl From<io::Error> for Ended {
 
 fn recover(arguments: &Arguments) -> Result<(), Ended> {
     let Arguments { directory: path, name, initial_cluster_token, yes, .. } = arguments;
-    serve::check_name(name).map_err(|reason| Ended::Refused(USAGE, reason))?;
+    initial_cluster::check_name(name).map_err(|reason| Ended::Refused(USAGE, reason))?;
     // None is made where there is none, and nothing in one that is somebody else's.
     let found = Directory::look_at(path).map_err(|error| Ended::Refused(USAGE, error.to_string()))?;
     if let Some(name) = stranger(&found)? {
@@ -74,7 +74,7 @@ fn recover(arguments: &Arguments) -> Result<(), Ended> {
         None => format!("{:016x}", draw()?[0]),
     };
     let members = [(name.clone(), String::new())].into();
-    let identity = serve::identity(name, &members, &token).expect("it is the only one");
+    let identity = initial_cluster::identity(name, &members, &token).expect("it is the only one");
     if identity.cluster == remains.identity.cluster {
         let reason =
             "the new cluster would have the id of the one before: choose another --initial-cluster-token";
@@ -100,7 +100,7 @@ fn recover(arguments: &Arguments) -> Result<(), Ended> {
     disk.make_directory(BEFORE).map_err(taken)?;
     let founding = Founding {
         identity,
-        members: serve::ids(&members),
+        members: initial_cluster::ids(&members),
         state: &remains.state,
         drawn: draw()?,
         segment_bytes: SEGMENT_BYTES,

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tonic::Streaming;
 
 use super::request::run as run_request;
-use super::{FAILED, USAGE, fail, print, serve};
+use super::{FAILED, USAGE, fail, initial_cluster, print};
 use crate::api::messages::{SnapshotResponse, StatusRequest, StatusResponse};
 use crate::client::{Endpoints, Reachable, TIMEOUT, ask, stream};
 use crate::kv::{EngineError, KeyRange, View};
@@ -204,11 +204,11 @@ fn beginning_with(identity: Identity, state: &SharedEngine) -> Result<Identity, 
 fn restore(arguments: &Restore) -> Result<String, (u8, String)> {
     let Restore { file, name, initial_cluster, initial_cluster_token: token, data_dir } = arguments;
     let usage = |reason| (USAGE, reason);
-    let alone = serve::alone(name, None);
+    let alone = initial_cluster::alone(name, None);
     let initial_cluster = if initial_cluster.is_empty() { &alone } else { initial_cluster };
     let speak_tls = initial_cluster.iter().any(|member| member.contains("=https://"));
-    let members = serve::members(initial_cluster, speak_tls, true).map_err(usage)?;
-    let identity = serve::identity(name, &members, token).map_err(usage)?;
+    let members = initial_cluster::members(initial_cluster, speak_tls, true).map_err(usage)?;
+    let identity = initial_cluster::identity(name, &members, token).map_err(usage)?;
     let Backup { cluster, state, .. } = open(file).map_err(|reason| (FAILED, reason))?;
     if identity.cluster == cluster {
         let reason = "the file is of a cluster with these members and this token, and members of the two could mix: choose \
@@ -240,7 +240,7 @@ fn restore(arguments: &Restore) -> Result<String, (u8, String)> {
     }
     let founding = Founding {
         identity,
-        members: serve::ids(&members),
+        members: initial_cluster::ids(&members),
         state: &state,
         drawn,
         segment_bytes: SEGMENT_BYTES,
