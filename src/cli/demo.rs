@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use serde_json::json;
+use serde::Serialize;
 
 use super::{FAILED, fail, sha256};
 use crate::cluster::{Cluster, Member, Outcome};
@@ -15,6 +15,7 @@ use crate::codec::to_bytes;
 use crate::kv::{Command, Op, Put, Store};
 use crate::raft::{Bytes, NodeId, RequestId};
 use crate::replica::{Failure, StateMachine};
+use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -239,20 +240,39 @@ impl Screen {
             .iter()
             .filter_map(|(id, member)| {
                 let node = member.replica()?.node();
-                Some(json!({
-                    "node": id.0,
-                    "role": node.role().to_string(),
-                    "term": node.term().0,
-                    "last": node.log().last().index.0,
-                    "commit": node.commit_index().0,
-                    "applied": node.applied_index().0,
-                    "sha256": hash(member),
-                    "partitioned": cluster.is_partitioned(*id),
-                }))
+                Some(MemberJson {
+                    node: id.0,
+                    role: node.role().to_string(),
+                    term: node.term().0,
+                    last: node.log().last().index.0,
+                    commit: node.commit_index().0,
+                    applied: node.applied_index().0,
+                    sha256: hash(member),
+                    partitioned: cluster.is_partitioned(*id),
+                })
             })
             .collect();
-        format!("{}\n", json!({ "caption": caption, "members": members }))
+        json::line(&FrameJson { caption, members })
     }
+}
+
+/// One line of the `--json` output.
+#[derive(Serialize)]
+struct FrameJson<'a> {
+    caption: &'a str,
+    members: Vec<MemberJson>,
+}
+
+#[derive(Serialize)]
+struct MemberJson {
+    node: u64,
+    role: String,
+    term: u64,
+    last: u64,
+    commit: u64,
+    applied: u64,
+    sha256: String,
+    partitioned: bool,
 }
 
 /// Whom a member can still reach; nothing if that is everybody.

@@ -7,6 +7,7 @@ pub(crate) mod campaign;
 pub(crate) mod certificates;
 pub(crate) mod doctor;
 pub(crate) mod inspect;
+pub(crate) mod json;
 mod proxy;
 pub(crate) mod torture;
 pub(crate) mod up;

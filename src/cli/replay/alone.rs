@@ -1,25 +1,46 @@
 //! One member's recording, compared step by step.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::{Arguments, clock, guarded, source};
+use super::{Arguments, Panic, clock, guarded, source};
 use crate::cli::{FAILED, fail};
 use crate::raft::{Bytes, Durable, Raft};
-use crate::recording::format::{End, Recording, Source, Start};
+use crate::recording::format::{End, Recording, Source, Start, Unreadable};
 use crate::recording::replay::{Difference, Replay, Story, describe};
 
-/// How a replay ended before the recording did.
+/// Why a replay ended before the recording did.
+#[derive(Debug, thiserror::Error)]
 enum Stopped {
-    /// A step came out differently.
+    #[error(transparent)]
     Differs(Box<Difference>),
-    /// The replica panicked at this step, with this message.
-    Panicked(u64, String),
-    /// The recording cannot be read on, or the output not be written.
-    Unreadable(String),
+    #[error("step {0} makes the replica panic: {1}")]
+    Panicked(u64, #[source] Panic),
+    #[error(transparent)]
+    Unreadable(Unreadable),
+    #[error("cannot write the output: {0}")]
+    Output(#[source] io::Error),
+}
+
+#[derive(Serialize)]
+struct OutcomeJson<'a> {
+    member: String,
+    program: &'a str,
+    started_us: u64,
+    last_us: u64,
+    steps: u64,
+    equal: bool,
+    first_term: Option<u64>,
+    last_term: Option<u64>,
+    campaigns: Option<u64>,
+    elections_won: Option<u64>,
+    commit: Option<u64>,
+    end: Option<String>,
+    stopped: Option<String>,
 }
 
 /// What a replay came to.
@@ -33,13 +54,14 @@ struct Outcome {
 }
 
 pub(super) fn run(arguments: &Arguments, file: &Path) -> ExitCode {
-    let opened = source(file).and_then(|source| Recording::open(source).map_err(|error| error.to_string()));
-    let (start, disk, recording) = match opened {
-        Ok(opened) => opened,
-        Err(error) => return fail(FAILED, &format_args!("{}: {error}", file.display())),
+    let failed = |error: &dyn Display| fail(FAILED, &format_args!("{}: {error}", file.display()));
+    let (start, disk, recording) = match source(file).map(Recording::open) {
+        Ok(Ok(opened)) => opened,
+        Ok(Err(error)) => return failed(&error),
+        Err(error) => return failed(&error),
     };
     let outcome = replay(arguments, start, &disk, recording);
-    arguments.tell(outcome.end.is_ok(), outcome.text(), || outcome.json())
+    arguments.report(outcome.end.is_ok(), outcome.text(), &outcome.json())
 }
 
 fn replay(
@@ -62,7 +84,7 @@ fn replay(
         let step = match recording.step() {
             Ok(Some(step)) => step,
             Ok(None) => break Ok(recording.end().unwrap_or(End::Torn { rest_bytes: 0 })),
-            Err(error) => break Err(Stopped::Unreadable(error.to_string())),
+            Err(error) => break Err(Stopped::Unreadable(error)),
         };
         let number = outcome.steps + 1;
         let line = arguments.shows(number).then(|| (clock(step.time_us), describe(&step.input)));
@@ -71,7 +93,7 @@ fn replay(
         if let Some((time, event)) = line {
             let node = if stepped.is_ok() { replay.replica().node().to_string() } else { "panics".into() };
             if let Err(error) = writeln!(out, "{number:>8} {time} {event:<28} {node}") {
-                break Err(Stopped::Unreadable(format!("cannot write the output: {error}")));
+                break Err(Stopped::Output(error));
             }
         }
         match stepped {
@@ -110,32 +132,22 @@ impl Outcome {
         text
     }
 
-    fn json(&self) -> Value {
+    fn json(&self) -> OutcomeJson<'_> {
         let Outcome { start, story, steps, last_us, end } = self;
-        json!({
-            "member": format!("{:x}", start.member),
-            "program": start.program,
-            "started_us": start.started_us,
-            "last_us": last_us,
-            "steps": steps,
-            "equal": end.is_ok(),
-            "first_term": story.map(|story| story.first_term.0),
-            "last_term": story.map(|story| story.last_term.0),
-            "campaigns": story.map(|story| story.campaigns),
-            "elections_won": story.map(|story| story.elections_won),
-            "commit": story.map(|story| story.commit.0),
-            "end": end.as_ref().ok().map(ToString::to_string),
-            "stopped": end.as_ref().err().map(ToString::to_string),
-        })
-    }
-}
-
-impl std::fmt::Display for Stopped {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Stopped::Differs(difference) => difference.fmt(f),
-            Stopped::Panicked(step, message) => write!(f, "step {step} makes the replica panic: {message}"),
-            Stopped::Unreadable(reason) => f.write_str(reason),
+        OutcomeJson {
+            member: format!("{:x}", start.member),
+            program: &start.program,
+            started_us: start.started_us,
+            last_us: *last_us,
+            steps: *steps,
+            equal: end.is_ok(),
+            first_term: story.map(|story| story.first_term.0),
+            last_term: story.map(|story| story.last_term.0),
+            campaigns: story.map(|story| story.campaigns),
+            elections_won: story.map(|story| story.elections_won),
+            commit: story.map(|story| story.commit.0),
+            end: end.as_ref().ok().map(ToString::to_string),
+            stopped: end.as_ref().err().map(ToString::to_string),
         }
     }
 }

@@ -8,16 +8,17 @@ mod together;
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{BufReader, Read};
+use std::io::{self, BufReader, Read};
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
-use serde_json::Value;
+use serde::Serialize;
 
 use super::{FAILED, print};
 use crate::recording::format::Source;
+use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -45,9 +46,9 @@ impl Arguments {
         is_asked && self.from.is_none_or(|from| from <= step) && self.to.is_none_or(|to| step <= to)
     }
 
-    /// Prints what a replay came to.
-    fn tell(&self, holds: bool, text: impl Display, json: impl FnOnce() -> Value) -> ExitCode {
-        match print(&if self.json { format!("{}\n", json()) } else { text.to_string() }) {
+    /// Prints the result of a replay, and returns the exit status.
+    fn report(&self, holds: bool, text: impl Display, object: &impl Serialize) -> ExitCode {
+        match print(&if self.json { json::line(object) } else { text.to_string() }) {
             Err(status) => status,
             Ok(()) if holds => ExitCode::SUCCESS,
             Ok(()) => ExitCode::from(FAILED),
@@ -65,8 +66,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 }
 
 /// Reads a file as a recording.
-fn source(path: &Path) -> Result<impl Source, String> {
-    let mut file = BufReader::new(File::open(path).map_err(|error| error.to_string())?);
+fn source(path: &Path) -> io::Result<impl Source> {
+    let mut file = BufReader::new(File::open(path)?);
     Ok(move |count: usize, into: &mut Vec<u8>| {
         // What is not there takes no memory, whatever the file claims.
         let read = file.by_ref().take(count as u64).read_to_end(into);
@@ -74,11 +75,18 @@ fn source(path: &Path) -> Result<impl Source, String> {
     })
 }
 
-/// Does something that may panic, as a replica does that finds itself wrong.
-fn guarded<T>(body: impl FnOnce() -> T) -> Result<T, String> {
+/// The message of a caught panic.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Panic(String);
+
+/// Catches a panic of `body`. A replica panics when one of its assertions fails.
+fn guarded<T>(body: impl FnOnce() -> T) -> Result<T, Panic> {
     catch_unwind(AssertUnwindSafe(body)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
-        text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
+        Panic(
+            text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default(),
+        )
     })
 }
 

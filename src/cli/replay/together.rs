@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{Arguments, clock, guarded, source};
 use crate::cli::{FAILED, fail};
@@ -35,8 +35,36 @@ struct Outcome {
     wrong: Option<String>,
 }
 
+#[derive(Serialize)]
+struct OutcomeJson<'a> {
+    steps: u64,
+    judged_together: u64,
+    together_until: u64,
+    first_us: Option<u64>,
+    last_us: u64,
+    leaders: Vec<LeaderJson>,
+    commit: u64,
+    restarts: u64,
+    unseen_messages: u64,
+    left_out: Vec<LeftOutJson>,
+    holds: bool,
+    wrong: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct LeaderJson {
+    term: u64,
+    member: String,
+}
+
+#[derive(Serialize)]
+struct LeftOutJson {
+    member: String,
+    steps: usize,
+}
+
 pub(super) fn run(arguments: &Arguments, files: &[PathBuf]) -> ExitCode {
-    let open = |file: usize| source(&files[file]);
+    let open = |file: usize| source(&files[file]).map_err(|error| error.to_string());
     let broken = |Broken { file, reason }| fail(FAILED, &format_args!("{}: {reason}", files[file].display()));
     // Whoever panicked then panics now; the recording by itself says where.
     let plan = match guarded(|| Plan::of(files.len(), open)) {
@@ -47,7 +75,7 @@ pub(super) fn run(arguments: &Arguments, files: &[PathBuf]) -> ExitCode {
         }
     };
     match replay(arguments, &plan, Reels::new(&plan, open)) {
-        Ok(outcome) => arguments.tell(outcome.wrong.is_none(), outcome.text(), || outcome.json()),
+        Ok(outcome) => arguments.report(outcome.wrong.is_none(), outcome.text(), &outcome.json()),
         Err(error) => broken(error),
     }
 }
@@ -147,23 +175,24 @@ impl Outcome {
         text
     }
 
-    fn json(&self) -> Value {
+    fn json(&self) -> OutcomeJson<'_> {
         let leaders =
-            self.leaders.iter().map(|(term, id)| json!({ "term": term.0, "member": format!("{id:x}") }));
-        let left = self.left.iter().map(|(id, count)| json!({ "member": format!("{id:x}"), "steps": count }));
-        json!({
-            "steps": self.happened,
-            "judged_together": self.judged_together,
-            "together_until": self.together_until,
-            "first_us": self.first_us,
-            "last_us": self.last_us,
-            "leaders": leaders.collect::<Vec<_>>(),
-            "commit": self.commit.0,
-            "restarts": self.restarts,
-            "unseen_messages": self.unseen,
-            "left_out": left.collect::<Vec<_>>(),
-            "holds": self.wrong.is_none(),
-            "wrong": self.wrong,
-        })
+            self.leaders.iter().map(|(term, id)| LeaderJson { term: term.0, member: format!("{id:x}") });
+        let left =
+            self.left.iter().map(|(id, count)| LeftOutJson { member: format!("{id:x}"), steps: *count });
+        OutcomeJson {
+            steps: self.happened,
+            judged_together: self.judged_together,
+            together_until: self.together_until,
+            first_us: self.first_us,
+            last_us: self.last_us,
+            leaders: leaders.collect(),
+            commit: self.commit.0,
+            restarts: self.restarts,
+            unseen_messages: self.unseen,
+            left_out: left.collect(),
+            holds: self.wrong.is_none(),
+            wrong: self.wrong.as_deref(),
+        }
     }
 }

@@ -2,13 +2,14 @@
 
 use std::process::ExitCode;
 
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::{FAILED, fail, print};
 use crate::tools::campaign::format::grouped;
 use crate::tools::campaign::interrupt;
-use crate::tools::campaign::progress::{Progress, Standing};
+use crate::tools::campaign::progress::{Progress, ProgressReport};
 use crate::tools::campaign::wal::Tally;
+use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -27,16 +28,26 @@ pub(super) struct Arguments {
     json: bool,
 }
 
+#[derive(Serialize)]
+struct TotalsJson<'a> {
+    seeds: u64,
+    batches: u64,
+    recoveries: u64,
+    torn: u64,
+    interrupted: bool,
+    failure: Option<&'a str>,
+}
+
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let Arguments { seed: first, seeds, steps, json } = *arguments;
     interrupt::watch();
     let mut progress = Progress::new(seeds.saturating_mul(steps), !json);
     let (mut tally, mut failure) = (Tally::default(), None);
     for seed in (0..seeds).map(|place| first.wrapping_add(place)) {
-        if interrupt::is_wanted() {
+        if interrupt::is_requested() {
             break;
         }
-        match tally.add(seed, steps, interrupt::is_wanted) {
+        match tally.add(seed, steps, interrupt::is_requested) {
             Ok(true) => {}
             Ok(false) => break,
             Err(reason) => {
@@ -45,7 +56,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             }
         }
         let worked = tally.seeds * steps;
-        progress.show(&Standing {
+        progress.show(&ProgressReport {
             seeds: tally.seeds,
             seeds_wanted: seeds,
             steps: worked,
@@ -54,20 +65,18 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         });
     }
     progress.finish();
-    let is_interrupted = interrupt::is_wanted();
+    let is_interrupted = interrupt::is_requested();
     let Tally { seeds, batches, recoveries, torn } = tally;
     let printed = if json {
-        print(&format!(
-            "{}\n",
-            json!({
-                "seeds": seeds,
-                "batches": batches,
-                "recoveries": recoveries,
-                "torn": torn,
-                "interrupted": is_interrupted,
-                "failure": failure,
-            })
-        ))
+        let failure = failure.as_deref();
+        print(&json::line(&TotalsJson {
+            seeds,
+            batches,
+            recoveries,
+            torn,
+            interrupted: is_interrupted,
+            failure,
+        }))
     } else {
         let [seeds, batches, recoveries, torn] = [seeds, batches, recoveries, torn].map(grouped);
         let interrupted = if is_interrupted { "interrupted: " } else { "" };

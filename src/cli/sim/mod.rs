@@ -12,8 +12,9 @@ use self::replay::Replay;
 use super::{FAILED, USAGE, fail, print};
 use crate::cluster::Shipped;
 use crate::sim::BriefSessions;
+use crate::tools::campaign::scenario_file::{NoScenario, write_scenario};
 use crate::tools::campaign::summary::{self, Finding};
-use crate::tools::campaign::{Campaign, interrupt, scenario_file};
+use crate::tools::campaign::{Campaign, interrupt};
 
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -62,14 +63,18 @@ enum Command {
     Bench(bench::Arguments),
 }
 
-/// A seed as people write it.
-pub(super) fn seed(text: &str) -> Result<u64, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("a seed is a number from 0 to {}, decimal or 0x…", u64::MAX)]
+pub(super) struct InvalidSeed;
+
+/// Parses a decimal or hexadecimal seed.
+pub(super) fn seed(text: &str) -> Result<u64, InvalidSeed> {
     let hexadecimal = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"));
     let (digits, radix) = hexadecimal.map_or((text, 10), |digits| (digits, 16));
     // The parser of the standard library would take a sign too.
     match u64::from_str_radix(digits, radix) {
         Ok(seed) if !digits.starts_with('+') => Ok(seed),
-        _ => Err(format!("a seed is a number from 0 to {}, decimal or 0x…", u64::MAX)),
+        _ => Err(InvalidSeed),
     }
 }
 
@@ -117,19 +122,14 @@ fn search(arguments: &Arguments) -> ExitCode {
         .failures
         .iter()
         .map(|(seed, failure)| {
-            let scenario = match interrupt::is_wanted() {
-                true => Err("interrupted".into()),
-                false => {
-                    let written = scenario_file::write_scenario::<Shipped, BriefSessions>(
-                        *seed, steps, failure, out, !json,
-                    );
-                    written.map_err(|reason| reason.to_string())
-                }
+            let scenario = match interrupt::is_requested() {
+                true => Err(NoScenario::Interrupted),
+                false => write_scenario::<Shipped, BriefSessions>(*seed, steps, failure, out, !json),
             };
             Finding { seed: *seed, steps, failure: failure.clone(), scenario }
         })
         .collect();
-    let is_interrupted = interrupt::is_wanted();
+    let is_interrupted = interrupt::is_requested();
     let mut output = if json {
         summary::json(&campaign, &total, &findings, is_interrupted)
     } else {

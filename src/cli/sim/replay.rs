@@ -58,7 +58,7 @@ impl Replay {
         // Members start before the first step.
         output.push_str(&indented(&trial.take_lines().1));
         let mut is_more = true;
-        while is_more && trial.steps() < until && !interrupt::is_wanted() {
+        while is_more && trial.steps() < until && !interrupt::is_requested() {
             // One by one, so that what a step led to stands under it.
             let slice = if self.with_trace { 1 } else { SLICE_STEPS.min(until - trial.steps()) };
             is_more = trial.advance(slice);
@@ -76,7 +76,7 @@ impl Replay {
         output.push_str(&self.ending(&trial));
         print(&output)?;
         match trial.failure() {
-            _ if interrupt::is_wanted() => Ok(ExitCode::from(interrupt::STATUS)),
+            _ if interrupt::is_requested() => Ok(ExitCode::from(interrupt::STATUS)),
             None => Ok(ExitCode::SUCCESS),
             Some(failure) => Ok(fail(FAILED, &format_args!("seed {}: {failure}", self.seed))),
         }
@@ -97,7 +97,7 @@ impl Replay {
             let rules = self.with_coverage.then(Outcomes::take);
             let mut total = Total { rules, ..Total::default() };
             total.add_report(&report);
-            text.push_str(&summary::deeds(&total));
+            text.push_str(&summary::activity(&total));
             text.push_str(&format!("{:<13} {:016x}\n", "trace hash", report.trace_hash));
             if self.with_coverage {
                 text.push_str(&total.seen().tables());

@@ -1,17 +1,19 @@
-//! `dkv sim bench`: how fast worlds run on one thread with every check on, and whether a long one stays
-//! small.
+//! `dkv sim bench`: measures the simulation's speed on one thread with all checks on, and the memory of a long
+//! run.
 //!
-//! The work is fixed: the same seeds and steps in every repetition, so that two builds can be compared.
+//! Every repetition runs the same seeds and steps, so that two builds can be compared.
 
 use std::fmt::{Display, Write as _};
 use std::fs;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::format::grouped;
 use super::stopwatch::{self, Stopwatch};
 use super::trial::{SLICE_STEPS, Trial};
+use crate::sim::world::Failure;
+use crate::tools::json;
 
 /// The seed of the long run, which begins with five members.
 const LONG_SEED: u64 = 8;
@@ -20,7 +22,7 @@ const SHORT_STEPS: u64 = 2000;
 const SAMPLES: u64 = 10;
 
 /// What the process holds, where the system tells.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 struct Memory {
     resident_kb: u64,
     /// The most that it ever held.
@@ -55,9 +57,9 @@ impl Rates {
         (at(0), at(self.0.len() / 2), at(self.0.len().saturating_sub(1)))
     }
 
-    fn json(&self) -> Value {
+    fn json(&self) -> RatesJson {
         let (min, median, max) = self.bounds();
-        json!({ "min": min, "median": median, "max": max })
+        RatesJson { min, median, max }
     }
 }
 
@@ -69,18 +71,59 @@ impl Display for Rates {
     }
 }
 
-/// A run that is measured must not fail.
-type Measured<T> = Result<T, String>;
+/// A measured run failed.
+#[derive(Debug, thiserror::Error)]
+#[error("seed {seed} of {steps} steps failed: {source}")]
+pub(crate) struct RunFailed {
+    seed: u64,
+    steps: u64,
+    source: Failure,
+}
+
+#[derive(Serialize)]
+struct BenchJson {
+    clock: &'static str,
+    repetitions: u64,
+    short: ShortRunsJson,
+    long: LongRunJson,
+}
+
+#[derive(Serialize)]
+struct ShortRunsJson {
+    seeds: u64,
+    steps_per_seed: u64,
+    steps: u64,
+    steps_per_second_per_core: RatesJson,
+}
+
+#[derive(Serialize)]
+struct LongRunJson {
+    seed: u64,
+    steps_wanted: u64,
+    steps: u64,
+    steps_per_second_per_core: RatesJson,
+    memory_before: Option<Memory>,
+    samples: Vec<Sample>,
+}
+
+#[derive(Serialize)]
+struct RatesJson {
+    min: u64,
+    median: u64,
+    max: u64,
+}
 
 /// The long run after some of its steps.
+#[derive(Serialize)]
 struct Sample {
     step: u64,
     /// Since the sample before.
+    #[serde(rename = "steps_per_second_per_core")]
     steps_per_second: u64,
     memory: Option<Memory>,
 }
 
-pub(crate) fn measure(steps: u64, seeds: u64, repetitions: u64, json: bool) -> Measured<String> {
+pub(crate) fn measure(steps: u64, seeds: u64, repetitions: u64, json: bool) -> Result<String, RunFailed> {
     // The long run comes first, before anything else has made the process large.
     let before = Memory::now();
     let mut samples: Vec<Sample> = Vec::new();
@@ -89,7 +132,7 @@ pub(crate) fn measure(steps: u64, seeds: u64, repetitions: u64, json: bool) -> M
     for repetition in 0..repetitions {
         let stopwatch = Stopwatch::start();
         let mut last = (0, Duration::ZERO);
-        long_steps = one(LONG_SEED, steps, steps.div_ceil(SAMPLES), |step| {
+        long_steps = run_seed(LONG_SEED, steps, steps.div_ceil(SAMPLES), |step| {
             if repetition == 0 {
                 let worked = stopwatch.worked();
                 let steps_per_second = rate(step - last.0, worked.saturating_sub(last.1));
@@ -105,38 +148,27 @@ pub(crate) fn measure(steps: u64, seeds: u64, repetitions: u64, json: bool) -> M
         let stopwatch = Stopwatch::start();
         short_steps = 0;
         for seed in 0..seeds {
-            short_steps += one(seed, SHORT_STEPS, SLICE_STEPS, |_| {})?;
+            short_steps += run_seed(seed, SHORT_STEPS, SLICE_STEPS, |_| {})?;
         }
         short_rates.push(rate(short_steps, stopwatch.worked()));
     }
     let (long, short) = (Rates::of(long_rates), Rates::of(short_rates));
     if json {
-        let during = samples.iter().map(|sample| {
-            json!({
-                "step": sample.step,
-                "steps_per_second_per_core": sample.steps_per_second,
-                "memory": sample.memory.map(memory_json),
-            })
-        });
-        let object = json!({
-            "clock": stopwatch::clock(),
-            "repetitions": repetitions,
-            "short": {
-                "seeds": seeds,
-                "steps_per_seed": SHORT_STEPS,
-                "steps": short_steps,
-                "steps_per_second_per_core": short.json(),
-            },
-            "long": {
-                "seed": LONG_SEED,
-                "steps_wanted": steps,
-                "steps": long_steps,
-                "steps_per_second_per_core": long.json(),
-                "memory_before": before.map(memory_json),
-                "samples": during.collect::<Vec<_>>(),
-            },
-        });
-        return Ok(format!("{object}\n"));
+        let short = ShortRunsJson {
+            seeds,
+            steps_per_seed: SHORT_STEPS,
+            steps: short_steps,
+            steps_per_second_per_core: short.json(),
+        };
+        let long = LongRunJson {
+            seed: LONG_SEED,
+            steps_wanted: steps,
+            steps: long_steps,
+            steps_per_second_per_core: long.json(),
+            memory_before: before,
+            samples,
+        };
+        return Ok(json::line(&BenchJson { clock: stopwatch::clock(), repetitions, short, long }));
     }
     let mut text = String::new();
     let clock = stopwatch::clock();
@@ -158,25 +190,21 @@ pub(crate) fn measure(steps: u64, seeds: u64, repetitions: u64, json: bool) -> M
     Ok(text)
 }
 
-fn memory_json(memory: Memory) -> Value {
-    json!({ "resident_kb": memory.resident_kb, "peak_kb": memory.peak_kb })
-}
-
 fn rate(steps: u64, worked: Duration) -> u64 {
     (steps as f64 / worked.as_secs_f64().max(1e-6)) as u64
 }
 
 /// Runs one seed to its end, and says after each slice how far it is. Returns how many steps it took.
-fn one(seed: u64, steps: u64, slice: u64, mut look: impl FnMut(u64)) -> Measured<u64> {
+fn run_seed(seed: u64, steps: u64, slice: u64, mut on_slice: impl FnMut(u64)) -> Result<u64, RunFailed> {
     let mut trial: Trial = Trial::new(seed, steps);
     // The last slice takes the last calm in.
     while trial.advance(slice) && trial.steps() + slice / 2 < steps {
-        look(trial.steps());
+        on_slice(trial.steps());
     }
     while trial.advance(SLICE_STEPS) {}
-    look(trial.steps());
+    on_slice(trial.steps());
     match trial.failure() {
-        Some(failure) => Err(format!("seed {seed} of {steps} steps failed: {failure}")),
+        Some(source) => Err(RunFailed { seed, steps, source }),
         None => Ok(trial.steps()),
     }
 }

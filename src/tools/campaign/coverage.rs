@@ -1,12 +1,12 @@
-//! What worlds brought about, as tables and as JSON, and what of it is missing.
+//! The coverage counters of a campaign, as tables and as JSON.
 //!
-//! Counters are for whoever wonders whether a simulation that found nothing has looked. So nothing is left
-//! out for being zero: what was never seen is listed by name, and what cannot be seen stands there with the
-//! reason.
+//! They show whether a simulation that found no failure exercised the code. Zero counts are therefore never
+//! omitted: events that did not occur are listed by name, and impossible ones with the reason.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use serde_json::{Map, Value, json};
+use serde::Serialize;
 
 use super::format::grouped;
 use super::observed::{self, Count, Outcomes};
@@ -14,13 +14,27 @@ use crate::sim::coverage::{Coverage, ROLES};
 
 /// Everything that was counted.
 #[derive(Clone, Copy)]
-pub(crate) struct Seen<'a> {
+pub(crate) struct CoverageReport<'a> {
     pub(crate) coverage: &'a Coverage,
     /// Nothing if rules were not counted.
     pub(crate) rules: Option<&'a Outcomes>,
 }
 
-impl Seen<'_> {
+/// Counts by rule or message kind, and then by case.
+type NestedCounts = BTreeMap<&'static str, BTreeMap<&'static str, u64>>;
+
+#[derive(Serialize)]
+pub(super) struct CoverageJson {
+    faults: BTreeMap<String, u64>,
+    shapes: BTreeMap<String, u64>,
+    taken: NestedCounts,
+    forwards: u64,
+    rules: Option<NestedCounts>,
+    /// The reason for each impossible event.
+    cannot_happen: BTreeMap<String, &'static str>,
+}
+
+impl CoverageReport<'_> {
     fn faults(&self) -> impl Iterator<Item = (String, u64)> {
         self.coverage.faults().map(|(fault, n)| (format!("{fault:?}"), n))
     }
@@ -50,18 +64,18 @@ impl Seen<'_> {
         self.pairs().filter(Count::is_contradiction).map(|count| count.to_string()).collect()
     }
 
-    pub(crate) fn json(&self) -> Value {
-        let number = |(name, n): (String, u64)| (name, Value::from(n));
-        json!({
-            "faults": self.faults().map(number).collect::<Map<_, _>>(),
-            "shapes": self.shapes().map(number).collect::<Map<_, _>>(),
-            "taken": nested(observed::taken(self.coverage)),
-            "forwards": self.coverage.forwards(),
-            "rules": self.rules.map(|rules| nested(rules.counts())),
-            "cannot_happen": self.pairs()
-                .filter_map(|count| Some((count.to_string(), count.impossible?.into())))
-                .collect::<Map<_, _>>(),
-        })
+    pub(super) fn json(&self) -> CoverageJson {
+        CoverageJson {
+            faults: self.faults().collect(),
+            shapes: self.shapes().collect(),
+            taken: nested(observed::taken(self.coverage)),
+            forwards: self.coverage.forwards(),
+            rules: self.rules.map(|rules| nested(rules.counts())),
+            cannot_happen: self
+                .pairs()
+                .filter_map(|count| Some((count.to_string(), count.impossible?)))
+                .collect(),
+        }
     }
 
     pub(crate) fn tables(&self) -> String {
@@ -109,12 +123,10 @@ impl Seen<'_> {
     }
 }
 
-/// Counts by what they are of, then by case.
-fn nested(counts: impl Iterator<Item = Count>) -> Map<String, Value> {
-    let mut nested = Map::new();
+fn nested(counts: impl Iterator<Item = Count>) -> NestedCounts {
+    let mut nested = NestedCounts::new();
     for count in counts {
-        let cases = nested.entry(count.of).or_insert_with(|| Value::Object(Map::new()));
-        cases[count.case] = count.n.into();
+        nested.entry(count.of).or_default().insert(count.case, count.n);
     }
     nested
 }

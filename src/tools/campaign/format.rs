@@ -1,4 +1,4 @@
-//! How numbers, durations and actions read.
+//! Formats numbers, durations and simulation actions for display.
 
 use crate::cluster::links::Link;
 use crate::raft::Bytes;

@@ -1,5 +1,5 @@
-//! Ctrl-C while worlds run: the first asks them to come to an end and show what they have, the second
-//! ends the process at once.
+//! Handles Ctrl-C during a campaign. The first one stops the runs and prints the summary. The second one exits
+//! at once.
 
 use std::process;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// What shells give a command that an interrupt ended: 128 and the number of the signal.
 pub(crate) const STATUS: u8 = 130;
 
-static IS_WANTED: AtomicBool = AtomicBool::new(false);
+static IS_REQUESTED: AtomicBool = AtomicBool::new(false);
 
 /// From here on an interrupt is only noted. Where that is not possible, it ends the process as ever.
 pub(crate) fn watch() {
     let noted = ctrlc::set_handler(|| {
-        if IS_WANTED.swap(true, Ordering::Relaxed) {
+        if IS_REQUESTED.swap(true, Ordering::Relaxed) {
             process::exit(i32::from(STATUS));
         }
     });
@@ -22,6 +22,6 @@ pub(crate) fn watch() {
 }
 
 /// Whether somebody wants an end.
-pub(crate) fn is_wanted() -> bool {
-    IS_WANTED.load(Ordering::Relaxed)
+pub(crate) fn is_requested() -> bool {
+    IS_REQUESTED.load(Ordering::Relaxed)
 }

@@ -1,8 +1,7 @@
-//! Many seeds on many threads, added up in the order of the seeds.
+//! Runs many seeds on many threads, and sums their reports in seed order.
 //!
-//! Whichever thread is done first, a report counts only when those of all earlier seeds did. So the sum,
-//! and the place where too many failures end it, depend on the arguments and never on the number of
-//! threads or their luck.
+//! A report is added only after those of all earlier seeds. The totals, and the seed at which too many failures
+//! end the campaign, therefore depend on the arguments alone and not on thread scheduling.
 
 pub(crate) mod bench;
 mod coverage;
@@ -23,9 +22,9 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use self::coverage::Seen;
+use self::coverage::CoverageReport;
 use self::observed::{Observed, Outcomes};
-use self::progress::{Progress, Standing};
+use self::progress::{Progress, ProgressReport};
 use self::stopwatch::Stopwatch;
 use self::trial::{SLICE_STEPS, Trial};
 use crate::cluster::Policies;
@@ -38,7 +37,7 @@ use crate::sim::world::{Failure, StoreOf, Work};
 pub(crate) const FAILURES_MAX: usize = 10;
 
 /// How often progress is looked at while no seed is done.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What is to be run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +80,7 @@ pub(crate) struct Total {
 }
 
 /// What became of one seed.
-struct Ending {
+struct SeedResult {
     /// How many seeds are before it.
     place: u64,
     report: Option<Report>,
@@ -92,8 +91,8 @@ struct Ending {
 }
 
 impl Total {
-    fn add(&mut self, seed: u64, ending: Ending) {
-        let Ending { report, rules, failure, is_complete, busy, .. } = ending;
+    fn add(&mut self, seed: u64, ending: SeedResult) {
+        let SeedResult { report, rules, failure, is_complete, busy, .. } = ending;
         self.seeds += u64::from(is_complete);
         self.seeds_in_part += u64::from(!is_complete);
         self.busy += busy;
@@ -125,8 +124,8 @@ impl Total {
     }
 
     /// What was counted.
-    pub(crate) fn seen(&self) -> Seen<'_> {
-        Seen { coverage: &self.coverage, rules: self.rules.as_ref() }
+    pub(crate) fn seen(&self) -> CoverageReport<'_> {
+        CoverageReport { coverage: &self.coverage, rules: self.rules.as_ref() }
     }
 
     /// Steps in a second of one core.
@@ -146,7 +145,7 @@ struct Shared {
 
 impl Shared {
     fn is_ending(&self) -> bool {
-        self.is_over.load(Ordering::Relaxed) || interrupt::is_wanted()
+        self.is_over.load(Ordering::Relaxed) || interrupt::is_requested()
     }
 }
 
@@ -193,10 +192,10 @@ impl Campaign {
                 }
             }
             drop(sender);
-            let mut ahead: BTreeMap<u64, Ending> = BTreeMap::new();
+            let mut ahead: BTreeMap<u64, SeedResult> = BTreeMap::new();
             let mut done: u64 = 0;
             loop {
-                match endings.recv_timeout(LOOK_EVERY) {
+                match endings.recv_timeout(PROGRESS_INTERVAL) {
                     Ok(ending) => {
                         done += u64::from(ending.is_complete);
                         ahead.insert(ending.place, ending);
@@ -208,7 +207,7 @@ impl Campaign {
                 if total.is_cut_short {
                     shared.is_over.store(true, Ordering::Relaxed);
                 }
-                progress.show(&Standing {
+                progress.show(&ProgressReport {
                     seeds: done,
                     seeds_wanted: self.seeds,
                     steps: shared.steps.load(Ordering::Relaxed),
@@ -232,7 +231,12 @@ impl Campaign {
     }
 
     /// Adds the endings that no earlier seed is missing for, until there are too many failures.
-    fn add_those_in_order(&self, total: &mut Total, ahead: &mut BTreeMap<u64, Ending>, progress: &Progress) {
+    fn add_those_in_order(
+        &self,
+        total: &mut Total,
+        ahead: &mut BTreeMap<u64, SeedResult>,
+        progress: &Progress,
+    ) {
         while !total.is_cut_short
             && ahead.first_key_value().is_some_and(|(place, next)| *place == total.seeds && next.is_complete)
             && let Some((place, ending)) = ahead.pop_first()
@@ -246,7 +250,7 @@ impl Campaign {
     }
 
     /// What each thread does: one seed after the other, as long as there are any.
-    fn work<P: Policies, K: kv::Rules>(&self, shared: &Shared, endings: &Sender<Ending>)
+    fn work<P: Policies, K: kv::Rules>(&self, shared: &Shared, endings: &Sender<SeedResult>)
     where
         StoreOf<K>: Default,
     {
@@ -264,7 +268,7 @@ impl Campaign {
         }
     }
 
-    fn try_seed<P: Policies, K: kv::Rules>(&self, place: u64, shared: &Shared) -> Ending
+    fn try_seed<P: Policies, K: kv::Rules>(&self, place: u64, shared: &Shared) -> SeedResult
     where
         StoreOf<K>: Default,
     {
@@ -286,7 +290,7 @@ impl Campaign {
             }
         };
         let (report, failure) = (trial.report(), trial.failure());
-        Ending { place, report, rules: Outcomes::take(), failure, is_complete, busy: Duration::ZERO }
+        SeedResult { place, report, rules: Outcomes::take(), failure, is_complete, busy: Duration::ZERO }
     }
 }
 

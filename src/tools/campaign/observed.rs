@@ -1,15 +1,13 @@
-//! The rules that ship, counted: how often each of them was asked, and with which outcome.
+//! Counts the calls and the outcomes of each production rule.
 //!
-//! A rule that a simulation never asks is not tested by it, and neither is one that it only ever asks what
-//! everybody would answer alike. [`Observed`] answers every question as what ships does and notes the
-//! outcome in this thread: no and yes of a predicate, and of a rule that computes something the cases in
-//! which it computes differently. A rule that always says the same is told apart by what it was asked.
+//! A simulation tests a rule only if it reaches each of the rule's outcomes. [`Observed`] answers like the
+//! production rules, and counts the outcome in a thread-local table: true and false for a predicate, and the
+//! distinct cases for a rule that computes a value. A rule with a constant answer is counted by its arguments.
 //!
-//! Outcomes and messages that a correct cluster cannot bring about are listed with the reason, so that
-//! whatever else is missing is a gap of the simulation. A list that is wrong is found out too: what it
-//! excludes must not be counted either.
+//! Outcomes and messages that a correct cluster cannot produce are listed with the reason, so any other missing
+//! one is a gap in the simulation. The list is checked too: an event that it excludes must have a count of zero.
 //!
-//! Left out: combinations of outcomes, and the rules of the judges themselves, who do not run under these.
+//! Left out: combinations of outcomes, and the rules of the checkers, which do not use [`Observed`].
 
 use std::borrow::Cow;
 use std::cell::Cell;

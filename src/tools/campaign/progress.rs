@@ -1,5 +1,4 @@
-//! How far it is, on standard error: a bar for a person who watches, and otherwise a line from time to
-//! time. Shrinking has an end of its own and shows a bar alone.
+//! Progress on standard error: a bar on a terminal, and otherwise a periodic line. Shrinking shows only a bar.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
@@ -13,7 +12,7 @@ use super::format::grouped;
 const LINE_EVERY: Duration = Duration::from_secs(10);
 
 /// How far a campaign is.
-pub(crate) struct Standing {
+pub(crate) struct ProgressReport {
     /// Seeds that are done.
     pub(crate) seeds: u64,
     pub(crate) seeds_wanted: u64,
@@ -24,9 +23,9 @@ pub(crate) struct Standing {
     pub(crate) failures: usize,
 }
 
-impl Display for Standing {
+impl Display for ProgressReport {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        let Standing { seeds, seeds_wanted, failures, .. } = self;
+        let ProgressReport { seeds, seeds_wanted, failures, .. } = self;
         write!(f, "{} of {} seeds, {failures} failed", grouped(*seeds), grouped(*seeds_wanted))
     }
 }
@@ -53,12 +52,12 @@ impl Progress {
         Progress { since: now, shown: now, bar }
     }
 
-    pub(crate) fn show(&mut self, standing: &Standing) {
-        let rate = standing.steps as f64 / self.since.elapsed().as_secs_f64().max(0.001);
-        let message = || format!("{standing}, {} steps/s", grouped(rate as u64));
+    pub(crate) fn show(&mut self, report: &ProgressReport) {
+        let rate = report.steps as f64 / self.since.elapsed().as_secs_f64().max(0.001);
+        let message = || format!("{report}, {} steps/s", grouped(rate as u64));
         if let Some(bar) = &self.bar {
             bar.set_message(message());
-            bar.set_position(standing.worked);
+            bar.set_position(report.worked);
         } else if self.shown.elapsed() >= LINE_EVERY {
             self.shown = Instant::now();
             eprintln!("dkv: {}", message());

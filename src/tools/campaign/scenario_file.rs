@@ -1,17 +1,14 @@
-//! What is kept of a failure: the shortest run that still shows it, as a scenario file that `dkv scenario`
-//! plays.
+//! Shrinks a failing run, and writes it as a scenario file for `dkv scenario`.
 //!
-//! The run is done once more and its actions are kept, then shrunk, then written as a script. All of that
-//! has a limit of time: somebody waits for it. What was reached until then is written, if it is short enough
-//! to be a scenario.
+//! The run is repeated to record its actions. The actions are shrunk and then written as a script. Shrinking
+//! has a time limit; the shortest run found by then is written if it fits in a scenario.
 //!
-//! Few replays of a long run fit into that time, and a run that lacks one of its rounds seldom fails as before: who
-//! leads, which members there are and what is in their logs comes from all rounds. So the same promise is first looked for
-//! in short worlds of the seeds that follow. Only if it holds in all of them the long run itself is shrunk.
+//! A long run shrinks badly: few replays fit in the time limit, and dropping a round changes the leader, the
+//! members and their logs for all later rounds. So short runs of the following seeds are searched for the same
+//! failure first. The long run is shrunk only if none of them fails.
 //!
-//! Left out: failures that a replay does not show, such as those that need more memory than one world has.
+//! Left out: failures that a replay does not reproduce, such as running out of memory.
 
-use std::fmt;
 use std::fs;
 use std::io;
 use std::ops::ControlFlow;
@@ -21,9 +18,9 @@ use std::time::{Duration, Instant};
 use super::format::grouped;
 use super::interrupt;
 use super::progress::Shrinking;
-use super::trial::{NO_PANIC, SLICE_STEPS, Trial, catch};
+use super::trial::{NO_PANIC, Panic, SLICE_STEPS, Trial, catch};
 use crate::cluster::Policies;
-use crate::cluster::scenario::Scenario;
+use crate::cluster::scenario::{ParseError, Scenario};
 use crate::kv;
 use crate::sim::plan::Plan;
 use crate::sim::replay::{replay, reproduce};
@@ -43,42 +40,32 @@ const LONG_STEPS: u64 = 20_000;
 /// each of so many steps,
 const SHORT_STEPS: u64 = 2_000;
 /// for at most so long.
-const LOOKING_MAX: Duration = Duration::from_secs(60);
+const SEARCH_MAX: Duration = Duration::from_secs(60);
 
 /// No more replays than that, however fast they are.
 const TRIES_MAX: u32 = 60_000;
 
 /// The file of a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Written {
+pub(crate) struct ScenarioFile {
     pub(crate) path: PathBuf,
     pub(crate) lines: usize,
 }
 
-/// Why there is no scenario file.
-#[derive(Debug)]
-pub(crate) enum NotWritten {
-    /// Nobody waits for it any more.
+/// Why a failure has no scenario file.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoScenario {
+    #[error("interrupted")]
     Interrupted,
-    /// The actions of the run do not fail when they are replayed.
+    #[error("its actions alone do not fail")]
     NotReproduced,
-    /// So many actions are left, and the language takes no more, for this reason.
-    TooLong(usize, String),
-    /// The file could not be written.
-    Io(PathBuf, io::Error),
-}
-
-impl fmt::Display for NotWritten {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            NotWritten::Interrupted => f.write_str("interrupted"),
-            NotWritten::NotReproduced => f.write_str("its actions alone do not fail"),
-            NotWritten::TooLong(actions, reason) => {
-                write!(f, "shrunk to {} actions, which are no scenario: {reason}", grouped(*actions as u64))
-            }
-            NotWritten::Io(path, error) => write!(f, "cannot write {}: {error}", path.display()),
-        }
-    }
+    #[error("shrunk to {} actions, but writing their script panicked: {source}", grouped(*.actions as u64))]
+    ScriptPanicked { actions: usize, source: Panic },
+    /// The script exceeds a limit of the scenario language.
+    #[error("shrunk to {} actions, which do not form a valid scenario: {source}", grouped(*.actions as u64))]
+    InvalidScript { actions: usize, source: ParseError },
+    #[error("cannot write {}: {}", .0.display(), .1)]
+    Io(PathBuf, #[source] io::Error),
 }
 
 /// Shrinks the failing run of a seed and writes it into the directory `out` as `seed-SEED.scn`.
@@ -88,15 +75,15 @@ pub(crate) fn write_scenario<P: Policies, K: kv::Rules>(
     failure: &Failure,
     out: &Path,
     may_draw: bool,
-) -> Result<Written, NotWritten>
+) -> Result<ScenarioFile, NoScenario>
 where
     StoreOf<K>: Default,
 {
     let script = shortest_script::<P, K>(seed, steps, failure, may_draw)?;
     let path = out.join(format!("seed-{seed}.scn"));
     match fs::write(&path, &script) {
-        Ok(()) => Ok(Written { path, lines: script.lines().count() }),
-        Err(error) => Err(NotWritten::Io(path, error)),
+        Ok(()) => Ok(ScenarioFile { path, lines: script.lines().count() }),
+        Err(error) => Err(NoScenario::Io(path, error)),
     }
 }
 
@@ -106,12 +93,12 @@ fn shortest_script<P: Policies, K: kv::Rules>(
     steps: u64,
     failure: &Failure,
     may_draw: bool,
-) -> Result<String, NotWritten>
+) -> Result<String, NoScenario>
 where
     StoreOf<K>: Default,
 {
     if failure.step > LONG_STEPS
-        && let Some((seed, failure)) = short_world::<P, K>(seed, failure.name)
+        && let Some((seed, failure)) = short_run::<P, K>(seed, failure.name)
         && let Ok(script) = shrunk_script::<P, K>(seed, SHORT_STEPS, &failure, may_draw)
     {
         return Ok(script);
@@ -120,12 +107,12 @@ where
 }
 
 /// The next seed whose short world breaks the same promise.
-fn short_world<P: Policies, K: kv::Rules>(seed: u64, name: &str) -> Option<(u64, Failure)>
+fn short_run<P: Policies, K: kv::Rules>(seed: u64, name: &str) -> Option<(u64, Failure)>
 where
     StoreOf<K>: Default,
 {
     let begun = Instant::now();
-    let may_go_on = |_: &u64| !interrupt::is_wanted() && begun.elapsed() < LOOKING_MAX;
+    let may_go_on = |_: &u64| !interrupt::is_requested() && begun.elapsed() < SEARCH_MAX;
     let seeds = (1..).map(|more| seed.wrapping_add(more)).take_while(may_go_on);
     let mut failures = seeds.filter_map(|seed| {
         let mut trial = Trial::<P, K>::new(seed, SHORT_STEPS);
@@ -140,16 +127,16 @@ fn shrunk_script<P: Policies, K: kv::Rules>(
     steps: u64,
     failure: &Failure,
     may_draw: bool,
-) -> Result<String, NotWritten>
+) -> Result<String, NoScenario>
 where
     StoreOf<K>: Default,
 {
     let begun = Instant::now();
     let mut trial = Trial::<P, K>::remembered(seed, steps);
-    while !interrupt::is_wanted() && trial.advance(SLICE_STEPS) {}
+    while !interrupt::is_requested() && trial.advance(SLICE_STEPS) {}
     let (mut rounds, calm) = trial.take_rounds();
     let Some(plan) = trial.run().map(|run| run.plan().clone()) else {
-        return Err(NotWritten::NotReproduced);
+        return Err(NoScenario::NotReproduced);
     };
     let before = rounds.iter().map(Vec::len).sum();
     let limit = SHRINKING_MAX.min(SHRINKING + begun.elapsed() * SHRINKING_RUNS);
@@ -157,7 +144,7 @@ where
     let progress = Shrinking::new(seed, before, may_draw);
     let (mut tries, mut shortest) = (0, before);
     let mut fails = |plan: &Plan, steps: &[Step]| {
-        if interrupt::is_wanted() || begun.elapsed() > limit {
+        if interrupt::is_requested() || begun.elapsed() > limit {
             return ControlFlow::Break(());
         }
         let mut kept = Vec::new();
@@ -180,9 +167,9 @@ where
     progress.finish();
     let Shrunk { plan, actions, .. } = shrunk;
     let Some(actions) = actions else {
-        return Err(match interrupt::is_wanted() {
-            true => NotWritten::Interrupted,
-            false => NotWritten::NotReproduced,
+        return Err(match interrupt::is_requested() {
+            true => NoScenario::Interrupted,
+            false => NoScenario::NotReproduced,
         });
     };
     // Where a calm or a panic shows it, the failure is the one that was found first.
@@ -194,10 +181,10 @@ where
         catch(|| scenario.run_under::<P>(false)).is_ok_and(|report| report.failure.is_some())
     };
     let text = catch(|| script::<P, K>(&plan, &actions, failure, seed, fails));
-    let text = text.map_err(|reason| NotWritten::TooLong(actions.len(), reason))?;
+    let text = text.map_err(|source| NoScenario::ScriptPanicked { actions: actions.len(), source })?;
     match Scenario::parse(&text) {
         Ok(_) => Ok(text),
-        Err(error) => Err(NotWritten::TooLong(actions.len(), error.to_string())),
+        Err(source) => Err(NoScenario::InvalidScript { actions: actions.len(), source }),
     }
 }
 
@@ -271,7 +258,7 @@ mod tests {
     const STEPS: u64 = 1500;
 
     /// The first seed that fails so, and the scenario that is written of it.
-    fn shortest<P: Policies>(name: &str) -> (u64, Scenario, Written) {
+    fn shortest<P: Policies>(name: &str) -> (u64, Scenario, ScenarioFile) {
         let mut failures = (0..).filter_map(|seed| {
             let mut trial = Trial::<P>::new(seed, STEPS);
             while trial.advance(SLICE_STEPS) {}
@@ -304,7 +291,7 @@ mod tests {
     fn a_panic_leaves_a_scenario_that_panics() {
         let (_, scenario, _) = shortest::<Afraid>(NO_PANIC);
         let panic = catch(|| scenario.run_under::<Afraid>(false)).expect_err("the bug shows");
-        assert!(panic.contains("four is too many"), "{panic}");
+        assert!(panic.to_string().contains("four is too many"), "{panic}");
     }
 
     #[test]

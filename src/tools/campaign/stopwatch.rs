@@ -1,5 +1,5 @@
-//! How long a thread worked. On a machine that others use too, a clock on the wall measures them; where
-//! the system tells how long it let a thread run, that is what counts.
+//! Measures a thread's CPU time, so that other load on the machine does not distort a result. It falls back to
+//! wall time where the system does not report CPU time.
 
 use std::fs;
 use std::time::{Duration, Instant};

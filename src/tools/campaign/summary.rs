@@ -1,24 +1,76 @@
-//! What a campaign shows when it is over: lines and tables for a person, or one JSON object.
+//! The summary of a campaign, as text or as one JSON object.
 
 use std::fmt::{Display, Write as _};
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
+use super::coverage::CoverageJson;
 use super::format::{duration, grouped};
-use super::scenario_file::Written;
+use super::scenario_file::{NoScenario, ScenarioFile};
 use super::stopwatch;
 use super::{Campaign, Total};
 use crate::sim::world::Failure;
 use crate::sim::{CALM_MS_MAX, CALM_STEPS_MAX};
+use crate::tools::json;
 
-/// A failure with everything that somebody needs to look into it.
+/// A failure, with the means to reproduce it.
 pub(crate) struct Finding {
     pub(crate) seed: u64,
-    /// Of the run, for the replay.
+    /// The length of the run, which a replay must repeat.
     pub(crate) steps: u64,
     pub(crate) failure: Failure,
     /// The scenario file, or why there is none.
-    pub(crate) scenario: Result<Written, String>,
+    pub(crate) scenario: Result<ScenarioFile, NoScenario>,
+}
+
+#[derive(Serialize)]
+struct SummaryJson<'a> {
+    first_seed: u64,
+    seeds_wanted: u64,
+    steps_per_seed: u64,
+    seeds: u64,
+    seeds_in_part: u64,
+    interrupted: bool,
+    cut_short_by_failures: bool,
+    steps: u64,
+    virtual_time_ms: u64,
+    rounds: u64,
+    committed: u64,
+    terms: u64,
+    operations: u64,
+    answered: u64,
+    reads: u64,
+    undecided: u64,
+    longest_calm_ms: u64,
+    calm_ms_max: u64,
+    longest_calm_steps: u64,
+    calm_steps_max: u64,
+    trace_hash: String,
+    coverage: CoverageJson,
+    never_seen: Vec<String>,
+    seen_though_impossible: Vec<String>,
+    failures: Vec<FindingJson<'a>>,
+    speed: SpeedJson,
+}
+
+#[derive(Serialize)]
+struct SpeedJson {
+    threads: u64,
+    clock: &'static str,
+    elapsed_ms: u64,
+    steps_per_second_per_core: u64,
+}
+
+#[derive(Serialize)]
+struct FindingJson<'a> {
+    seed: u64,
+    step: u64,
+    name: &'a str,
+    detail: &'a str,
+    replay: String,
+    scenario: Option<String>,
+    scenario_lines: Option<usize>,
+    no_scenario_because: Option<String>,
 }
 
 impl Finding {
@@ -27,68 +79,65 @@ impl Finding {
         format!("{} --until {} --trace", replay(self.seed, self.steps), self.failure.step)
     }
 
-    fn json(&self) -> Value {
+    fn json(&self) -> FindingJson<'_> {
         let written = self.scenario.as_ref().ok();
-        json!({
-            "seed": self.seed,
-            "step": self.failure.step,
-            "name": self.failure.name,
-            "detail": self.failure.detail,
-            "replay": self.replay(),
-            "scenario": written.map(|written| written.path.display().to_string()),
-            "scenario_lines": written.map(|written| written.lines),
-            "no_scenario_because": self.scenario.as_ref().err(),
-        })
+        FindingJson {
+            seed: self.seed,
+            step: self.failure.step,
+            name: self.failure.name,
+            detail: &self.failure.detail,
+            replay: self.replay(),
+            scenario: written.map(|written| written.path.display().to_string()),
+            scenario_lines: written.map(|written| written.lines),
+            no_scenario_because: self.scenario.as_ref().err().map(ToString::to_string),
+        }
     }
 }
 
-/// The command that runs a seed again. Storms get their length from the number of steps, so it is part of
-/// what is replayed.
+/// The command that replays a seed. It includes the number of steps, which sets the length of fault phases.
 pub(crate) fn replay(seed: u64, steps: u64) -> String {
     format!("dkv sim --replay {seed} --steps {steps}")
 }
 
-/// The whole of it as one object. Everything that differs between two runs of the same arguments is in
-/// `speed`.
+/// The summary as JSON. Only `speed` differs between two campaigns with the same arguments.
 pub(crate) fn json(campaign: &Campaign, total: &Total, findings: &[Finding], is_interrupted: bool) -> String {
     let seen = total.seen();
-    let object = json!({
-        "first_seed": campaign.first_seed,
-        "seeds_wanted": campaign.seeds,
-        "steps_per_seed": campaign.steps,
-        "seeds": total.seeds,
-        "seeds_in_part": total.seeds_in_part,
-        "interrupted": is_interrupted,
-        "cut_short_by_failures": total.is_cut_short,
-        "steps": total.steps,
-        "virtual_time_ms": total.time_ms,
-        "rounds": total.rounds,
-        "committed": total.committed,
-        "terms": total.terms,
-        "operations": total.work.operations,
-        "answered": total.work.answered,
-        "reads": total.work.reads,
-        "undecided": total.work.undecided,
-        "longest_calm_ms": total.longest_calm_ms,
-        "calm_ms_max": CALM_MS_MAX,
-        "longest_calm_steps": total.longest_calm_steps,
-        "calm_steps_max": CALM_STEPS_MAX,
-        "trace_hash": format!("{:016x}", total.trace_hash),
-        "coverage": seen.json(),
-        "never_seen": seen.never(),
-        "seen_though_impossible": seen.contradictions(),
-        "failures": findings.iter().map(Finding::json).collect::<Vec<_>>(),
-        "speed": {
-            "threads": campaign.threads,
-            "clock": stopwatch::clock(),
-            "elapsed_ms": total.elapsed.as_millis() as u64,
-            "steps_per_second_per_core": total.steps_per_second(),
+    json::line(&SummaryJson {
+        first_seed: campaign.first_seed,
+        seeds_wanted: campaign.seeds,
+        steps_per_seed: campaign.steps,
+        seeds: total.seeds,
+        seeds_in_part: total.seeds_in_part,
+        interrupted: is_interrupted,
+        cut_short_by_failures: total.is_cut_short,
+        steps: total.steps,
+        virtual_time_ms: total.time_ms,
+        rounds: total.rounds,
+        committed: total.committed,
+        terms: total.terms,
+        operations: total.work.operations,
+        answered: total.work.answered,
+        reads: total.work.reads,
+        undecided: total.work.undecided,
+        longest_calm_ms: total.longest_calm_ms,
+        calm_ms_max: CALM_MS_MAX,
+        longest_calm_steps: total.longest_calm_steps,
+        calm_steps_max: CALM_STEPS_MAX,
+        trace_hash: format!("{:016x}", total.trace_hash),
+        coverage: seen.json(),
+        never_seen: seen.never(),
+        seen_though_impossible: seen.contradictions(),
+        failures: findings.iter().map(Finding::json).collect(),
+        speed: SpeedJson {
+            threads: campaign.threads,
+            clock: stopwatch::clock(),
+            elapsed_ms: total.elapsed.as_millis() as u64,
+            steps_per_second_per_core: total.steps_per_second(),
         },
-    });
-    format!("{object}\n")
+    })
 }
 
-/// The whole of it for a person.
+/// The summary as text.
 pub(crate) fn text(campaign: &Campaign, total: &Total, findings: &[Finding], is_interrupted: bool) -> String {
     let mut text = String::new();
     let last_seed = campaign.first_seed.wrapping_add(campaign.seeds - 1);
@@ -111,7 +160,7 @@ pub(crate) fn text(campaign: &Campaign, total: &Total, findings: &[Finding], is_
     let threads = if campaign.threads == 1 { "thread" } else { "threads" };
     let took = format!("{} {threads}, {:.1} s", campaign.threads, total.elapsed.as_secs_f64());
     line(&mut text, "speed", format!("{rate} steps/s and core, {took}"));
-    text.push_str(&deeds(total));
+    text.push_str(&activity(total));
     line(&mut text, "never seen", named(&total.seen().never()));
     let contradictions = total.seen().contradictions();
     if !contradictions.is_empty() {
@@ -129,15 +178,17 @@ pub(crate) fn text(campaign: &Campaign, total: &Total, findings: &[Finding], is_
         let _ = writeln!(text, "  {}", failure.detail);
         let _ = writeln!(text, "  replay    {}", finding.replay());
         let _ = match &finding.scenario {
-            Ok(Written { path, lines }) => writeln!(text, "  scenario  {} ({lines} lines)", path.display()),
+            Ok(ScenarioFile { path, lines }) => {
+                writeln!(text, "  scenario  {} ({lines} lines)", path.display())
+            }
             Err(reason) => writeln!(text, "  scenario  none: {reason}"),
         };
     }
     text
 }
 
-/// What worlds did, in the lines of a summary.
-pub(crate) fn deeds(total: &Total) -> String {
+/// The lines that count what the runs did.
+pub(crate) fn activity(total: &Total) -> String {
     let mut text = String::new();
     line(&mut text, "virtual time", duration(total.time_ms));
     line(&mut text, "rounds", format!("{} (a storm, then rest)", grouped(total.rounds)));
@@ -165,6 +216,8 @@ fn named(names: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn found() -> (Campaign, Total, Vec<Finding>) {
@@ -172,7 +225,7 @@ mod tests {
         let failure = Failure { name: "liveness", detail: "nobody \"leads\"".into(), step: 12_345 };
         let total =
             Total { seeds: 3, is_cut_short: true, failures: vec![(9, failure.clone())], ..Total::default() };
-        let scenario = Ok(Written { path: "runs/seed-9.scn".into(), lines: 12 });
+        let scenario = Ok(ScenarioFile { path: "runs/seed-9.scn".into(), lines: 12 });
         let finding = Finding { seed: 9, steps: 900, failure, scenario };
         (campaign, total, vec![finding])
     }
@@ -191,7 +244,7 @@ mod tests {
     fn a_failure_is_an_object_too() {
         let (campaign, total, mut findings) = found();
         let parse = |findings: &[Finding]| -> Value {
-            serde_json::from_str(&json(&campaign, &total, findings, true)).expect("it is JSON")
+            serde_json::from_str(&super::json(&campaign, &total, findings, true)).expect("it is JSON")
         };
         let object = parse(&findings);
         assert_eq!(object["interrupted"], true);
@@ -202,7 +255,7 @@ mod tests {
             "no_scenario_because": null,
         }]);
         assert_eq!(object["failures"], expected);
-        findings[0].scenario = Err("not shrunk".into());
-        assert_eq!(parse(&findings)["failures"][0]["no_scenario_because"], "not shrunk");
+        findings[0].scenario = Err(NoScenario::Interrupted);
+        assert_eq!(parse(&findings)["failures"][0]["no_scenario_because"], "interrupted");
     }
 }

@@ -1,5 +1,5 @@
-//! One world of one seed, run piece by piece, so that somebody can look at it and end it. A panic in it is
-//! a promise that did not hold, like any other.
+//! One simulation run, advanced in slices so that the caller can inspect or interrupt it. A panic counts as a
+//! failure, like a violated invariant.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{self, AssertUnwindSafe, PanicHookInfo};
@@ -48,7 +48,7 @@ where
     fn prepare(make: impl FnOnce() -> Run<P, K>) -> Self {
         match catch(make) {
             Ok(run) => Trial { run: Some(run), panicked: None },
-            Err(detail) => Trial { run: None, panicked: Some(no_panic(detail, 0)) },
+            Err(panic) => Trial { run: None, panicked: Some(no_panic(panic, 0)) },
         }
     }
 
@@ -61,8 +61,8 @@ where
         let Some(run) = &mut self.run else { return false };
         match catch(|| run.advance(steps)) {
             Ok(is_more) => is_more,
-            Err(detail) => {
-                self.panicked = Some(no_panic(detail, self.steps()));
+            Err(panic) => {
+                self.panicked = Some(no_panic(panic, self.steps()));
                 false
             }
         }
@@ -103,26 +103,30 @@ where
     }
 }
 
-fn no_panic(detail: String, step: u64) -> Failure {
+fn no_panic(Panic(detail): Panic, step: u64) -> Failure {
     Failure { name: NO_PANIC, detail, step }
 }
+
+/// The message and the location of a caught panic.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Panic(String);
 
 thread_local! {
     static IS_CATCHING: Cell<bool> = const { Cell::new(false) };
     static CAUGHT: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// What `work` returns, or the message and place of its panic, about which nothing is printed. Panics of
-/// everybody else are told as ever.
-pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+/// Runs `work`, and catches its panic without printing it. Other panics are printed as usual.
+pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let tell = panic::take_hook();
+        let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             if IS_CATCHING.get() {
                 CAUGHT.set(Some(one_line(info)));
             } else {
-                tell(info);
+                previous_hook(info);
             }
         }));
     });
@@ -130,7 +134,7 @@ pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     // A world whose step panicked is looked at and never moved again.
     let result = panic::catch_unwind(AssertUnwindSafe(work));
     IS_CATCHING.set(false);
-    result.map_err(|_| CAUGHT.take().unwrap_or_else(|| "a panic without a message".into()))
+    result.map_err(|_| Panic(CAUGHT.take().unwrap_or_else(|| "a panic without a message".into())))
 }
 
 fn one_line(info: &PanicHookInfo<'_>) -> String {
@@ -147,9 +151,9 @@ mod tests {
 
     #[test]
     fn a_panic_is_caught_with_its_message_and_place() {
-        let said = catch(|| assert_eq!(1, 2, "numbers")).expect_err("it panics");
-        assert!(said.contains("numbers") && said.contains("trial.rs:"), "{said}");
-        assert!(!said.contains('\n'), "{said:?}");
+        let Panic(message) = catch(|| assert_eq!(1, 2, "numbers")).expect_err("it panics");
+        assert!(message.contains("numbers") && message.contains("trial.rs:"), "{message}");
+        assert!(!message.contains('\n'), "{message:?}");
         assert_eq!(catch(|| 7), Ok(7));
     }
 

@@ -1,23 +1,24 @@
-//! `dkv sim logs`: simulated worlds whose members also write the log of a server.
+//! `dkv sim logs`: simulation runs in which every member also writes the server's write-ahead log.
 //!
-//! What a seed does is remembered and done once more. This time every member has a [`Wal`] too, on a disk that loses its
-//! power when the member does. What the member's simulated disk syncs at a time is one batch of the log, and the power may
-//! fail in the middle of the next one. A member that starts again must find in its log what the simulated disk
-//! has: that is the promise which simulation, models and proof build on.
+//! A seed's actions are recorded and replayed. In the replay each member has a [`Wal`] on a disk that loses
+//! power when the member crashes. Each sync of the member's simulated disk is one batch of the WAL, and power
+//! may fail in the middle of the next batch. After a restart the WAL must hold exactly what the simulated disk
+//! holds. The simulation, the models and the proof all rely on this guarantee.
 //!
-//! Left out: files of snapshots, of which the log has the marks.
+//! Left out: snapshot files. The WAL holds only their records.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use super::trial::{SLICE_STEPS, Trial};
 use crate::cluster::random::Random;
 use crate::cluster::{Member, Shipped};
 use crate::node::disk::simulated::{Fault, SimulatedDisk};
-use crate::node::wal::Wal;
-use crate::raft::{Bytes, Durable, NodeId, Write};
+use crate::node::wal::{AppendError, OpenError, Wal};
+use crate::raft::{Bytes, Durable, EntryId, NodeId, Write};
 use crate::sim::BriefSessions;
 use crate::sim::action::Action;
-use crate::sim::world::{StoreOf, World};
+use crate::sim::world::{Failure, StoreOf, World};
 
 /// Small, so that a world fills many.
 const SEGMENT_BYTES: usize = 8 << 10;
@@ -27,7 +28,24 @@ const OPERATIONS_OF_A_BATCH: u64 = 2;
 
 type Simulated = World<Shipped, BriefSessions>;
 
-/// What was done.
+/// Why a seed failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WalCheckError {
+    #[error(transparent)]
+    Simulation(Failure),
+    #[error(transparent)]
+    Disk(io::Error),
+    #[error("{member}: {source}")]
+    Append { member: NodeId, source: AppendError },
+    #[error("{member}: {source}")]
+    Open { member: NodeId, source: OpenError },
+    #[error("{0}: a batch was acknowledged without power")]
+    AcknowledgedWithoutPower(NodeId),
+    #[error("{member} synced up to {synced}, and its log holds {found}")]
+    Mismatch { member: NodeId, synced: EntryId, found: EntryId },
+}
+
+/// The totals over all finished seeds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
     pub(crate) seeds: u64,
@@ -41,14 +59,19 @@ pub(crate) struct Tally {
 impl Tally {
     /// Runs one seed, does the same with logs, and counts it. Returns whether it came to its end; a world that somebody
     /// ended before counts for nothing.
-    pub(crate) fn add(&mut self, seed: u64, steps: u64, is_ended: impl Fn() -> bool) -> Result<bool, String> {
+    pub(crate) fn add(
+        &mut self,
+        seed: u64,
+        steps: u64,
+        is_interrupted: impl Fn() -> bool,
+    ) -> Result<bool, WalCheckError> {
         let mut trial = Trial::<Shipped, BriefSessions>::remembered(seed, steps);
         let mut is_more = true;
-        while is_more && !is_ended() {
+        while is_more && !is_interrupted() {
             is_more = trial.advance(SLICE_STEPS);
         }
         if let Some(failure) = trial.failure() {
-            return Err(failure.to_string());
+            return Err(WalCheckError::Simulation(failure));
         }
         let Some(plan) = trial.run().map(|run| run.plan().clone()).filter(|_| !is_more) else {
             return Ok(false);
@@ -57,9 +80,9 @@ impl Tally {
         let mut world = Simulated::new(plan.members, plan.clients, plan.options);
         let mut tally = Tally { seeds: self.seeds + 1, ..*self };
         let mut logs = Logs { logs: BTreeMap::new(), random: Random::new(seed), tally: &mut tally };
-        logs.meet_new(&world)?;
+        logs.add_new_members(&world)?;
         for action in &actions {
-            if is_ended() {
+            if is_interrupted() {
                 return Ok(false);
             }
             logs.before(&world, action)?;
@@ -98,14 +121,14 @@ fn member(world: &Simulated, id: NodeId) -> Option<&Member<StoreOf<BriefSessions
 
 impl Log {
     /// A new log that holds this.
-    fn of(content: &Durable<Bytes>, random: &mut Random) -> Result<Log, String> {
+    fn new(id: NodeId, content: &Durable<Bytes>, random: &mut Random) -> Result<Log, WalCheckError> {
         let disk = SimulatedDisk::new();
         let base = Durable { entries: Default::default(), ..content.clone() };
         let wal = Wal::create(disk.clone(), random.next_u64(), &base, SEGMENT_BYTES);
-        let mut wal = wal.map_err(|error| error.to_string())?;
+        let mut wal = wal.map_err(WalCheckError::Disk)?;
         if !content.entries.is_empty() {
             let write = Write { entries: content.entries.iter().cloned().collect(), ..Write::default() };
-            wal.append(&[write]).map_err(|error| error.to_string())?;
+            wal.append(&[write]).map_err(|source| WalCheckError::Append { member: id, source })?;
         }
         Ok(Log { disk, wal: Some(wal), interrupted: Vec::new() })
     }
@@ -113,17 +136,17 @@ impl Log {
 
 impl Logs<'_> {
     /// Members that have just come get a log with what they begin with.
-    fn meet_new(&mut self, world: &Simulated) -> Result<(), String> {
+    fn add_new_members(&mut self, world: &Simulated) -> Result<(), WalCheckError> {
         for (id, member) in world.cluster().members() {
             if !self.logs.contains_key(id) {
-                self.logs.insert(*id, Log::of(member.disk().synced(), &mut self.random)?);
+                self.logs.insert(*id, Log::new(*id, member.disk().synced(), &mut self.random)?);
             }
         }
         Ok(())
     }
 
     /// What the action will sync is written to the log first; what it stops loses its power.
-    fn before(&mut self, world: &Simulated, action: &Action) -> Result<(), String> {
+    fn before(&mut self, world: &Simulated, action: &Action) -> Result<(), WalCheckError> {
         match action {
             Action::Sync { id, count } => {
                 let writes = unsynced(world, *id, *count as usize);
@@ -132,7 +155,7 @@ impl Logs<'_> {
                 if self.random.chance(500)
                     && let Some(wal) = self.logs.get_mut(id).and_then(|log| log.wal.as_mut())
                 {
-                    wal.mark_end().map_err(|error| error.to_string())?;
+                    wal.mark_end().map_err(WalCheckError::Disk)?;
                 }
             }
             Action::Crash { id, keep } => self.lose_power(world, *id, *keep as usize)?,
@@ -142,13 +165,13 @@ impl Logs<'_> {
         Ok(())
     }
 
-    fn after(&mut self, world: &Simulated, action: &Action) -> Result<(), String> {
+    fn after(&mut self, world: &Simulated, action: &Action) -> Result<(), WalCheckError> {
         match action {
             Action::Restart(id) | Action::RollBackDisk(id) => {
                 let is_up = member(world, *id).is_some_and(|member| member.replica().is_some());
                 if is_up { self.recover(world, *id) } else { Ok(()) }
             }
-            Action::Join(_) => self.meet_new(world),
+            Action::Join(_) => self.add_new_members(world),
             Action::Retire(id) => {
                 self.logs.remove(id);
                 Ok(())
@@ -157,17 +180,17 @@ impl Logs<'_> {
         }
     }
 
-    fn append(&mut self, id: NodeId, writes: &[Write<Bytes>]) -> Result<(), String> {
+    fn append(&mut self, id: NodeId, writes: &[Write<Bytes>]) -> Result<(), WalCheckError> {
         let Some(wal) = self.logs.get_mut(&id).and_then(|log| log.wal.as_mut()) else { return Ok(()) };
         if writes.is_empty() {
             return Ok(());
         }
         self.tally.batches += 1;
-        wal.append(writes).map_err(|error| format!("{id}: {error}"))
+        wal.append(writes).map_err(|source| WalCheckError::Append { member: id, source })
     }
 
     /// The oldest `keep` unsynced writes survive as a batch, and the others are interrupted in the middle of one.
-    fn lose_power(&mut self, world: &Simulated, id: NodeId, keep: usize) -> Result<(), String> {
+    fn lose_power(&mut self, world: &Simulated, id: NodeId, keep: usize) -> Result<(), WalCheckError> {
         if member(world, id).is_none_or(|member| member.replica().is_none()) {
             return Ok(());
         }
@@ -181,7 +204,7 @@ impl Logs<'_> {
             let failing = log.disk.operations() + self.random.between(1, OPERATIONS_OF_A_BATCH);
             log.disk.fail_at(failing, Fault::PowerLoss);
             if wal.append(&interrupted).is_ok() {
-                return Err(format!("{id}: a batch was acknowledged without power"));
+                return Err(WalCheckError::AcknowledgedWithoutPower(id));
             }
             log.interrupted = interrupted;
         }
@@ -190,11 +213,11 @@ impl Logs<'_> {
     }
 
     /// Opens the log of a member that starts again: it holds what the simulated disk does.
-    fn recover(&mut self, world: &Simulated, id: NodeId) -> Result<(), String> {
+    fn recover(&mut self, world: &Simulated, id: NodeId) -> Result<(), WalCheckError> {
         let Some(synced) = member(world, id).map(|member| member.disk().synced()) else { return Ok(()) };
         let Some(log) = self.logs.get_mut(&id).filter(|log| log.wal.is_none()) else { return Ok(()) };
-        let (wal, found) =
-            Wal::open(log.disk.clone(), SEGMENT_BYTES).map_err(|error| format!("{id}: {error}"))?;
+        let (wal, found) = Wal::open(log.disk.clone(), SEGMENT_BYTES)
+            .map_err(|source| WalCheckError::Open { member: id, source })?;
         self.tally.recoveries += 1;
         let interrupted = std::mem::take(&mut log.interrupted);
         self.tally.torn += u64::from(!interrupted.is_empty());
@@ -206,10 +229,10 @@ impl Logs<'_> {
         let mut with_it = synced.clone();
         interrupted.into_iter().for_each(|write| with_it.apply(write));
         if found != with_it {
-            return Err(format!("{id} synced up to {}, and its log holds {}", synced.last(), found.last()));
+            return Err(WalCheckError::Mismatch { member: id, synced: synced.last(), found: found.last() });
         }
         // In this world it did not.
-        *log = Log::of(synced, &mut self.random)?;
+        *log = Log::new(id, synced, &mut self.random)?;
         Ok(())
     }
 }
@@ -230,7 +253,8 @@ mod tests {
     fn logs_hold_what_simulated_disks_do() {
         let mut tally = Tally::default();
         for seed in 0..60 {
-            assert_eq!(tally.add(seed, 1000, || false), Ok(true), "seed {seed}");
+            let result = tally.add(seed, 1000, || false);
+            assert!(matches!(result, Ok(true)), "seed {seed}: {result:?}");
         }
         assert_eq!(tally.seeds, 60);
         assert!(tally.batches > 5_000 && tally.recoveries > 500 && tally.torn > 10, "{tally:?}");
@@ -241,8 +265,9 @@ mod tests {
         // In the middle of the world itself, and while it is done once more.
         for questions in [0, 1, 2, 50] {
             let (mut tally, asked) = (Tally::default(), Cell::new(0));
-            let is_ended = || asked.replace(asked.get() + 1) >= questions;
-            assert_eq!(tally.add(7, 1000, is_ended), Ok(false), "after {questions} questions");
+            let is_interrupted = || asked.replace(asked.get() + 1) >= questions;
+            let result = tally.add(7, 1000, is_interrupted);
+            assert!(matches!(result, Ok(false)), "after {questions} questions: {result:?}");
             assert_eq!((tally, asked.get()), (Tally::default(), questions + 1));
         }
     }
