@@ -9,7 +9,7 @@
 //! Left out: alarms that somebody raises by hand, and how much of a backup is still to come, which nobody knows before it is
 //! written.
 
-use serde_json::Value;
+use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tonic::Status;
@@ -24,24 +24,16 @@ use super::{Api, ETCD_VERSION, errors, reads};
 use crate::kv::View;
 use crate::node::backup;
 use crate::node::quota::Filling;
-use crate::raft::NodeId;
 
 /// As many backups are sent at a time: each holds what the store was when it began, and a thread.
 static BACKUPS: Semaphore = Semaphore::const_new(4);
 
-/// What stands between a member and why it is refused, among the errors of a status.
-const REFUSED: &str = " may not take part: ";
-
-/// An error of a status: `member` is refused, and why.
-fn refusal(member: NodeId, reason: &str) -> String {
-    format!("member {member:x}{REFUSED}{reason}")
-}
-
-/// The member that an error of a status says is refused, and why.
-#[must_use]
-pub fn read_refusal(error: &str) -> Option<(u64, &str)> {
-    let (member, reason) = error.strip_prefix("member ")?.split_once(REFUSED)?;
-    Some((u64::from_str_radix(member, 16).ok()?, reason))
+/// The part of a member's `/status` that decides whether it has an alarm.
+#[derive(Deserialize)]
+struct Space {
+    id: u64,
+    has_room: bool,
+    is_store_full: bool,
 }
 
 impl Api {
@@ -66,21 +58,13 @@ impl Api {
 
     /// The alarms of all members that can be asked.
     async fn all_alarms(&self) -> Vec<AlarmMember> {
-        let has = |status: &Value, what: &str| status[what].as_bool();
-        let full = statuses(self.places()).await.into_iter().filter(|status| {
-            has(status, "has_room") == Some(false) || has(status, "is_store_full") == Some(true)
-        });
-        let ids = full.filter_map(|status| status["id"].as_u64());
+        let statuses = statuses(self.places()).await;
+        let spaces = statuses.iter().filter_map(|status| Space::deserialize(status).ok());
+        let ids = spaces.filter(|space| !space.has_room || space.is_store_full).map(|space| space.id);
         let mut alarms: Vec<_> =
             ids.map(|member_id| AlarmMember { member_id, alarm: AlarmType::Nospace.into() }).collect();
         alarms.sort_by_key(|alarm| alarm.member_id);
         alarms
-    }
-
-    /// The alarms of this member.
-    fn alarms(&self) -> Vec<AlarmMember> {
-        let full = AlarmMember { member_id: self.client.standing().id.0, alarm: AlarmType::Nospace.into() };
-        if self.lacks_space() { vec![full] } else { Vec::new() }
     }
 
     pub(super) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
@@ -104,16 +88,11 @@ impl Api {
         Ok(DefragmentResponse { header: None })
     }
 
-    /// What is wrong with the cluster, as this member sees it.
-    pub(super) fn complaints(&self) -> Vec<String> {
-        let mut complaints = Vec::new();
-        if self.client.standing().leader.is_none() {
-            complaints.push("etcdserver: no leader".to_owned());
-        }
-        complaints
-            .extend(self.alarms().iter().map(|alarm| format!("memberID:{} alarm:NOSPACE", alarm.member_id)));
-        complaints.extend(self.client.refused().iter().map(|(member, reason)| refusal(*member, reason)));
-        complaints
+    /// The `errors` of this member's status response.
+    pub(super) fn status_errors(&self) -> Vec<String> {
+        let status = self.client.standing();
+        let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
+        no_leader.into_iter().chain(self.problems().status_errors(status.id.0)).collect()
     }
 
     /// Sends a backup of this member's store.
@@ -131,20 +110,5 @@ impl Api {
                 send(&SnapshotResponse { header, remaining_bytes: 0, blob, version })
             })
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{read_refusal, refusal};
-    use crate::raft::NodeId;
-
-    #[test]
-    fn whoever_is_refused_can_be_read_from_the_error_that_says_so() {
-        for member in [0, 9, 10, 0x8e9e_05c5_2164_694d, u64::MAX] {
-            let error = refusal(NodeId(member), "its directory is older");
-            assert_eq!(read_refusal(&error), Some((member, "its directory is older")), "{error}");
-        }
-        assert_eq!(read_refusal("etcdserver: no leader"), None);
     }
 }

@@ -7,7 +7,8 @@
 //! `connections` takes whoever comes, `authority` mends what old clients send, `grpc` reads requests and writes answers.
 //! `kv` says what requests about keys mean, `reads` what a read sees, `cluster` what is asked about members, `maintenance` what
 //! operators ask for, `errors` what is answered when they are not carried out, [`messages`] what is on the wire. `log` and `metrics`
-//! tell an operator of it, and [`page`] shows it to a browser.
+//! tell an operator of it, and [`page`] shows it to a browser. `diagnostics` is dkv's own service, which reports a
+//! member's problems to `dkv doctor`.
 //!
 //! A store of etcd keeps its history until it is compacted. This one keeps the latest revision alone, which is to
 //! clients as if it were compacted at once, always.
@@ -17,6 +18,7 @@
 mod authority;
 mod cluster;
 mod connections;
+pub(crate) mod diagnostics;
 mod errors;
 mod grpc;
 mod http;
@@ -37,8 +39,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 pub use self::connections::{Port, serve};
+pub use self::diagnostics::read_refusal;
 use self::grpc::{Answer, Intake, Work};
-pub use self::maintenance::read_refusal;
 use self::messages::{
     DeleteRangeRequest, DeleteRangeResponse, HealthCheckRequest, HealthCheckResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ResponseHeader, ServingStatus, StatusRequest, StatusResponse,
@@ -145,6 +147,7 @@ impl Api {
                 intake.stream(request, |request| self.snapshot(request)).await
             }
             "/grpc.health.v1.Health/Check" => intake.unary(request, |request| self.check(request)).await,
+            diagnostics::METHOD => intake.unary(request, |()| async { Ok(self.problems()) }).await,
             path => Status::unimplemented(format!("dkv does not serve {path} yet")).into_http(),
         }
     }
@@ -224,7 +227,7 @@ impl Api {
             raft_index: standing.last.0,
             raft_term: standing.term.0,
             raft_applied_index: position.applied.index.0,
-            errors: self.complaints(),
+            errors: self.status_errors(),
             is_learner: !standing.configuration.is_voter(standing.id),
             db_size: size_bytes,
             db_size_in_use: size_bytes,

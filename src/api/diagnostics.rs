@@ -1,0 +1,136 @@
+//! `dkv.Diagnostics/Problems`: what a member knows to be wrong, as data for programs such as `dkv doctor`.
+//!
+//! The `errors` of etcd's status response list the same problems as sentences. Those are for people, and for
+//! the doctor of release 0.1.0, which parses them: their wording must not change. etcd and dkv 0.1.0 answer
+//! this method with `Unimplemented`, and a client then uses [`Problems::parse_legacy_status`].
+
+use prost::{Enumeration, Message};
+
+use super::Api;
+use super::messages::StatusResponse;
+use crate::node::OTHER_CLUSTER;
+use crate::node::quota::Filling;
+
+/// The gRPC method. Its request is empty.
+pub(crate) const METHOD: &str = "/dkv.Diagnostics/Problems";
+
+/// The text between a member and the reason for its refusal, in a status error.
+const REFUSED: &str = " may not take part: ";
+
+/// The end of the status error for a full disk or store, as in etcd.
+const NO_SPACE: &str = "alarm:NOSPACE";
+
+/// The problems that one member reports.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Problems {
+    #[prost(bool, tag = "1")]
+    pub(crate) is_disk_full: bool,
+    /// Keys and values have reached the quota.
+    #[prost(bool, tag = "2")]
+    pub(crate) is_store_full: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) refused_peers: Vec<RefusedPeer>,
+}
+
+/// A peer whose connections the member refuses.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct RefusedPeer {
+    #[prost(uint64, tag = "1")]
+    pub(crate) member_id: u64,
+    #[prost(enumeration = "RefusalKind", tag = "2")]
+    pub(crate) kind: i32,
+    /// The reason, for people.
+    #[prost(string, tag = "3")]
+    pub(crate) message: String,
+}
+
+/// Why a peer is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub(crate) enum RefusalKind {
+    /// The peer failed admission, for example with a stale data directory. Unknown kinds read as this one.
+    NotAdmitted = 0,
+    /// A member of another cluster answers at the peer's address.
+    OtherCluster = 1,
+}
+
+impl Problems {
+    /// The sentences for the status response of member `own_id`.
+    pub(super) fn status_errors(&self, own_id: u64) -> impl Iterator<Item = String> {
+        let alarm =
+            (self.is_disk_full || self.is_store_full).then(|| format!("memberID:{own_id} {NO_SPACE}"));
+        let refusals = self.refused_peers.iter();
+        let refusals = refusals.map(|peer| format!("member {:x}{REFUSED}{}", peer.member_id, peer.message));
+        alarm.into_iter().chain(refusals)
+    }
+
+    /// Recovers the problems from the sentences of a server that lacks [`METHOD`].
+    pub(crate) fn parse_legacy_status(status: &StatusResponse) -> Problems {
+        let has_alarm = status.errors.iter().any(|error| error.contains(NO_SPACE));
+        let is_over_quota = status.db_size_quota > 0 && status.db_size_in_use >= status.db_size_quota;
+        let refusals = status.errors.iter().filter_map(|error| read_refusal(error));
+        let refused_peers = refusals.map(|(member_id, message)| {
+            let kind =
+                if message == OTHER_CLUSTER { RefusalKind::OtherCluster } else { RefusalKind::NotAdmitted };
+            RefusedPeer { member_id, kind: kind.into(), message: message.to_owned() }
+        });
+        Problems {
+            is_disk_full: has_alarm && !is_over_quota,
+            is_store_full: has_alarm && is_over_quota,
+            refused_peers: refused_peers.collect(),
+        }
+    }
+}
+
+/// Parses a status error that reports a refused member. Returns the member's id and the reason.
+#[must_use]
+pub fn read_refusal(error: &str) -> Option<(u64, &str)> {
+    let (member, reason) = error.strip_prefix("member ")?.split_once(REFUSED)?;
+    Some((u64::from_str_radix(member, 16).ok()?, reason))
+}
+
+impl Api {
+    pub(super) fn problems(&self) -> Problems {
+        let refused_peers = self.client.refused().into_iter().map(|(member, message)| {
+            let kind =
+                if message == OTHER_CLUSTER { RefusalKind::OtherCluster } else { RefusalKind::NotAdmitted };
+            RefusedPeer { member_id: member.0, kind: kind.into(), message }
+        });
+        Problems {
+            is_disk_full: !self.client.has_room(),
+            is_store_full: self.client.filling() == Filling::Full,
+            refused_peers: refused_peers.collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The errors of member 10 of release 0.1.0, verbatim.
+    const LEGACY_ERRORS: [&str; 3] = [
+        "memberID:10 alarm:NOSPACE",
+        "member 1a may not take part: its directory is older",
+        "member ffffffffffffffff may not take part: a member of another cluster is there; all that found one have the same names and the same token",
+    ];
+
+    #[test]
+    fn the_sentences_of_0_1_0_are_read_and_written() {
+        let errors = ["etcdserver: no leader"].iter().chain(&LEGACY_ERRORS).map(|&error| error.to_owned());
+        let mut status = StatusResponse { errors: errors.collect(), ..StatusResponse::default() };
+        let problems = Problems::parse_legacy_status(&status);
+        let peers: Vec<_> = problems.refused_peers.iter().map(|peer| (peer.member_id, peer.kind())).collect();
+        assert_eq!(peers, [(26, RefusalKind::NotAdmitted), (u64::MAX, RefusalKind::OtherCluster)]);
+        assert_eq!((problems.is_disk_full, problems.is_store_full), (true, false));
+        assert_eq!(problems.status_errors(10).collect::<Vec<_>>(), LEGACY_ERRORS);
+
+        (status.db_size_in_use, status.db_size_quota) = (100, 100);
+        let problems = Problems::parse_legacy_status(&status);
+        assert_eq!((problems.is_disk_full, problems.is_store_full), (false, true));
+        assert_eq!(problems.status_errors(10).collect::<Vec<_>>(), LEGACY_ERRORS);
+
+        status.errors.clear();
+        assert_eq!(Problems::parse_legacy_status(&status), Problems::default());
+    }
+}
