@@ -21,18 +21,31 @@ pub(super) struct Arguments {
     days: u32,
 }
 
-fn holder(text: &str) -> Result<Holder, String> {
-    let (name, hosts) = text.split_once('=').ok_or_else(|| format!("{text:?} is not NAME=HOST,…"))?;
+/// Why a `NAME=HOST,…` argument is invalid.
+#[derive(Debug, thiserror::Error)]
+enum ArgumentError {
+    #[error("{0:?} is not NAME=HOST,…")]
+    Syntax(String),
+    #[error("{0:?} cannot be a member's name here, since files are named after it")]
+    InvalidName(String),
+    #[error("{0:?} has an empty host")]
+    EmptyHost(String),
+    #[error("{0:?} is not a host: certificates name hosts without ports")]
+    HostWithPort(String),
+}
+
+fn holder(text: &str) -> Result<Holder, ArgumentError> {
+    let (name, hosts) = text.split_once('=').ok_or_else(|| ArgumentError::Syntax(text.to_owned()))?;
     let is_file = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
     if !is_file || name == AUTHORITY || name == CLIENTS {
-        return Err(format!("{name:?} cannot be a member's name here, since files are named after it"));
+        return Err(ArgumentError::InvalidName(name.to_owned()));
     }
     let hosts: Vec<_> = hosts.split(',').map(str::to_owned).collect();
     if hosts.iter().any(String::is_empty) {
-        return Err(format!("{text:?} has an empty host"));
+        return Err(ArgumentError::EmptyHost(text.to_owned()));
     }
     if let Some(host) = hosts.iter().find(|host| host.contains(':') && host.parse::<IpAddr>().is_err()) {
-        return Err(format!("{host:?} is no host: a certificate names machines, without ports"));
+        return Err(ArgumentError::HostWithPort(host.to_owned()));
     }
     Ok((name.to_owned(), hosts))
 }

@@ -4,81 +4,91 @@ use std::path::PathBuf;
 
 use clap::ArgAction::Set;
 
-use crate::tls::{Credentials, Files};
+use crate::tls::{Credentials, CredentialsError, Files};
 
-/// What is spoken with clients, the better one first.
-const CLIENTS: &[&[u8]] = &[b"h2", b"http/1.1"];
+/// The ALPN protocols of the client port, in order of preference.
+const CLIENT_PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
 
-/// A member's. Each of the two ports has its own.
+/// The client port and the peer port have separate flags.
 #[derive(clap::Args, Debug, Clone, Default)]
-pub(super) struct OfMember {
-    /// The certificate that clients see, in PEM; with it the port for clients speaks TLS
+pub(super) struct MemberTls {
+    /// Certificate for the client port, in PEM; enables TLS there
     #[arg(long, value_name = "FILE")]
     cert_file: Option<PathBuf>,
-    /// The key of that
+    /// Private key of --cert-file
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Whose certificates clients must have; with it none is served without
+    /// CA for client certificates; setting it makes them mandatory
     #[arg(long, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
-    /// Clients must have a certificate; needs --trusted-ca-file, which says the same
+    /// Require client certificates; --trusted-ca-file implies this
     #[arg(long, value_name = "BOOL", action = Set, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     client_cert_auth: bool,
-    /// The certificate that other members see, in PEM; with it members speak TLS with each other
+    /// Certificate for the peer port, in PEM; enables TLS between members
     #[arg(long, value_name = "FILE")]
     peer_cert_file: Option<PathBuf>,
-    /// The key of that
+    /// Private key of --peer-cert-file
     #[arg(long, value_name = "FILE")]
     peer_key_file: Option<PathBuf>,
-    /// Whose certificates members must have
+    /// CA for peer certificates
     #[arg(long, value_name = "FILE")]
     peer_trusted_ca_file: Option<PathBuf>,
-    /// Members must have a certificate, which they always must if they speak TLS
+    /// Require peer certificates; --peer-cert-file implies this
     #[arg(long, value_name = "BOOL", action = Set, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     peer_client_cert_auth: bool,
 }
 
-/// Files of which one needs the other.
+/// Why the TLS flags of a port are unusable. `prefix` is `peer-` for the peer port, and empty otherwise.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TlsFlagsError {
+    #[error(
+        "--{prefix}client-cert-auth needs --{prefix}trusted-ca-file, the CA of the certificates to accept"
+    )]
+    MissingAuthority { prefix: &'static str },
+    #[error("TLS needs both --{prefix}cert-file and --{prefix}key-file")]
+    IncompleteKeyPair { prefix: &'static str },
+    #[error(transparent)]
+    Load(#[from] CredentialsError),
+}
+
+/// Checks that the flags of one port are complete. Returns `None` if the port uses plain text.
 fn files(
-    prefix: &str,
+    prefix: &'static str,
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
     authorities: Option<PathBuf>,
-    asks: bool,
-) -> Result<Option<Files>, String> {
+    requires_certificate: bool,
+) -> Result<Option<Files>, TlsFlagsError> {
     match (certificate, key) {
-        (Some(certificate), Some(key)) if !asks || authorities.is_some() => {
+        (Some(certificate), Some(key)) if !requires_certificate || authorities.is_some() => {
             Ok(Some(Files { certificate, key, authorities }))
         }
-        (Some(_), Some(_)) => Err(format!(
-            "--{prefix}client-cert-auth needs --{prefix}trusted-ca-file, which says whose certificates"
-        )),
-        (None, None) if !asks && authorities.is_none() => Ok(None),
-        _ => Err(format!(
-            "--{prefix}cert-file and --{prefix}key-file belong together, and the others need them"
-        )),
+        (Some(_), Some(_)) => Err(TlsFlagsError::MissingAuthority { prefix }),
+        (None, None) if !requires_certificate && authorities.is_none() => Ok(None),
+        _ => Err(TlsFlagsError::IncompleteKeyPair { prefix }),
     }
 }
 
-impl OfMember {
-    /// The certificates that are shown to others.
-    pub(super) fn shown(&self) -> impl Iterator<Item = &PathBuf> {
+impl MemberTls {
+    /// This member's own certificates.
+    pub(super) fn certificates(&self) -> impl Iterator<Item = &PathBuf> {
         self.cert_file.iter().chain(&self.peer_cert_file)
     }
 
-    /// What the port for clients needs, if it speaks TLS.
-    pub(super) fn for_clients(&self) -> Result<Option<Credentials>, String> {
-        let OfMember { cert_file, key_file, trusted_ca_file, client_cert_auth, .. } = self.clone();
+    /// The credentials of the client port, if it uses TLS.
+    pub(super) fn for_clients(&self) -> Result<Option<Credentials>, TlsFlagsError> {
+        let MemberTls { cert_file, key_file, trusted_ca_file, client_cert_auth, .. } = self.clone();
         let files = files("", cert_file, key_file, trusted_ca_file, client_cert_auth)?;
-        files.map(|files| Credentials::read(files, CLIENTS)).transpose()
+        Ok(files.map(|files| Credentials::load(files, CLIENT_PROTOCOLS)).transpose()?)
     }
 
-    /// What members need to speak TLS with each other, if they do.
-    pub(super) fn for_members(&self) -> Result<Option<Credentials>, String> {
-        let OfMember { peer_cert_file, peer_key_file, peer_trusted_ca_file, peer_client_cert_auth, .. } =
+    /// The credentials of the peer port, if it uses TLS.
+    pub(super) fn for_members(&self) -> Result<Option<Credentials>, TlsFlagsError> {
+        let MemberTls { peer_cert_file, peer_key_file, peer_trusted_ca_file, peer_client_cert_auth, .. } =
             self.clone();
-        let asks = peer_client_cert_auth || peer_cert_file.is_some();
-        let files = files("peer-", peer_cert_file, peer_key_file, peer_trusted_ca_file, asks)?;
-        files.map(|files| Credentials::read(files, &[])).transpose()
+        let requires_certificate = peer_client_cert_auth || peer_cert_file.is_some();
+        let files =
+            files("peer-", peer_cert_file, peer_key_file, peer_trusted_ca_file, requires_certificate)?;
+        Ok(files.map(|files| Credentials::load(files, &[])).transpose()?)
     }
 }

@@ -2,19 +2,25 @@
 
 use std::process::ExitCode;
 
-use serde_json::json;
+use serde::Serialize;
 
-use super::request::{Keys, run};
+use super::request::{Keys, revision, run};
 use crate::api::messages::{DeleteRangeRequest, DeleteRangeResponse};
-use crate::client::ask;
+use crate::client::{ClientError, ask};
+
+#[derive(Serialize)]
+struct DeleteJson {
+    deleted: i64,
+    revision: i64,
+}
 
 pub(super) fn del(arguments: &Keys) -> ExitCode {
     run(async {
         let (key, range_end) = arguments.range();
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         let removed: DeleteRangeResponse =
-            ask(&arguments.asking.endpoints, "/etcdserverpb.KV/DeleteRange", request).await?;
-        let (object, line) = (json!({ "deleted": removed.deleted }), format!("{}\n", removed.deleted));
-        Ok(arguments.asking.output(removed.header.as_ref(), object, line.into_bytes()))
+            ask(&arguments.options.endpoints, "/etcdserverpb.KV/DeleteRange", request).await?;
+        let object = DeleteJson { deleted: removed.deleted, revision: revision(removed.header.as_ref()) };
+        Ok::<_, ClientError>(arguments.options.output(&object, format!("{}\n", removed.deleted)))
     })
 }

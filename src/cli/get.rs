@@ -2,24 +2,30 @@
 
 use std::process::ExitCode;
 
-use serde_json::json;
+use serde::Serialize;
 use tonic::Request;
 
-use super::request::{Keys, key_object, run};
+use super::request::{KeyValueJson, Keys, revision, run};
 use crate::api::LEAST_REVISION;
 use crate::api::messages::{RangeRequest, RangeResponse};
-use crate::client::ask;
+use crate::client::{ClientError, ask};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Get {
     #[command(flatten)]
     keys: Keys,
-    /// Read what the member that is asked has, which may be behind
+    /// Read the member's local state, which may be stale
     #[arg(long)]
     serializable: bool,
-    /// The same, once it has this revision: that of a write, to read it wherever
+    /// Read the member's local state once it has reached this revision, such as that of your last write
     #[arg(long, value_name = "REVISION")]
     at_least: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct GetJson<'a> {
+    kvs: Vec<KeyValueJson<'a>>,
+    revision: i64,
 }
 
 pub(super) fn get(Get { keys, serializable, at_least }: &Get) -> ExitCode {
@@ -31,10 +37,11 @@ pub(super) fn get(Get { keys, serializable, at_least }: &Get) -> ExitCode {
         if let Some(revision) = at_least {
             request.metadata_mut().insert(LEAST_REVISION, (*revision).into());
         }
-        let members = &keys.asking.endpoints;
+        let members = &keys.options.endpoints;
         let found = ask::<RangeRequest, RangeResponse>(members, "/etcdserverpb.KV/Range", request).await?;
         let lines = found.kvs.iter().flat_map(|kv| [&kv.key[..], b"\n", &kv.value, b"\n"]);
-        let object = json!({ "kvs": found.kvs.iter().map(key_object).collect::<Vec<_>>() });
-        Ok(keys.asking.output(found.header.as_ref(), object, lines.collect::<Vec<_>>().concat()))
+        let kvs = found.kvs.iter().map(KeyValueJson::from).collect();
+        let object = GetJson { kvs, revision: revision(found.header.as_ref()) };
+        Ok::<_, ClientError>(keys.options.output(&object, lines.collect::<Vec<_>>().concat()))
     })
 }

@@ -8,96 +8,116 @@ use sha2::{Digest, Sha256};
 use crate::node::member::Identity;
 use crate::raft::NodeId;
 
-/// Where somebody listens, and what is spoken there.
+/// Why an address, a name or a list of members is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InitialClusterError {
+    #[error("{0:?} is not an address such as 127.0.0.1:2379")]
+    InvalidAddress(String),
+    #[error("{0:?} is not NAME=ADDRESS")]
+    InvalidEntry(String),
+    #[error("{0:?} is not a valid member name: use letters, digits and - _ .")]
+    InvalidName(String),
+    #[error("{0:?} has no name, and each member of a new cluster needs one")]
+    MissingName(String),
+    #[error("{name} is at {url}, but --peer-cert-file is {}", if url.uses_tls { "not set" } else { "set, so peers use TLS" })]
+    SchemeMismatch { name: String, url: Url },
+    #[error("there are two members named {0:?}")]
+    DuplicateName(String),
+    #[error("{first} and {second} cannot both be at {url}")]
+    DuplicateAddress { first: String, second: String, url: Url },
+    #[error("--initial-cluster has no member named {0:?}: it must list all members, including this one")]
+    NotListed(String),
+}
+
+/// An address, and whether it uses TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Url {
     /// A host and a port.
     pub(super) address: String,
-    pub(super) speaks_tls: bool,
+    pub(super) uses_tls: bool,
 }
 
 impl Url {
-    /// An address with or without the scheme that etcd's flags have. Without one it has TLS if `speaks_tls`.
-    pub(super) fn of(text: &str, speaks_tls: bool) -> Result<Url, String> {
+    /// Parses an address. `uses_tls` applies if the address has no scheme.
+    pub(super) fn parse(text: &str, uses_tls: bool) -> Result<Url, InitialClusterError> {
         let (scheme, rest) =
             text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
         let bare = rest.trim_end_matches('/');
         let port = bare.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port);
-        let speaks_tls = match scheme {
-            None => Some(speaks_tls),
+        let uses_tls = match scheme {
+            None => Some(uses_tls),
             Some("http") => Some(false),
             Some("https") => Some(true),
             Some(_) => None,
         };
-        match (port.map(str::parse::<u16>), speaks_tls) {
-            (Some(Ok(_)), Some(speaks_tls)) => Ok(Url { address: bare.to_owned(), speaks_tls }),
-            _ => Err(format!("{text:?} is no address such as 127.0.0.1:2379")),
+        match (port.map(str::parse::<u16>), uses_tls) {
+            (Some(Ok(_)), Some(uses_tls)) => Ok(Url { address: bare.to_owned(), uses_tls }),
+            _ => Err(InitialClusterError::InvalidAddress(text.to_owned())),
         }
     }
 
-    pub(super) fn all(texts: &[String], speaks_tls: bool) -> Result<Vec<Url>, String> {
-        texts.iter().map(|text| Url::of(text, speaks_tls)).collect()
+    pub(super) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<Url>, InitialClusterError> {
+        texts.iter().map(|text| Url::parse(text, uses_tls)).collect()
     }
 }
 
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http{}://{}", if self.speaks_tls { "s" } else { "" }, self.address)
+        write!(f, "http{}://{}", if self.uses_tls { "s" } else { "" }, self.address)
     }
 }
 
-/// Members by name, in its order: the first is member 1. Where they do not found a cluster, `etcdctl member add` lists some without a
-/// name, which have not started yet: those go by their addresses.
+/// Parses `NAME=ADDRESS` entries. For an existing cluster, `etcdctl member add` lists members that have not
+/// started yet without a name; their addresses serve as their names.
 pub(super) fn members(
     list: &[String],
-    speak_tls: bool,
-    are_founders: bool,
-) -> Result<BTreeMap<String, Url>, String> {
+    peers_use_tls: bool,
+    is_new_cluster: bool,
+) -> Result<BTreeMap<String, Url>, InitialClusterError> {
     let mut members: BTreeMap<String, Url> = BTreeMap::new();
     for member in list {
-        let (name, url) = member.split_once('=').ok_or_else(|| format!("{member:?} is not NAME=ADDRESS"))?;
-        let url = Url::of(url, speak_tls)?;
+        let (name, url) =
+            member.split_once('=').ok_or_else(|| InitialClusterError::InvalidEntry(member.clone()))?;
+        let url = Url::parse(url, peers_use_tls)?;
         let name = match name {
-            "" if are_founders => {
-                return Err(format!("{member:?} has no name, and who founds a cluster needs one"));
+            "" if is_new_cluster => {
+                return Err(InitialClusterError::MissingName(member.clone()));
             }
             "" => &url.address,
             name => name,
         };
-        if url.speaks_tls != speak_tls {
-            let reason = if speak_tls { "is given, so that members speak TLS" } else { "is not given" };
-            return Err(format!("{name} is at {url}, but --peer-cert-file {reason}"));
+        if url.uses_tls != peers_use_tls {
+            return Err(InitialClusterError::SchemeMismatch { name: name.to_owned(), url });
         }
         if members.contains_key(name) {
-            return Err(format!("there are two members named {name:?}"));
+            return Err(InitialClusterError::DuplicateName(name.to_owned()));
         }
         if let Some((other, _)) = members.iter().find(|(_, other)| other.address == url.address) {
-            return Err(format!("{other} and {name} cannot both be at {url}"));
+            return Err(InitialClusterError::DuplicateAddress {
+                first: other.clone(),
+                second: name.to_owned(),
+                url,
+            });
         }
         members.insert(name.to_owned(), url);
     }
     Ok(members)
 }
 
-/// What --initial-cluster is for a member that founds a cluster by itself, and is found there by those that join later.
+/// The default `--initial-cluster`: this member alone.
 pub(super) fn alone(name: &str, address: Option<&str>) -> Vec<String> {
     vec![format!("{name}={}", address.unwrap_or("127.0.0.1:2380"))]
 }
 
-/// Whether a new member can have this name: it stands in --initial-cluster, and in the name of its directory.
-///
-/// # Errors
-/// It cannot, and why.
-pub(super) fn check_name(name: &str) -> Result<(), String> {
+/// Checks that a name can appear in `--initial-cluster` and in the name of a directory.
+pub(super) fn check_name(name: &str) -> Result<(), InitialClusterError> {
     if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c)) {
-        return Err(format!(
-            "{name:?} is no name for --initial-cluster: it has letters, digits, and of signs - _ ."
-        ));
+        return Err(InitialClusterError::InvalidName(name.to_owned()));
     }
     Ok(())
 }
 
-/// The id of a cluster: the same for all who were told of the same members, wherever these are.
+/// The cluster id. It depends on the token and the names, and not on the addresses.
 fn cluster_id<'a>(token: &str, names: impl Iterator<Item = &'a String>) -> u64 {
     let mut hash = Sha256::new_with_prefix(token);
     for name in names {
@@ -108,7 +128,7 @@ fn cluster_id<'a>(token: &str, names: impl Iterator<Item = &'a String>) -> u64 {
     u64::from_be_bytes(std::array::from_fn(|at| digest[at])).max(1)
 }
 
-/// Ids are positions, from 1: clients take 0 for nobody.
+/// Ids follow the order of the names. They start at 1, because clients read 0 as "no member".
 pub(super) fn id(position: usize) -> NodeId {
     NodeId(position as u64 + 1)
 }
@@ -118,15 +138,13 @@ pub(super) fn ids<A>(members: &BTreeMap<String, A>) -> BTreeSet<NodeId> {
     (0..members.len()).map(id).collect()
 }
 
-/// Who the member of this name is, in a cluster of these.
+/// The cluster id and the member id of `name`.
 pub(super) fn identity<A>(
     name: &str,
     members: &BTreeMap<String, A>,
     token: &str,
-) -> Result<Identity, String> {
+) -> Result<Identity, InitialClusterError> {
     let number = members.keys().position(|member| member == name);
-    let number = number.ok_or_else(|| {
-        format!("--initial-cluster has no member named {name:?}: it lists all members, whenever one starts")
-    })?;
+    let number = number.ok_or_else(|| InitialClusterError::NotListed(name.to_owned()))?;
     Ok(Identity { cluster: cluster_id(token, members.keys()), member: id(number) })
 }

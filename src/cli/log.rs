@@ -1,11 +1,12 @@
-//! What a member tells while it runs, on standard error: a line each, as text or as JSON, with the time.
+//! A member's log on standard error: one timestamped line per event, as text or JSON.
 //!
-//! Left out: files, which are for whatever collects lines too.
+//! Left out: log files, which are the job of the service manager.
 
 use std::fmt;
 use std::io;
 
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -16,12 +17,14 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use crate::tools::json;
+
 #[derive(clap::Args, Debug, Clone)]
-pub(super) struct Telling {
-    /// What it tells: debug has a line for each request
+pub(super) struct LogOptions {
+    /// Log level; debug logs every request
     #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = ["debug", "info", "warn", "error"])]
     log_level: String,
-    /// How it tells it
+    /// Log format
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     log_format: Format,
 }
@@ -32,19 +35,19 @@ pub(super) enum Format {
     Json,
 }
 
-impl Telling {
-    /// From now on what this process tells is about the member with this name.
-    pub(super) fn begin(&self, name: &str) {
+impl LogOptions {
+    /// Installs the logger. Each line names the member.
+    pub(super) fn install(&self, name: &str) {
         let level: LevelFilter = self.log_level.parse().expect("it is one of those above");
-        // Libraries tell much that only those who write them understand.
+        // Events of dependencies are filtered out.
         let ours = Targets::new().with_target(env!("CARGO_CRATE_NAME"), level);
         let lines = Lines { member: name.to_owned(), format: self.log_format };
-        let told = tracing_subscriber::fmt::layer().event_format(lines).with_writer(io::stderr);
-        // Somebody else may listen already, in a test.
-        tracing_subscriber::registry().with(ours).with(told).try_init().ok();
+        let layer = tracing_subscriber::fmt::layer().event_format(lines).with_writer(io::stderr);
+        // A test may have installed a logger already.
+        tracing_subscriber::registry().with(ours).with(layer).try_init().ok();
     }
 
-    /// Whether all that is told must be JSON.
+    /// Whether every line of output must be JSON.
     pub(super) fn is_json(&self) -> bool {
         self.log_format == Format::Json
     }
@@ -72,33 +75,41 @@ where
             Format::Text => {
                 write!(writer, "{time} dkv: {}: ", self.member)?;
                 context.format_fields(writer.by_ref(), event)?;
+                writeln!(writer)
             }
             Format::Json => {
-                let mut object = Object(Map::new());
+                let mut object = Fields(Map::new());
                 event.record(&mut object);
                 let level = event.metadata().level().as_str().to_lowercase();
-                let always = [("time", json!(time)), ("level", json!(level)), ("member", json!(self.member))];
-                object.0.extend(always.map(|(name, value)| (name.to_owned(), value)));
-                write!(writer, "{}", Value::Object(object.0))?;
+                let line = LineJson { fields: object.0, time, level, member: &self.member };
+                writer.write_str(&json::line(&line))
             }
         }
-        writeln!(writer)
     }
 }
 
-/// The fields of an event.
-struct Object(Map<String, Value>);
+#[derive(Serialize)]
+struct LineJson<'a> {
+    #[serde(flatten)]
+    fields: Map<String, Value>,
+    time: String,
+    level: String,
+    member: &'a str,
+}
 
-impl Visit for Object {
+/// The fields of an event.
+struct Fields(Map<String, Value>);
+
+impl Visit for Fields {
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.0.insert(field.name().to_owned(), json!(value));
+        self.0.insert(field.name().to_owned(), value.into());
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.0.insert(field.name().to_owned(), json!(value));
+        self.0.insert(field.name().to_owned(), value.into());
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.0.insert(field.name().to_owned(), json!(format!("{value:?}")));
+        self.0.insert(field.name().to_owned(), format!("{value:?}").into());
     }
 }

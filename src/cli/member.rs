@@ -5,15 +5,16 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::initial_cluster;
+use super::initial_cluster::{self, InitialClusterError};
 use super::request::{leader_id, run};
 use crate::api::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
     MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
-use crate::client::{Endpoints, ask};
+use crate::client::{ClientError, Endpoints, ask};
+use crate::tools::json;
 
 const LIST: &str = "/etcdserverpb.Cluster/MemberList";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
@@ -92,10 +93,53 @@ pub(super) struct MoveLeader {
     cluster: Cluster,
 }
 
-/// Where others find a member that is said to be at `address`, in the way in which `members` speak.
-fn peer_url(address: &str, members: &[Member]) -> Result<String, String> {
+#[derive(Debug, thiserror::Error)]
+enum MemberCommandError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error(transparent)]
+    InvalidName(#[from] InitialClusterError),
+    #[error("{0} has no port: a peer address is HOST:PORT, as in 10.0.0.4:2380")]
+    MissingPort(String),
+    #[error(
+        "there is no member {0}. A member has no name until it starts: use its id from `dkv member list`"
+    )]
+    NotFound(String),
+    #[error("there are {count} members named {name}: use the id of one")]
+    Ambiguous { name: String, count: usize },
+    #[error("there is a member named {0}: choose another name, or remove that one first")]
+    NameTaken(String),
+    #[error("the cluster's response does not name the added member")]
+    IncompleteResponse,
+    #[error("the leader cannot be reached")]
+    LeaderUnreachable,
+}
+
+/// The `--json` output of each command. Ids are hexadecimal.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum OutputJson<'a> {
+    List { leader: Option<String>, members: Vec<MemberJson<'a>>, confirmed: bool },
+    Add { member: MemberJson<'a>, start: String },
+    Promote { promoted: String },
+    Remove { removed: String },
+    Update { updated: String, peer_url: String },
+    MoveLeader { leader: String },
+}
+
+#[derive(Serialize)]
+struct MemberJson<'a> {
+    id: String,
+    name: &'a str,
+    peer_urls: &'a [String],
+    client_urls: &'a [String],
+    learner: bool,
+}
+
+/// The peer URL for `address`. Without a scheme of its own it gets the one that `members` use.
+fn peer_url(address: &str, members: &[Member]) -> Result<String, MemberCommandError> {
     if bare(address).rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
-        return Err(format!("{address} has no port: where others find it is HOST:PORT, as in 10.0.0.4:2380"));
+        return Err(MemberCommandError::MissingPort(address.to_owned()));
     }
     let speak_tls =
         members.iter().flat_map(|member| &member.peer_urls).any(|url| url.starts_with("https://"));
@@ -119,55 +163,49 @@ fn credentials<'a>(port: &str, mut urls: impl Iterator<Item = &'a String>) -> St
 
 impl Cluster {
     /// All members, as a majority knows them.
-    async fn members(&self) -> Result<Vec<Member>, String> {
+    async fn members(&self) -> Result<Vec<Member>, ClientError> {
         Ok(self.list(true).await?.members)
     }
 
-    async fn list(&self, linearizable: bool) -> Result<MemberListResponse, String> {
+    async fn list(&self, linearizable: bool) -> Result<MemberListResponse, ClientError> {
         ask(&self.endpoints, LIST, MemberListRequest { linearizable }).await
     }
 
-    /// The member that somebody means.
-    async fn find(&self, meant: &str) -> Result<Member, String> {
+    /// Finds a member by name, or else by id.
+    async fn find(&self, name_or_id: &str) -> Result<Member, MemberCommandError> {
         let members = self.members().await?;
-        let id = u64::from_str_radix(meant, 16).ok();
-        let named: Vec<_> = members.iter().filter(|member| member.name == meant).collect();
+        let id = u64::from_str_radix(name_or_id, 16).ok();
+        let named: Vec<_> = members.iter().filter(|member| member.name == name_or_id).collect();
         match named[..] {
             [found] => Ok(found.clone()),
             [] => {
                 let found = members.iter().find(|member| Some(member.id) == id);
-                found.cloned().ok_or_else(|| {
-                    format!(
-                        "there is no member {meant}. One that has not started yet has no name: take its id, which `dkv \
-                         member list` prints"
-                    )
-                })
+                found.cloned().ok_or_else(|| MemberCommandError::NotFound(name_or_id.to_owned()))
             }
-            _ => Err(format!("there are {} members named {meant}: take the id of one", named.len())),
+            _ => Err(MemberCommandError::Ambiguous { name: name_or_id.to_owned(), count: named.len() }),
         }
     }
 
-    /// What to print: an object, or a sentence.
-    fn says(&self, object: &Value, sentence: &str) -> Vec<u8> {
-        if self.json { format!("{object}\n") } else { format!("{sentence}\n") }.into_bytes()
+    /// Chooses between the JSON output and the text.
+    fn output(&self, object: &OutputJson<'_>, sentence: &str) -> Vec<u8> {
+        if self.json { json::line(object) } else { format!("{sentence}\n") }.into_bytes()
     }
 }
 
-fn describe(member: &Member) -> Value {
-    json!({
-        "id": format!("{:x}", member.id),
-        "name": member.name,
-        "peer_urls": member.peer_urls,
-        "client_urls": member.client_urls,
-        "learner": member.is_learner,
-    })
+fn describe(member: &Member) -> MemberJson<'_> {
+    let Member { name, peer_urls, client_urls, is_learner, .. } = member;
+    MemberJson { id: hex_id(member), name, peer_urls, client_urls, learner: *is_learner }
+}
+
+fn hex_id(member: &Member) -> String {
+    format!("{:x}", member.id)
 }
 
 fn name(member: &Member) -> String {
-    if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() }
+    if member.name.is_empty() { hex_id(member) } else { member.name.clone() }
 }
 
-async fn list(cluster: &Cluster) -> Result<Vec<u8>, String> {
+async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     let status: Result<StatusResponse, _> = ask(&cluster.endpoints, STATUS, StatusRequest {}).await;
     let leader = status.map_or(0, |status| status.leader);
     // Whoever sees no leader would wait for one first.
@@ -187,7 +225,7 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, String> {
     let mut table = format!("{:<16} {:<10} {:<8} {:<24} clients\n", "id", "name", "role", "members");
     for member in &members {
         let unstarted = if member.name.is_empty() { "unstarted" } else { &member.name };
-        let (id, role) = (format!("{:x}", member.id), role(member));
+        let (id, role) = (hex_id(member), role(member));
         let (peers, clients) = (member.peer_urls.join(","), member.client_urls.join(","));
         table.push_str(&format!("{id:<16} {unstarted:<10} {role:<8} {peers:<24} {clients}\n"));
     }
@@ -197,15 +235,16 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, String> {
         ));
     }
     let objects: Vec<_> = members.iter().map(describe).collect();
-    let object = json!({ "leader": leader_id(leader), "members": objects, "confirmed": seen_by.is_none() });
-    Ok(cluster.says(&object, table.trim_end()))
+    let object =
+        OutputJson::List { leader: leader_id(leader), members: objects, confirmed: seen_by.is_none() };
+    Ok(cluster.output(&object, table.trim_end()))
 }
 
-async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<Vec<u8>, String> {
+async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<Vec<u8>, MemberCommandError> {
     initial_cluster::check_name(name)?;
     let running = cluster.members().await?;
     if running.iter().any(|member| member.name == *name) {
-        return Err(format!("there is a member named {name}: choose another name, or remove that one first"));
+        return Err(MemberCommandError::NameTaken(name.clone()));
     }
     let (for_members, for_clients) = (
         credentials("peer-", running.iter().flat_map(|member| &member.peer_urls)),
@@ -215,7 +254,7 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
     let request = MemberAddRequest { peer_urls: vec![peer_url.clone()], is_learner: *learner };
     let added: MemberAddResponse =
         ask(&cluster.endpoints, "/etcdserverpb.Cluster/MemberAdd", request).await?;
-    let member = added.member.ok_or("the cluster does not say whom it has added")?;
+    let member = added.member.ok_or(MemberCommandError::IncompleteResponse)?;
     let others = added.members.iter().filter(|other| other.id != member.id && !other.name.is_empty());
     let places = others.flat_map(|other| other.peer_urls.iter().map(move |url| (&other.name, url)));
     let places = places.chain([(name, &peer_url)]).map(|(name, url)| format!("{name}={}", bare(url)));
@@ -228,7 +267,7 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
     let then =
         if *learner { "`dkv member promote` has it vote" } else { "it votes as soon as it has caught up" };
     let sentence = format!("{name} is added as member {:x}. Start it; {then}:\n\n  {start}", member.id);
-    Ok(cluster.says(&json!({ "member": describe(&member), "start": start }), &sentence))
+    Ok(cluster.output(&OutputJson::Add { member: describe(&member), start }, &sentence))
 }
 
 /// Where clients find a member that the others find there: on the same machine, at the usual port unless another member is there,
@@ -244,34 +283,36 @@ fn beside(address: &str, running: &[Member]) -> String {
     }
 }
 
-async fn promote(One { member, cluster }: &One) -> Result<Vec<u8>, String> {
+async fn promote(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommandError> {
     let found = cluster.find(member).await?;
     let request = MemberRequest { id: found.id };
     let _: MemberListResponse =
         ask(&cluster.endpoints, "/etcdserverpb.Cluster/MemberPromote", request).await?;
-    Ok(cluster.says(&json!({ "promoted": format!("{:x}", found.id) }), &format!("{} votes", name(&found))))
+    Ok(cluster.output(&OutputJson::Promote { promoted: hex_id(&found) }, &format!("{} votes", name(&found))))
 }
 
-async fn remove(One { member, cluster }: &One) -> Result<Vec<u8>, String> {
+async fn remove(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommandError> {
     let found = cluster.find(member).await?;
     let request = MemberRequest { id: found.id };
     let _: MemberListResponse =
         ask(&cluster.endpoints, "/etcdserverpb.Cluster/MemberRemove", request).await?;
     Ok(cluster
-        .says(&json!({ "removed": format!("{:x}", found.id) }), &format!("{} is removed", name(&found))))
+        .output(&OutputJson::Remove { removed: hex_id(&found) }, &format!("{} is removed", name(&found))))
 }
 
-async fn update(Update { member, address, cluster }: &Update) -> Result<Vec<u8>, String> {
+async fn update(Update { member, address, cluster }: &Update) -> Result<Vec<u8>, MemberCommandError> {
     let found = cluster.find(member).await?;
     let peer_url = peer_url(address, &cluster.members().await?)?;
     let request = MemberUpdateRequest { id: found.id, peer_urls: vec![peer_url.clone()] };
     let _: MemberListResponse =
         ask(&cluster.endpoints, "/etcdserverpb.Cluster/MemberUpdate", request).await?;
     let sentence = format!("the others look for {} at {address}", name(&found));
-    Ok(cluster.says(&json!({ "updated": format!("{:x}", found.id), "peer_url": peer_url }), &sentence))
+    Ok(cluster.output(&OutputJson::Update { updated: hex_id(&found), peer_url }, &sentence))
 }
 
-async fn hand_over(MoveLeader { member, cluster }: &MoveLeader) -> Result<Vec<u8>, String> {
+async fn transfer_leadership(
+    MoveLeader { member, cluster }: &MoveLeader,
+) -> Result<Vec<u8>, MemberCommandError> {
     let to = cluster.find(member).await?;
     let members = cluster.members().await?;
     let advertised = members.iter().flat_map(|member| member.client_urls.iter());
@@ -284,12 +325,11 @@ async fn hand_over(MoveLeader { member, cluster }: &MoveLeader) -> Result<Vec<u8
             let request = MoveLeaderRequest { target_id: to.id };
             let _: MoveLeaderResponse =
                 ask(&endpoint, "/etcdserverpb.Maintenance/MoveLeader", request).await?;
-            return Ok(
-                cluster.says(&json!({ "leader": format!("{:x}", to.id) }), &format!("{} leads", name(&to)))
-            );
+            return Ok(cluster
+                .output(&OutputJson::MoveLeader { leader: hex_id(&to) }, &format!("{} leads", name(&to))));
         }
     }
-    Err("whoever leads cannot be reached".to_owned())
+    Err(MemberCommandError::LeaderUnreachable)
 }
 
 pub(super) fn member(arguments: &Arguments) -> ExitCode {
@@ -303,5 +343,5 @@ pub(super) fn member(arguments: &Arguments) -> ExitCode {
 }
 
 pub(super) fn move_leader(arguments: &MoveLeader) -> ExitCode {
-    run(hand_over(arguments))
+    run(transfer_leadership(arguments))
 }

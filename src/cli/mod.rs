@@ -71,7 +71,7 @@ enum Command {
     /// Compare keys, then do one thing or the other, all at once
     Txn(txn::Arguments),
     /// Ask members how they are
-    Status(request::Asking),
+    Status(request::RequestOptions),
     /// See who takes part in a cluster, and change that while it runs
     Member(member::Arguments),
     /// Have another member lead

@@ -3,42 +3,41 @@
 use std::io::{self, Read};
 use std::process::ExitCode;
 
-use serde_json::json;
+use serde::Serialize;
 
-use super::request::{Asking, run};
+use super::request::{RequestOptions, revision, run};
+use super::{FAILED, fail};
 use crate::api::messages::{PutRequest, PutResponse};
-use crate::client::ask;
+use crate::client::{ClientError, ask};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Put {
     key: String,
-    /// What it is set to [default: what standard input holds]
+    /// The value [default: standard input]
     value: Option<String>,
     #[command(flatten)]
-    asking: Asking,
+    options: RequestOptions,
 }
 
-/// No more is read of a value.
+#[derive(Serialize)]
+struct PutJson {
+    revision: i64,
+}
+
+/// The most that is read from standard input. Servers reject far smaller requests, so a truncated value is
+/// never stored.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
 
-pub(super) fn put(arguments: &Put) -> ExitCode {
+pub(super) fn put(Put { key, value: argument, options }: &Put) -> ExitCode {
+    let mut value = argument.clone().unwrap_or_default().into_bytes();
+    if argument.is_none()
+        && let Err(error) = io::stdin().lock().take(VALUE_BYTES_MAX).read_to_end(&mut value)
+    {
+        return fail(FAILED, &format_args!("cannot read standard input: {error}"));
+    }
     run(async {
-        let key = arguments.key.clone().into_bytes();
-        let value = match &arguments.value {
-            Some(value) => value.clone().into_bytes(),
-            None => {
-                let mut value = Vec::new();
-                // No request may be as long, and whoever is asked says so.
-                io::stdin()
-                    .lock()
-                    .take(VALUE_BYTES_MAX)
-                    .read_to_end(&mut value)
-                    .map_err(|error| error.to_string())?;
-                value
-            }
-        };
-        let request = PutRequest { key, value, ..PutRequest::default() };
-        let put: PutResponse = ask(&arguments.asking.endpoints, "/etcdserverpb.KV/Put", request).await?;
-        Ok(arguments.asking.output(put.header.as_ref(), json!({}), b"OK\n".to_vec()))
+        let request = PutRequest { key: key.clone().into_bytes(), value, ..PutRequest::default() };
+        let put: PutResponse = ask(&options.endpoints, "/etcdserverpb.KV/Put", request).await?;
+        Ok::<_, ClientError>(options.output(&PutJson { revision: revision(put.header.as_ref()) }, "OK\n"))
     })
 }

@@ -4,7 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::{FAILED, USAGE, fail, initial_cluster, print};
+use super::initial_cluster::{self, InitialClusterError};
+use super::{FAILED, USAGE, fail, print};
 use crate::node::damage::{Damage, Kind};
 use crate::node::disk::Directory;
 use crate::node::founding::{BEFORE, Founding, Remains, draw, finish, remains, replace, stranger};
@@ -31,40 +32,59 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     match recover(arguments) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Ended::Output(status)) => status,
-        Err(Ended::Refused(status, reason)) => {
-            fail(status, &format_args!("{}: {reason}", arguments.directory.display()))
+        Err(RecoverError::Output(status)) => status,
+        Err(error) => fail(error.exit_status(), &format_args!("{}: {error}", arguments.directory.display())),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RecoverError {
+    /// Printing failed. That is already reported, and this is the exit status.
+    #[error("cannot write the output")]
+    Output(ExitCode),
+    #[error(transparent)]
+    InvalidName(#[from] InitialClusterError),
+    #[error(transparent)]
+    NoDirectory(io::Error),
+    #[error("it is not a data directory: it contains {0}")]
+    ForeignFile(String),
+    #[error("the new cluster would have the id of the old one: choose another --initial-cluster-token")]
+    SameClusterId,
+    #[error("nothing was changed")]
+    Declined,
+    #[error("cannot create {} for the old files: {source}. Move away what an earlier recovery left", path.display())]
+    Archive { path: PathBuf, source: io::Error },
+    #[error("{} is corrupt at byte {}: {}. Nothing was changed. Use the directory of another member, or a backup \
+             with `dkv snapshot restore`", .0.file, .0.offset_bytes, .0.reason)]
+    Corrupt(#[source] Damage),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl RecoverError {
+    fn exit_status(&self) -> u8 {
+        match self {
+            Self::InvalidName(_) | Self::NoDirectory(_) | Self::ForeignFile(_) | Self::SameClusterId => USAGE,
+            Self::Output(_) | Self::Declined | Self::Archive { .. } | Self::Corrupt(_) | Self::Io(_) => {
+                FAILED
+            }
         }
     }
 }
 
-/// Why it ended early.
-enum Ended {
-    /// There is nowhere to print to.
-    Output(ExitCode),
-    /// Nothing was changed, for this reason.
-    Refused(u8, String),
-}
-
-impl From<ExitCode> for Ended {
-    fn from(status: ExitCode) -> Ended {
-        Ended::Output(status)
+impl From<ExitCode> for RecoverError {
+    fn from(status: ExitCode) -> RecoverError {
+        RecoverError::Output(status)
     }
 }
 
-impl From<io::Error> for Ended {
-    fn from(error: io::Error) -> Ended {
-        Ended::Refused(FAILED, error.to_string())
-    }
-}
-
-fn recover(arguments: &Arguments) -> Result<(), Ended> {
+fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     let Arguments { directory: path, name, initial_cluster_token, yes, .. } = arguments;
-    initial_cluster::check_name(name).map_err(|reason| Ended::Refused(USAGE, reason))?;
+    initial_cluster::check_name(name)?;
     // None is made where there is none, and nothing in one that is somebody else's.
-    let found = Directory::look_at(path).map_err(|error| Ended::Refused(USAGE, error.to_string()))?;
+    let found = Directory::look_at(path).map_err(RecoverError::NoDirectory)?;
     if let Some(name) = stranger(&found)? {
-        return Err(Ended::Refused(USAGE, format!("it is no member's directory: {name} is in it")));
+        return Err(RecoverError::ForeignFile(name));
     }
     let disk = Directory::take(path)?;
     finish(&disk)?;
@@ -76,9 +96,7 @@ fn recover(arguments: &Arguments) -> Result<(), Ended> {
     let members = [(name.clone(), String::new())].into();
     let identity = initial_cluster::identity(name, &members, &token).expect("it is the only one");
     if identity.cluster == remains.identity.cluster {
-        let reason =
-            "the new cluster would have the id of the one before: choose another --initial-cluster-token";
-        return Err(Ended::Refused(USAGE, reason.to_owned()));
+        return Err(RecoverError::SameClusterId);
     }
     print(&warning(path.display(), &remains))?;
     if !yes {
@@ -86,18 +104,11 @@ fn recover(arguments: &Arguments) -> Result<(), Ended> {
         let mut answer = String::new();
         io::stdin().read_line(&mut answer)?;
         if answer.trim() != "yes" {
-            return Err(Ended::Refused(FAILED, "nothing was changed".to_owned()));
+            return Err(RecoverError::Declined);
         }
     }
     let kept = path.join(BEFORE);
-    let taken = |error: io::Error| {
-        let reason = format!(
-            "{} is to keep what is there, and cannot be made: {error}. Move away what an earlier recovery left",
-            kept.display()
-        );
-        Ended::Refused(FAILED, reason)
-    };
-    disk.make_directory(BEFORE).map_err(taken)?;
+    disk.make_directory(BEFORE).map_err(|source| RecoverError::Archive { path: kept.clone(), source })?;
     let founding = Founding {
         identity,
         members: initial_cluster::ids(&members),
@@ -114,20 +125,14 @@ fn recover(arguments: &Arguments) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Why a directory cannot be the beginning of a cluster, and what can: nobody is left who could let a new member join.
-fn unusable(error: io::Error) -> Ended {
-    let reason = match error.get_ref().and_then(|error| error.downcast_ref::<OpenError>()) {
-        Some(OpenError::Damaged(Damage { kind, file, offset_bytes, reason, .. }))
-            if *kind != Kind::OtherVersion =>
-        {
-            format!(
-                "{file} cannot be used, as byte {offset_bytes} shows: {reason}. Nothing was changed. Take the directory of \
-                 another member, or a backup with `dkv snapshot restore`"
-            )
+/// Replaces the usual remedy for corruption, replacing the member, which needs a running cluster.
+fn unusable(error: io::Error) -> RecoverError {
+    match error.get_ref().and_then(|error| error.downcast_ref::<OpenError>()) {
+        Some(OpenError::Damaged(damage)) if damage.kind != Kind::OtherVersion => {
+            RecoverError::Corrupt(damage.clone())
         }
-        _ => error.to_string(),
-    };
-    Ended::Refused(FAILED, reason)
+        _ => RecoverError::Io(error),
+    }
 }
 
 /// What whoever does this has to know.

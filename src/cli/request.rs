@@ -1,20 +1,22 @@
 //! What the commands that send one request share: their arguments, their runtime and their output.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{FAILED, fail};
 use crate::api::messages::{KeyValue, ResponseHeader};
 use crate::client::{Endpoints, prefix_range};
+use crate::tools::json;
 
-/// Whom to ask, and how to answer.
+/// The endpoints and the output format.
 #[derive(clap::Args, Debug)]
-pub(super) struct Asking {
+pub(super) struct RequestOptions {
     #[command(flatten)]
     pub(super) endpoints: Endpoints,
-    /// Print one JSON object; what is no text becomes a list of bytes
+    /// Print one JSON object; keys and values that are not UTF-8 become byte arrays
     #[arg(long)]
     pub(super) json: bool,
 }
@@ -22,50 +24,71 @@ pub(super) struct Asking {
 #[derive(clap::Args, Debug)]
 pub(super) struct Keys {
     key: String,
-    /// All keys that begin with it
+    /// Match all keys that start with KEY
     #[arg(long)]
     prefix: bool,
     #[command(flatten)]
-    pub(super) asking: Asking,
+    pub(super) options: RequestOptions,
 }
 
 impl Keys {
-    /// The first key, and the end.
+    /// The start and the end of the key range.
     pub(super) fn range(&self) -> (Vec<u8>, Vec<u8>) {
         let key = self.key.as_bytes();
         if self.prefix { prefix_range(key) } else { (key.to_vec(), Vec::new()) }
     }
 }
 
-/// A key and all that is known of it.
-pub(super) fn key_object(kv: &KeyValue) -> Value {
-    let content = |bytes: &[u8]| std::str::from_utf8(bytes).map_or_else(|_| json!(bytes), |text| json!(text));
-    json!({
-        "key": content(&kv.key), "value": content(&kv.value), "version": kv.version,
-        "create_revision": kv.create_revision, "mod_revision": kv.mod_revision,
-    })
+/// A key with its value and metadata, for `--json`.
+#[derive(Serialize)]
+pub(super) struct KeyValueJson<'a> {
+    key: TextOrBytes<'a>,
+    value: TextOrBytes<'a>,
+    version: i64,
+    create_revision: i64,
+    mod_revision: i64,
 }
 
-impl Asking {
-    /// What to print: an object with the revision at which this was answered, or the lines.
-    pub(super) fn output(
-        &self,
-        header: Option<&ResponseHeader>,
-        mut object: Value,
-        lines: Vec<u8>,
-    ) -> Vec<u8> {
-        if !self.json {
-            return lines;
+#[derive(Serialize)]
+#[serde(untagged)]
+enum TextOrBytes<'a> {
+    Text(&'a str),
+    Bytes(&'a [u8]),
+}
+
+impl<'a> From<&'a KeyValue> for KeyValueJson<'a> {
+    fn from(kv: &'a KeyValue) -> Self {
+        let content = |bytes| std::str::from_utf8(bytes).map_or(TextOrBytes::Bytes(bytes), TextOrBytes::Text);
+        let KeyValue { version, create_revision, mod_revision, .. } = *kv;
+        KeyValueJson {
+            key: content(&kv.key),
+            value: content(&kv.value),
+            version,
+            create_revision,
+            mod_revision,
         }
-        object["revision"] = json!(header.map_or(0, |header| header.revision));
-        format!("{object}\n").into_bytes()
+    }
+}
+
+/// The store revision of a response.
+pub(super) fn revision(header: Option<&ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
+}
+
+impl RequestOptions {
+    /// Chooses between the JSON output and the text.
+    pub(super) fn output(&self, object: &impl Serialize, text: impl Into<Vec<u8>>) -> Vec<u8> {
+        if self.json { json::line(object).into_bytes() } else { text.into() }
     }
 }
 
 /// Runs a request on a runtime of its own, and prints what it returns.
-pub(super) fn run(request: impl Future<Output = Result<Vec<u8>, String>>) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map_err(|error| error.to_string()).and_then(|runtime| runtime.block_on(request)) {
+pub(super) fn run(request: impl Future<Output = Result<Vec<u8>, impl Display>>) -> ExitCode {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return fail(FAILED, &error),
+    };
+    match runtime.block_on(request) {
         Ok(output) => match io::stdout().lock().write_all(&output) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => fail(FAILED, &error),
             _ => ExitCode::SUCCESS,
@@ -74,7 +97,7 @@ pub(super) fn run(request: impl Future<Output = Result<Vec<u8>, String>>) -> Exi
     }
 }
 
-/// The id of who leads, as it is printed; nothing while a member sees no leader.
+/// The leader's id in hexadecimal, or `None` if the member knows no leader.
 pub(super) fn leader_id(leader: u64) -> Option<String> {
     (leader != 0).then(|| format!("{leader:x}"))
 }

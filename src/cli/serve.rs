@@ -14,8 +14,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use tracing::Level;
 
-use super::initial_cluster::{Url, alone, id, identity, members};
-use super::{FAILED, USAGE, credentials, fail, log, print, settings};
+use super::credentials::{MemberTls, TlsFlagsError};
+use super::initial_cluster::{InitialClusterError, Url, alone, id, identity, members};
+use super::settings::SettingsError;
+use super::{FAILED, USAGE, fail, log, print, settings};
 use crate::api::{self, Api, Port};
 use crate::node::Pace;
 use crate::node::disk::{Directory, Disk};
@@ -91,9 +93,9 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     listen_metrics_urls: Vec<String>,
     #[command(flatten)]
-    credentials: credentials::OfMember,
+    credentials: MemberTls,
     #[command(flatten)]
-    log: log::Telling,
+    log: log::LogOptions,
     /// Record what happens to its consensus in this file, for `dkv replay`; in a directory, in NAME.rec there
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
@@ -108,7 +110,45 @@ pub(super) struct Arguments {
     until_input_ends: bool,
 }
 
-/// What a member is told, checked.
+/// Why the configuration is invalid. The exit status is [`USAGE`].
+#[derive(Debug, thiserror::Error)]
+enum ConfigError {
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    #[error(transparent)]
+    InitialCluster(#[from] InitialClusterError),
+    #[error(transparent)]
+    Tls(#[from] TlsFlagsError),
+    #[error("--initial-cluster-state existing needs --initial-cluster, with at least one running member")]
+    NothingToJoin,
+    #[error("--initial-advertise-peer-urls is {advertised}, but --initial-cluster has {listed} for {name}")]
+    PeerUrlMismatch { name: String, advertised: String, listed: Url },
+    #[error("--election-timeout must be at least five times --heartbeat-interval")]
+    ElectionTimeoutTooShort,
+    #[error("{0} needs --cert-file and --key-file")]
+    MissingCertificate(Url),
+}
+
+/// Why a member cannot start or continue. The exit status is [`FAILED`].
+#[derive(Debug, thiserror::Error)]
+enum ServeError {
+    #[error(transparent)]
+    Runtime(io::Error),
+    #[error("cannot listen on {address}: {source}")]
+    Listen { address: String, source: io::Error },
+    #[error("{}: {source}", directory.display())]
+    Open { directory: PathBuf, source: io::Error },
+    #[error("{} holds {file:?} and no member: name a directory that is empty or not there yet", directory.display())]
+    ForeignDirectory { directory: PathBuf, file: String },
+    #[error("{}: it holds a member of a larger cluster: pass --initial-cluster, as at the first start", .0.display())]
+    MissingInitialCluster(PathBuf),
+    #[error("{}: no member of --initial-cluster lets {name} join: {reasons}", directory.display())]
+    Join { directory: PathBuf, name: String, reasons: String },
+    #[error("stops: {0}")]
+    Stopped(String),
+}
+
+/// The validated configuration of a member.
 struct Plan {
     name: String,
     settings: Settings,
@@ -124,7 +164,7 @@ struct Plan {
     credentials: Option<Arc<Credentials>>,
     /// What its operator should know before it runs.
     warnings: BTreeSet<String>,
-    log: log::Telling,
+    log: log::LogOptions,
     until_input_ends: bool,
     /// Nobody has named other members.
     is_alone: bool,
@@ -143,15 +183,16 @@ pub fn serve_by<R: Rules, D>(arguments: Vec<OsString>, disk: impl FnOnce(Directo
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
-    let plan = match settings::complete(arguments, |name| std::env::var_os(name)).and_then(plan) {
+    let arguments = settings::complete(arguments, |name| std::env::var_os(name));
+    let plan = match arguments.map_err(ConfigError::from).and_then(plan) {
         Ok(plan) => plan,
         Err(error) => return fail(USAGE, &error),
     };
     // One thread serves clients, members and consensus; others write, apply and read snapshots.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    plan.log.begin(&plan.name);
+    plan.log.install(&plan.name);
     plan.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    let outcome = runtime.map_err(|error| error.to_string()).and_then(|runtime| {
+    let outcome = runtime.map_err(ServeError::Runtime).and_then(|runtime| {
         let outcome = runtime.block_on(serve::<R, D>(plan, disk));
         // A thread may be reading the input still, whose end is not to be waited for.
         runtime.shutdown_background();
@@ -166,15 +207,14 @@ where
     }
 }
 
-fn plan(arguments: Arguments) -> Result<Plan, String> {
+fn plan(arguments: Arguments) -> Result<Plan, ConfigError> {
     let Arguments { name, initial_cluster_token: token, .. } = arguments;
     let peer_credentials = arguments.credentials.for_members()?;
     let speak_tls = peer_credentials.is_some();
     let is_founder = arguments.initial_cluster_state == "new";
     let is_alone = arguments.initial_cluster.is_empty();
     if is_alone && !is_founder {
-        return Err("--initial-cluster-state existing needs --initial-cluster, with a member that is there"
-            .to_owned());
+        return Err(ConfigError::NothingToJoin);
     }
     let list = if is_alone {
         alone(&name, arguments.initial_advertise_peer_urls.as_deref())
@@ -185,22 +225,20 @@ fn plan(arguments: Arguments) -> Result<Plan, String> {
     let identity = identity(&name, &members, &token)?;
     let own = &members[&name];
     if let Some(url) = arguments.initial_advertise_peer_urls
-        && Url::of(&url, speak_tls)? != *own
+        && Url::parse(&url, speak_tls)? != *own
     {
-        return Err(format!(
-            "--initial-advertise-peer-urls is {url}, but --initial-cluster has {own} for {name}"
-        ));
+        return Err(ConfigError::PeerUrlMismatch { name, advertised: url, listed: own.clone() });
     }
     if arguments.election_timeout < 5 * arguments.heartbeat_interval {
-        return Err("--election-timeout must be at least five times --heartbeat-interval".to_owned());
+        return Err(ConfigError::ElectionTimeoutTooShort);
     }
     let credentials = arguments.credentials.for_clients()?.map(Arc::new);
-    let clients = Url::all(&arguments.listen_client_urls, credentials.is_some())?;
-    let watchers = Url::all(&arguments.listen_metrics_urls, false)?;
+    let clients = Url::parse_all(&arguments.listen_client_urls, credentials.is_some())?;
+    let watchers = Url::parse_all(&arguments.listen_metrics_urls, false)?;
     if credentials.is_none()
-        && let Some(url) = clients.iter().chain(&watchers).find(|url| url.speaks_tls)
+        && let Some(url) = clients.iter().chain(&watchers).find(|url| url.uses_tls)
     {
-        return Err(format!("{url} needs --cert-file and --key-file"));
+        return Err(ConfigError::MissingCertificate(url.clone()));
     }
     let recording = arguments.record.map(|place| recorder::Settings {
         file: if place.is_dir() { place.join(format!("{name}.rec")) } else { place },
@@ -208,7 +246,7 @@ fn plan(arguments: Arguments) -> Result<Plan, String> {
     });
     let told = match &arguments.advertise_client_urls[..] {
         [] => clients.clone(),
-        urls => Url::all(urls, credentials.is_some())?,
+        urls => Url::parse_all(urls, credentials.is_some())?,
     };
     let nowhere =
         told.iter().filter(|url| ["0.0.0.0:", "[::]:"].iter().any(|any| url.address.starts_with(any)));
@@ -217,7 +255,8 @@ fn plan(arguments: Arguments) -> Result<Plan, String> {
             "clients are told that {name} is at {url}, where they do not find it: name --advertise-client-urls"
         )
     });
-    let certificates = arguments.credentials.shown().flat_map(|path| doctor::of_certificate(path));
+    let certificates =
+        arguments.credentials.certificates().flat_map(|path| doctor::certificate_warnings(path));
     let warnings = certificates.chain(nowhere).collect();
     let note = |(name, url): (&String, &Url)| Note {
         name: name.clone(),
@@ -229,7 +268,7 @@ fn plan(arguments: Arguments) -> Result<Plan, String> {
     Ok(Plan {
         peers: arguments
             .listen_peer_urls
-            .map_or_else(|| Ok(own.clone()), |url| Url::of(&url, speak_tls))?
+            .map_or_else(|| Ok(own.clone()), |url| Url::parse(&url, speak_tls))?
             .address,
         links: Links::new(peer_credentials),
         clients,
@@ -268,19 +307,22 @@ fn plan(arguments: Arguments) -> Result<Plan, String> {
     })
 }
 
-/// Finds out who a member is: its directory says so, for good. Without one it founds a cluster, or is told by the one that it
-/// joins.
-async fn recognise(
+/// Determines the member's identity. The data directory decides if it has one. Otherwise the member bootstraps
+/// a cluster, or gets its identity from the cluster that it joins.
+async fn resolve_identity(
     settings: &mut Settings,
     links: &Links,
     disk: &Directory,
     is_alone: bool,
-) -> Result<(), String> {
-    if let Some(Record { identity, others, .. }) = Record::read(disk).map_err(|error| error.to_string())? {
+) -> Result<(), ServeError> {
+    let directory = settings.directory.clone();
+    let record =
+        Record::read(disk).map_err(|source| ServeError::Open { directory: directory.clone(), source })?;
+    if let Some(Record { identity, others, .. }) = record {
         // It would tell the others that it is where nobody said that it should be.
         let has_others = others.keys().any(|other| *other != identity.member);
         if is_alone && has_others && identity != settings.identity {
-            return Err("it holds a member that is not alone: name --initial-cluster, as at first".to_owned());
+            return Err(ServeError::MissingInitialCluster(directory));
         }
         // The members that are listed now may be others than those with which it began.
         settings.is_founder &= identity == settings.identity;
@@ -295,14 +337,14 @@ async fn recognise(
     let others: Vec<_> = others.map(|(_, address)| address.clone()).collect();
     let Introduction { identity, members } = join(links, own, &others, 2 * settings.pace.patience)
         .await
-        .map_err(|reasons| format!("nobody of --initial-cluster lets {name} join: {reasons}"))?;
+        .map_err(|reasons| ServeError::Join { directory, name: name.clone(), reasons })?;
     settings.identity = identity;
     settings.members = members;
     Ok(())
 }
 
 /// Listens, with room for many who connect at the same time: whoever finds none tries again only after a second.
-async fn listen(address: &str) -> Result<TcpListener, String> {
+async fn listen(address: &str) -> Result<TcpListener, ServeError> {
     let listener = async {
         let place = lookup_host(address).await?.next().ok_or(io::ErrorKind::AddrNotAvailable)?;
         let socket = if place.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -310,10 +352,10 @@ async fn listen(address: &str) -> Result<TcpListener, String> {
         socket.bind(place)?;
         socket.listen(WAITING_CONNECTIONS_MAX)
     };
-    listener.await.map_err(|error: io::Error| format!("cannot listen on {address}: {error}"))
+    listener.await.map_err(|source| ServeError::Listen { address: address.to_owned(), source })
 }
 
-async fn serve<R: Rules, D>(plan: Plan, disk: impl FnOnce(Directory) -> D) -> Result<(), String>
+async fn serve<R: Rules, D>(plan: Plan, disk: impl FnOnce(Directory) -> D) -> Result<(), ServeError>
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
@@ -326,25 +368,22 @@ where
     let mut listeners = Vec::new();
     let watchers = plan.watchers.iter().map(|url| (url, true));
     for (url, is_for_watching) in clients.iter().map(|url| (url, false)).chain(watchers) {
-        let credentials = credentials.clone().filter(|_| url.speaks_tls);
+        let credentials = credentials.clone().filter(|_| url.uses_tls);
         listeners.push((listen(&url.address).await?, Port { credentials, is_for_watching }));
     }
     let place = settings.directory.display().to_string();
-    let failed = |error: io::Error| format!("{place}: {error}");
+    let path = settings.directory.clone();
+    let failed = |source| ServeError::Open { directory: path.clone(), source };
     if let Ok(there) = Directory::look_at(&settings.directory)
-        && let Some(name) = founding::stranger(&there).map_err(failed)?
+        && let Some(file) = founding::stranger(&there).map_err(failed)?
     {
-        return Err(format!(
-            "{place} holds {name:?} and no member: name a directory that is empty or not there yet"
-        ));
+        return Err(ServeError::ForeignDirectory { directory: path, file });
     }
     let directory = Directory::take(&settings.directory).map_err(failed)?;
     founding::finish(&directory).map_err(failed)?;
     // Others may take their time to answer.
     let begin = async {
-        recognise(&mut settings, &links, &directory, is_alone)
-            .await
-            .map_err(|error| format!("{place}: {error}"))?;
+        resolve_identity(&mut settings, &links, &directory, is_alone).await?;
         Server::<R>::start_on(disk(directory), &settings, transport).await.map_err(failed)
     };
     let server = tokio::select! {
@@ -356,8 +395,7 @@ where
     for (listener, port) in listeners {
         tokio::spawn(api::serve(listener, port, Arc::clone(&api)));
     }
-    let clients =
-        clients.iter().map(|url| if url.speaks_tls { url.to_string() } else { url.address.clone() });
+    let clients = clients.iter().map(|url| if url.uses_tls { url.to_string() } else { url.address.clone() });
     let (clients, process) = (clients.collect::<Vec<_>>().join(","), std::process::id());
     // Whoever reads that it serves may stop it at once.
     let mut terminated = signal(SignalKind::terminate()).expect("every system has this signal");
@@ -387,7 +425,7 @@ where
         _ => tracing::warn!("{line}"),
     };
     let failure = server.run(tell, stops).await;
-    failure.map_or(Ok(()), |reason| Err(format!("stops: {reason}")))
+    failure.map_or(Ok(()), |reason| Err(ServeError::Stopped(reason)))
 }
 
 async fn input_ends() {

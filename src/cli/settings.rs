@@ -6,8 +6,8 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::Read;
-use std::path::Path;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use toml::de::{DeTable, DeValue};
@@ -17,6 +17,28 @@ const FILE: &str = "config-file";
 
 /// No file of settings is longer.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Why the settings are invalid. `place` names an environment variable, or a line of the file.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SettingsError {
+    #[error("{}", headline(.0))]
+    Arguments(#[from] clap::Error),
+    #[error("{place}: {}", headline(.source))]
+    InvalidValue { place: String, source: clap::Error },
+    #[error("{}: {source}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error("{place}: {}", source.message())]
+    Syntax { place: String, source: Box<toml::de::Error> },
+    #[error("{place}: there is no such setting")]
+    UnknownSetting { place: String },
+    #[error("{place}: a value is text, a whole number, true or false, or a list of these")]
+    UnsupportedType { place: String },
+}
+
+/// A clap error without its prefix and its usage text.
+fn headline(error: &clap::Error) -> String {
+    error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
+}
 
 /// A value for a setting, and where it was found.
 struct Found {
@@ -28,18 +50,13 @@ struct Found {
 /// Reads the arguments of a command that has the flag `--config-file`, with what the environment and the file add to them.
 ///
 /// # Errors
-/// A value makes no sense, or the file cannot be read; the text says which, and where it is.
+/// A value is invalid, or the file cannot be read.
 pub(super) fn complete<A: clap::Args>(
     mut given: Vec<OsString>,
     environment: impl Fn(&str) -> Option<OsString>,
-) -> Result<A, String> {
+) -> Result<A, SettingsError> {
     let command = A::augment_args(clap::Command::new("dkv").no_binary_name(true));
-    let parse = |arguments: &[OsString]| {
-        command.clone().try_get_matches_from(arguments).map_err(|error| {
-            let text = error.to_string();
-            text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
-        })
-    };
+    let parse = |arguments: &[OsString]| command.clone().try_get_matches_from(arguments);
     let matches = parse(&given)?;
     let shown = command.get_arguments().filter(|argument| !argument.is_hide_set());
     let settings: Vec<(&str, &str)> =
@@ -66,34 +83,35 @@ pub(super) fn complete<A: clap::Args>(
     for Found { setting, value, place } in found {
         let mut argument = OsString::from(format!("--{setting}="));
         argument.push(value);
-        parse(std::slice::from_ref(&argument)).map_err(|error| format!("{place}: {error}"))?;
+        parse(std::slice::from_ref(&argument))
+            .map_err(|source| SettingsError::InvalidValue { place, source })?;
         if settings.iter().any(|(id, name)| *name == setting && !is_given(id)) {
             given.push(argument);
         }
     }
-    A::from_arg_matches(&parse(&given)?).map_err(|error| error.to_string())
+    Ok(A::from_arg_matches(&parse(&given)?)?)
 }
 
 /// What a file says of these settings.
-fn read(path: &Path, settings: &[(&str, &str)]) -> Result<Vec<Found>, String> {
+fn read(path: &Path, settings: &[(&str, &str)]) -> Result<Vec<Found>, SettingsError> {
     let name = path.display();
     let mut text = String::new();
-    let file = File::open(path).map_err(|error| format!("{name}: {error}"))?;
-    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| format!("{name}: {error}"))?;
+    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
+    read.map_err(|source| SettingsError::Read { path: path.to_owned(), source })?;
     let line = |at: usize| text.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count() + 1;
     let table = DeTable::parse(&text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
-        format!("{name}, line {}: {}", line(at), error.message())
+        SettingsError::Syntax { place: format!("{name}, line {}", line(at)), source: Box::new(error) }
     })?;
     let found = table.get_ref().iter().map(|(key, value)| {
         let setting = key.get_ref().to_string();
         let place = format!("{name}, line {}: {setting}", line(key.span().start));
         if setting == FILE || settings.iter().all(|(_, known)| *known != setting) {
-            return Err(format!("{place}: there is no such setting"));
+            return Err(SettingsError::UnknownSetting { place });
         }
-        let value = plain(value.get_ref()).ok_or_else(|| {
-            format!("{place}: a value is text, a whole number, true or false, or a list of these")
-        })?;
+        let Some(value) = plain(value.get_ref()) else {
+            return Err(SettingsError::UnsupportedType { place });
+        };
         Ok(Found { setting, value: value.into(), place })
     });
     found.collect()
@@ -134,7 +152,7 @@ mod tests {
         secret: bool,
     }
 
-    fn complete(given: &[&str], environment: &[(&str, &str)]) -> Result<Sample, String> {
+    fn complete(given: &[&str], environment: &[(&str, &str)]) -> Result<Sample, SettingsError> {
         let find = |name: &str| environment.iter().find(|(known, _)| *known == name);
         super::complete(given.iter().map(OsString::from).collect(), |name| {
             find(name).map(|(_, value)| value.into())
@@ -157,7 +175,7 @@ mod tests {
         assert_eq!(elsewhere.expect("it makes sense").milk_litres, 3);
 
         let refused = |text, expected: &str| {
-            let error = with(text, &[], &[]).expect_err("it makes no sense");
+            let error = with(text, &[], &[]).expect_err("it is invalid").to_string();
             assert!(error.starts_with(&format!("{place}, line 2: {expected}")), "{error}");
         };
         refused("\nmilk-litres = \"much\"", "milk-litres: invalid value 'much' for '--milk-litres");
@@ -167,11 +185,11 @@ mod tests {
         refused("\nname = ", "");
         fs::remove_file(&path).expect("it is there");
         assert!(with_missing(place).starts_with(place));
-        let error = complete(&[], &[("DKV_MILK_LITRES", "much")]).expect_err("it makes no sense");
+        let error = complete(&[], &[("DKV_MILK_LITRES", "much")]).expect_err("it is invalid").to_string();
         assert!(error.starts_with("DKV_MILK_LITRES: invalid value 'much'"), "{error}");
     }
 
     fn with_missing(place: &str) -> String {
-        complete(&["--config-file", place], &[]).expect_err("it is gone")
+        complete(&["--config-file", place], &[]).expect_err("it is gone").to_string()
     }
 }

@@ -6,15 +6,16 @@ use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::time::Duration;
 
-use serde_json::json;
+use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 use tonic::Streaming;
 
+use super::initial_cluster::{self, InitialClusterError};
 use super::request::run as run_request;
-use super::{FAILED, USAGE, fail, initial_cluster, print};
+use super::{FAILED, USAGE, fail, print};
 use crate::api::messages::{SnapshotResponse, StatusRequest, StatusResponse};
-use crate::client::{Endpoints, Reachable, TIMEOUT, ask, stream};
+use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, ask, stream};
 use crate::kv::{EngineError, KeyRange, View};
 use crate::node::SharedEngine;
 use crate::node::backup::{self, Backup};
@@ -22,6 +23,7 @@ use crate::node::disk::{Directory, Disk, create_for_owner};
 use crate::node::founding::{Founding, draw, finish, found, is_unused};
 use crate::node::member::Identity;
 use crate::node::wal::SEGMENT_BYTES;
+use crate::tools::json;
 
 /// How long a member may say nothing while it sends a backup.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -74,20 +76,72 @@ struct Restore {
     data_dir: Option<PathBuf>,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum SnapshotError {
+    #[error("{}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    #[error(transparent)]
+    InitialCluster(#[from] InitialClusterError),
+    #[error("{} exists and is not a regular file", .0.display())]
+    NotAFile(PathBuf),
+    #[error("the member sent nothing for {} seconds", SILENCE_MAX.as_secs())]
+    Stalled,
+    #[error(
+        "the backup is of a cluster with the same members and token, so the two clusters could mix: choose \
+             another --initial-cluster-token"
+    )]
+    SameClusterId,
+    #[error("{} has something in it already: move it away, or name another one", .0.display())]
+    DirectoryNotEmpty(PathBuf),
+}
+
+fn io_error(path: &Path) -> impl Fn(io::Error) -> SnapshotError + Copy {
+    move |source| SnapshotError::Io { path: path.to_owned(), source }
+}
+
+/// The `--json` output of `verify`.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum VerifyJson {
+    Valid {
+        file: String,
+        whole: bool,
+        revision: u64,
+        keys: usize,
+        hash: u32,
+        index: u64,
+        term: u64,
+        cluster: String,
+        members: Vec<String>,
+    },
+    Invalid {
+        file: String,
+        whole: bool,
+        reason: String,
+    },
+}
+
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     match &arguments.command {
         Command::Save(Save { file, endpoints }) => run_request(save(file, endpoints)),
         Command::Verify(arguments) => verify(arguments),
         Command::Restore(arguments) => match restore(arguments) {
             Ok(text) => print(&text).err().unwrap_or(ExitCode::SUCCESS),
-            Err((status, reason)) => fail(status, &reason),
+            Err(error @ (SnapshotError::InitialCluster(_) | SnapshotError::SameClusterId)) => {
+                fail(USAGE, &error)
+            }
+            Err(error) => fail(FAILED, &error),
         },
     }
 }
 
-fn open(file: &Path) -> Result<Backup, String> {
+fn open(file: &Path) -> Result<Backup, SnapshotError> {
     let found = File::open(file).and_then(|opened| backup::read(&opened));
-    found.map_err(|error| format!("{}: {error}", file.display()))
+    found.map_err(io_error(file))
 }
 
 /// Makes durable which names there are beside this one.
@@ -96,24 +150,22 @@ fn sync_beside(path: &Path) -> io::Result<()> {
     Directory::look_at(parent.unwrap_or(Path::new(".")))?.sync_names()
 }
 
-async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, String> {
+async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError> {
     let place = file.display();
-    let here = |error: io::Error| format!("{place}: {error}");
+    let here = io_error(file);
     let mut writing = file.as_os_str().to_owned();
     // Another backup may be on its way to the same place: the last one stays.
     writing.push(format!(".{}.part", process::id()));
     if file.exists() && !file.is_file() {
-        return Err(format!("{place} is no file that a backup could replace"));
+        return Err(SnapshotError::NotAFile(file.to_owned()));
     }
     let (address, mut messages) = begin(members).await?;
     let writing = PathBuf::from(writing);
     let outcome = async {
         let mut out = create_for_owner(&writing).map_err(here)?;
-        let silent = |_| "the member says nothing any more".to_owned();
-        while let Some(message) = timeout(SILENCE_MAX, messages.message())
-            .await
-            .map_err(silent)?
-            .map_err(|status| status.message().to_owned())?
+        let silent = |_| SnapshotError::Stalled;
+        while let Some(message) =
+            timeout(SILENCE_MAX, messages.message()).await.map_err(silent)?.map_err(ClientError::Rejected)?
         {
             out.write_all(&message.blob).map_err(here)?;
         }
@@ -129,7 +181,7 @@ async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, String> {
         };
         Ok(format!("{place} holds revision {}{alone}\n", saved.state.position().revision.0).into_bytes())
     };
-    let outcome: Result<_, String> = outcome.await;
+    let outcome: Result<_, SnapshotError> = outcome.await;
     if outcome.is_err() {
         drop(fs::remove_file(&writing));
     }
@@ -137,15 +189,15 @@ async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, String> {
 }
 
 /// Has the first member that answers send a backup, and says which one that is.
-async fn begin(members: &Endpoints) -> Result<(&String, Streaming<SnapshotResponse>), String> {
+async fn begin(members: &Endpoints) -> Result<(&String, Streaming<SnapshotResponse>), ClientError> {
     let mut reachable = Reachable::of(members);
     loop {
         let (address, channel) = reachable.next().await?;
         match timeout(TIMEOUT, stream(channel)).await {
             Ok(answer) => {
-                return Ok((address, answer.map_err(|status| status.message().to_owned())?));
+                return Ok((address, answer.map_err(ClientError::Rejected)?));
             }
-            Err(_) => reachable.leave_out(address),
+            Err(_) => reachable.skip(address),
         }
     }
 }
@@ -153,15 +205,19 @@ async fn begin(members: &Endpoints) -> Result<(&String, Streaming<SnapshotRespon
 fn verify(Verify { file, json }: &Verify) -> ExitCode {
     let read = open(file).and_then(|found| {
         let keys = found.state.range(&KeyRange::all()).count();
-        let hash = backup::hash(&found.state).map_err(|error| error.to_string())?;
+        let hash = backup::hash(&found.state)?;
         Ok((found, keys, hash))
     });
     let (found, keys, hash) = match read {
         Ok(read) => read,
         Err(reason) => {
             if *json {
-                let object = json!({ "file": file.display().to_string(), "whole": false, "reason": reason });
-                print(&format!("{object}\n")).ok();
+                let object = VerifyJson::Invalid {
+                    file: file.display().to_string(),
+                    whole: false,
+                    reason: reason.to_string(),
+                };
+                print(&json::line(&object)).ok();
             }
             return fail(FAILED, &reason);
         }
@@ -169,18 +225,17 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
     let Backup { cluster, configuration, state } = found;
     let (position, place) = (state.position(), file.display());
     let text = if *json {
-        let object = json!({
-            "file": place.to_string(),
-            "whole": true,
-            "revision": position.revision.0,
-            "keys": keys,
-            "hash": hash,
-            "index": position.applied.index.0,
-            "term": position.applied.term.0,
-            "cluster": format!("{cluster:016x}"),
-            "members": configuration.members().map(|member| format!("{member:x}")).collect::<Vec<_>>(),
-        });
-        format!("{object}\n")
+        json::line(&VerifyJson::Valid {
+            file: place.to_string(),
+            whole: true,
+            revision: position.revision.0,
+            keys,
+            hash,
+            index: position.applied.index.0,
+            term: position.applied.term.0,
+            cluster: format!("{cluster:016x}"),
+            members: configuration.members().map(|member| format!("{member:x}")).collect(),
+        })
     } else {
         format!(
             "{place} is whole\n  revision {}, {keys} keys, hash {hash}\n  of cluster {cluster:016x} with members \
@@ -201,24 +256,21 @@ fn beginning_with(identity: Identity, state: &SharedEngine) -> Result<Identity, 
     Ok(Identity { cluster: u64::from_be_bytes(std::array::from_fn(|at| digest[at])).max(1), ..identity })
 }
 
-fn restore(arguments: &Restore) -> Result<String, (u8, String)> {
+fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let Restore { file, name, initial_cluster, initial_cluster_token: token, data_dir } = arguments;
-    let usage = |reason| (USAGE, reason);
     let alone = initial_cluster::alone(name, None);
     let initial_cluster = if initial_cluster.is_empty() { &alone } else { initial_cluster };
     let speak_tls = initial_cluster.iter().any(|member| member.contains("=https://"));
-    let members = initial_cluster::members(initial_cluster, speak_tls, true).map_err(usage)?;
-    let identity = initial_cluster::identity(name, &members, token).map_err(usage)?;
-    let Backup { cluster, state, .. } = open(file).map_err(|reason| (FAILED, reason))?;
+    let members = initial_cluster::members(initial_cluster, speak_tls, true)?;
+    let identity = initial_cluster::identity(name, &members, token)?;
+    let Backup { cluster, state, .. } = open(file)?;
     if identity.cluster == cluster {
-        let reason = "the file is of a cluster with these members and this token, and members of the two could mix: choose \
-                      another --initial-cluster-token";
-        return Err((USAGE, reason.to_owned()));
+        return Err(SnapshotError::SameClusterId);
     }
-    let identity = beginning_with(identity, &state).map_err(|error| (FAILED, error.to_string()))?;
+    let identity = beginning_with(identity, &state)?;
     let directory = data_dir.clone().unwrap_or_else(|| format!("{name}.dkv").into());
     let place = directory.display();
-    let failed = |error: io::Error| (FAILED, format!("{place}: {error}"));
+    let failed = io_error(&directory);
     let drawn = draw().map_err(failed)?;
     if let Some(parent) = directory.parent() {
         fs::create_dir_all(parent).map_err(failed)?;
@@ -229,10 +281,7 @@ fn restore(arguments: &Restore) -> Result<String, (u8, String)> {
             let is_empty = fs::read_dir(&directory).map_err(failed)?.next().is_none();
             let is_free = || Directory::look_at(&directory).and_then(|disk| is_unused(&disk)).map_err(failed);
             if !is_empty && !is_free()? {
-                return Err((
-                    FAILED,
-                    format!("{place} has something in it already: move it away, or name another one"),
-                ));
+                return Err(SnapshotError::DirectoryNotEmpty(directory.clone()));
             }
             Directory::take(&directory).and_then(|disk| finish(&disk)).map_err(failed)?;
         }

@@ -2,28 +2,49 @@
 
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use tokio::task::JoinError;
 
 use super::FAILED;
-use super::request::{Asking, leader_id, run};
+use super::request::{RequestOptions, leader_id, run};
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::client::ask;
 
-/// Asks all members at once how they are. One that does not say so makes the command fail.
-pub(super) fn status(Asking { endpoints: members, json }: &Asking) -> ExitCode {
-    let mut are_silent = false;
+/// One element of the `--json` output.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum StatusJson<'a> {
+    Answered {
+        endpoint: &'a str,
+        member: String,
+        leader: Option<String>,
+        term: u64,
+        applied: u64,
+        revision: i64,
+        cluster: String,
+    },
+    Failed {
+        endpoint: &'a str,
+        error: String,
+    },
+}
+
+/// Queries all endpoints concurrently. The command fails if any of them does not answer.
+pub(super) fn status(options: &RequestOptions) -> ExitCode {
+    let members = &options.endpoints;
+    let mut has_failed = false;
     let printed = run(async {
         let mut lines =
             String::from("endpoint               member   leader   term   applied  revision cluster\n");
         let mut objects = Vec::new();
-        let asking = members.endpoints.iter().map(|address| {
+        let tasks = members.endpoints.iter().map(|address| {
             let member = members.only(address);
             tokio::spawn(
                 async move { ask(&member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await },
             )
         });
-        for (address, asking) in members.endpoints.iter().zip(asking.collect::<Vec<_>>()) {
-            match asking.await.unwrap_or_else(|error| Err(error.to_string())) {
+        for (address, task) in members.endpoints.iter().zip(tasks.collect::<Vec<_>>()) {
+            match task.await? {
                 Ok(StatusResponse {
                     header, leader, raft_term: term, raft_applied_index: applied, ..
                 }) => {
@@ -34,19 +55,24 @@ pub(super) fn status(Asking { endpoints: members, json }: &Asking) -> ExitCode {
                     lines.push_str(&format!(
                         "{address:<22} {member:<8} {leads:<8} {term:<6} {applied:<8} {revision:<8} {cluster}\n"
                     ));
-                    objects.push(json!({
-                        "endpoint": address, "member": member, "leader": leader, "term": term,
-                        "applied": applied, "revision": revision, "cluster": cluster,
-                    }));
+                    objects.push(StatusJson::Answered {
+                        endpoint: address,
+                        member,
+                        leader,
+                        term,
+                        applied,
+                        revision,
+                        cluster,
+                    });
                 }
                 Err(error) => {
-                    are_silent = true;
+                    has_failed = true;
                     lines.push_str(&format!("{address:<22} {error}\n"));
-                    objects.push(json!({ "endpoint": address, "error": error }));
+                    objects.push(StatusJson::Failed { endpoint: address, error: error.to_string() });
                 }
             }
         }
-        Ok(if *json { format!("{}\n", Value::from(objects)) } else { lines }.into_bytes())
+        Ok::<_, JoinError>(options.output(&objects, lines))
     });
-    if are_silent { ExitCode::from(FAILED) } else { printed }
+    if has_failed { ExitCode::from(FAILED) } else { printed }
 }

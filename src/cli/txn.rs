@@ -17,15 +17,16 @@
 use std::io::{IsTerminal, Read};
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::request::{key_object, run};
+use super::request::{KeyValueJson, revision, run};
 use super::{USAGE, fail};
 use crate::api::messages::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp,
     Response, TargetUnion, TxnRequest, TxnResponse,
 };
-use crate::client::{Endpoints, ask, prefix_range};
+use crate::client::{ClientError, Endpoints, ask, prefix_range};
+use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Example: dkv txn if 'version(lock) = 0' then 'put lock me' else 'get lock'\n
@@ -35,7 +36,7 @@ pub(super) struct Arguments {
     /// `if` conditions, `then` operations, `else` operations; from standard input if there are none
     #[arg(value_name = "LINE")]
     lines: Vec<String>,
-    /// Print one JSON object; what is no text becomes a list of bytes
+    /// Print one JSON object; keys and values that are not UTF-8 become byte arrays
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -67,11 +68,32 @@ pub(super) fn txn(arguments: &Arguments) -> ExitCode {
     };
     run(async {
         let answer: TxnResponse = ask(&arguments.endpoints, "/etcdserverpb.KV/Txn", request).await?;
-        Ok(if arguments.json { format!("{}\n", object(&answer)).into_bytes() } else { text(&answer) })
+        Ok::<_, ClientError>(if arguments.json {
+            json::line(&object(&answer)).into_bytes()
+        } else {
+            text(&answer)
+        })
     })
 }
 
 // --- from text -----------------------------------------------------------------------------------
+
+/// Why a line of a transaction cannot be parsed. Each variant holds the offending text.
+#[derive(Debug, thiserror::Error)]
+enum SyntaxError {
+    #[error("\\x takes two digits in {0}")]
+    HexEscape(String),
+    #[error("unknown escape sequence in {0}")]
+    UnknownEscape(String),
+    #[error("a quote is not closed: {0}")]
+    UnclosedQuote(String),
+    #[error("{0:?} is not a condition such as version(KEY) = 0")]
+    Condition(String),
+    #[error("{0:?} needs a number")]
+    Number(String),
+    #[error("{0:?} is none of get KEY, put KEY VALUE, del KEY")]
+    Operation(String),
+}
 
 #[derive(Clone, Copy)]
 enum Part {
@@ -80,7 +102,7 @@ enum Part {
     Else,
 }
 
-fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> Result<TxnRequest, String> {
+fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> Result<TxnRequest, SyntaxError> {
     let (mut txn, mut part) = (TxnRequest::default(), Part::If);
     for line in lines.map(str::trim) {
         let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
@@ -114,46 +136,47 @@ fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> Result<TxnRequest, String>
 }
 
 /// Takes the next word off a line: up to a space or `end`, or in quotes.
-fn word(line: &mut &str, end: char) -> Result<Vec<u8>, String> {
+fn word(line: &mut &str, end: char) -> Result<Vec<u8>, SyntaxError> {
     let whole = line.trim_start();
     let Some(quote) = whole.chars().next().filter(|first| matches!(first, '"' | '\'')) else {
-        let length = whole.find(|letter: char| letter.is_whitespace() || letter == end);
+        let length = whole.find(|character: char| character.is_whitespace() || character == end);
         let (word, rest) = whole.split_at(length.unwrap_or(whole.len()));
         *line = rest;
         return Ok(word.as_bytes().to_vec());
     };
-    let (mut word, mut letters) = (Vec::new(), whole[1..].char_indices());
-    while let Some((at, letter)) = letters.next() {
-        match letter {
-            _ if letter == quote => {
+    let (mut word, mut characters) = (Vec::new(), whole[1..].char_indices());
+    while let Some((at, character)) = characters.next() {
+        match character {
+            _ if character == quote => {
                 *line = &whole[1 + at + 1..];
                 return Ok(word);
             }
             '\\' if quote == '"' => {
-                let escaped = letters.next().map(|(_, escaped)| escaped);
+                let escaped = characters.next().map(|(_, escaped)| escaped);
                 word.push(match escaped {
                     Some('n') => b'\n',
                     Some('t') => b'\t',
                     Some('r') => b'\r',
                     Some(same @ ('\\' | '"')) => same as u8,
                     Some('x') => {
-                        let digits = [letters.next(), letters.next()].map(|digit| digit?.1.to_digit(16));
+                        let digits =
+                            [characters.next(), characters.next()].map(|digit| digit?.1.to_digit(16));
                         let [Some(high), Some(low)] = digits else {
-                            return Err(format!("\\x takes two digits in {whole}"));
+                            return Err(SyntaxError::HexEscape(whole.to_owned()));
                         };
                         (high * 16 + low) as u8
                     }
-                    _ => return Err(format!("there is no such escape as in {whole}")),
+                    _ => return Err(SyntaxError::UnknownEscape(whole.to_owned())),
                 });
             }
-            _ => word.extend(letter.encode_utf8(&mut [0; 4]).as_bytes()),
+            _ => word.extend(character.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
-    Err(format!("a quote is not closed: {whole}"))
+    Err(SyntaxError::UnclosedQuote(whole.to_owned()))
 }
 
-fn condition(line: &str) -> Result<Compare, String> {
-    let wrong = || format!("{line:?} is no condition such as version(KEY) = 0");
+fn condition(line: &str) -> Result<Compare, SyntaxError> {
+    let wrong = || SyntaxError::Condition(line.to_owned());
     let (target, mut rest) = line.split_once('(').ok_or_else(wrong)?;
     let key = word(&mut rest, ')')?;
     let rest = rest.trim_start().strip_prefix(')').ok_or_else(wrong)?.trim_start();
@@ -174,7 +197,7 @@ fn condition(line: &str) -> Result<Compare, String> {
     }
     let number = || {
         let digits = std::str::from_utf8(&operand).ok();
-        digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| format!("{line:?} needs a number"))
+        digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| SyntaxError::Number(line.to_owned()))
     };
     let (target, operand) = match target.trim() {
         "value" | "val" => (CompareTarget::Value, TargetUnion::Value(operand)),
@@ -187,7 +210,7 @@ fn condition(line: &str) -> Result<Compare, String> {
     Ok(Compare { result, target, key, target_union: Some(operand), range_end: Vec::new() })
 }
 
-fn operation(line: &str) -> Result<RequestOp, String> {
+fn operation(line: &str) -> Result<RequestOp, SyntaxError> {
     let (mut words, mut rest) = (Vec::new(), line);
     while !rest.trim_start().is_empty() {
         words.push(word(&mut rest, ' ')?);
@@ -210,7 +233,7 @@ fn operation(line: &str) -> Result<RequestOp, String> {
         (b"del", Some((key, range_end))) => {
             Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
         }
-        _ => return Err(format!("{line:?} is none of get KEY, put KEY VALUE, del KEY")),
+        _ => return Err(SyntaxError::Operation(line.to_owned())),
     };
     Ok(RequestOp { request: Some(request) })
 }
@@ -235,18 +258,35 @@ fn text(answer: &TxnResponse) -> Vec<u8> {
     text
 }
 
-fn object(answer: &TxnResponse) -> Value {
+#[derive(Serialize)]
+struct TxnJson<'a> {
+    succeeded: bool,
+    revision: i64,
+    /// `None` stands for a nested transaction, which this command never sends.
+    responses: Vec<Option<ResponseJson<'a>>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum ResponseJson<'a> {
+    Get(Vec<KeyValueJson<'a>>),
+    Put(bool),
+    Del(i64),
+}
+
+fn object(answer: &TxnResponse) -> TxnJson<'_> {
     let responses = answer.responses.iter().filter_map(|step| step.response.as_ref());
     let responses = responses.map(|response| match response {
-        Response::Range(found) => json!({ "get": found.kvs.iter().map(key_object).collect::<Vec<_>>() }),
-        Response::Put(_) => json!({ "put": true }),
-        Response::DeleteRange(removed) => json!({ "del": removed.deleted }),
-        Response::Txn(_) => Value::Null,
+        Response::Range(found) => Some(ResponseJson::Get(found.kvs.iter().map(KeyValueJson::from).collect())),
+        Response::Put(_) => Some(ResponseJson::Put(true)),
+        Response::DeleteRange(removed) => Some(ResponseJson::Del(removed.deleted)),
+        Response::Txn(_) => None,
     });
-    let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-    json!({
-        "succeeded": answer.succeeded, "revision": revision, "responses": responses.collect::<Vec<_>>(),
-    })
+    TxnJson {
+        succeeded: answer.succeeded,
+        revision: revision(answer.header.as_ref()),
+        responses: responses.collect(),
+    }
 }
 
 #[cfg(test)]
@@ -297,20 +337,20 @@ mod tests {
     #[test]
     fn nonsense_is_refused_with_what_was_meant() {
         for (text, expected) in [
-            ("a = 1", "no condition"),
+            ("a = 1", "not a condition"),
             ("version(a) = x", "needs a number"),
-            ("version(a) ~ 1", "no condition"),
-            ("version(a", "no condition"),
-            ("value(a) = 1 2", "no condition"),
-            ("size(a) = 1", "no condition"),
+            ("version(a) ~ 1", "not a condition"),
+            ("version(a", "not a condition"),
+            ("value(a) = 1 2", "not a condition"),
+            ("size(a) = 1", "not a condition"),
             ("then put a", "none of"),
             ("then move a b", "none of"),
             ("then get", "none of"),
             ("then put a \"b", "not closed"),
-            ("then put a \"\\q\"", "no such escape"),
+            ("then put a \"\\q\"", "unknown escape"),
             ("then put a \"\\x1\"", "two digits"),
         ] {
-            let error = parse(text.lines()).expect_err(text);
+            let error = parse(text.lines()).expect_err(text).to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }

@@ -8,7 +8,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{FAILED, USAGE, fail, print};
 use crate::codec::from_bytes;
@@ -19,7 +19,8 @@ use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
 use crate::node::wal::{self, Batch, OpenError};
 use crate::raft::{Bytes, Entry, Index, Payload, Write};
-use crate::tools::inspect::{Content, look, read};
+use crate::tools::inspect::{Content, read, retry_until_stable};
+use crate::tools::json::{self, EntryJson};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -55,11 +56,96 @@ struct Repair {
     dry_run: bool,
 }
 
+/// The `--json` output of `verify` for a valid directory.
+#[derive(Serialize)]
+struct VerifyJson {
+    directory: String,
+    sound: bool,
+    segments: usize,
+    next_batch: u64,
+    torn: bool,
+    term: u64,
+    voted_for: Option<String>,
+    snapshot: EntryJson,
+    /// The indexes of the first and the last entry.
+    entries: Option<[u64; 2]>,
+    last: EntryJson,
+    committed: EntryJson,
+    #[serde(flatten)]
+    identity: Option<IdentityJson>,
+}
+
+#[derive(Serialize)]
+struct IdentityJson {
+    member: String,
+    cluster: String,
+    starts: u64,
+}
+
+/// The `--json` output for a directory that cannot be opened.
+#[derive(Serialize)]
+struct FailureJson<'a> {
+    directory: String,
+    sound: bool,
+    reason: String,
+    #[serde(flatten)]
+    corruption: Option<CorruptionJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct CorruptionJson<'a> {
+    file: &'a str,
+    offset_bytes: u64,
+    remedy: &'a str,
+}
+
+/// One line of the `--json` output of `dump`.
+#[derive(Serialize)]
+struct BatchJson<'a> {
+    file: &'a str,
+    offset_bytes: usize,
+    batch: u64,
+    writes: Vec<WriteJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    purpose: Option<&'static str>,
+}
+
+#[derive(Serialize)]
+struct WriteJson {
+    term: Option<u64>,
+    voted_for: Option<u64>,
+    snapshot: Option<u64>,
+    purged: Option<u64>,
+    entries: Vec<LogEntryJson>,
+}
+
+#[derive(Serialize)]
+struct LogEntryJson {
+    index: u64,
+    term: u64,
+    content: String,
+}
+
+/// The `--json` output of `repair`.
+#[derive(Serialize)]
+struct RepairJson<'a> {
+    directory: String,
+    cut: Option<CutJson<'a>>,
+    done: bool,
+}
+
+#[derive(Serialize)]
+struct CutJson<'a> {
+    file: &'a str,
+    offset_bytes: usize,
+    batch: u64,
+}
+
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let (place, outcome) = match &arguments.command {
         Command::Verify(place) => (place, verify(place)),
         Command::Dump(place) => (place, dump(place)),
-        Command::Repair(repair) => (&repair.place, mend(repair)),
+        Command::Repair(arguments) => (&arguments.place, repair(arguments)),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -97,15 +183,14 @@ impl From<io::Error> for Ended {
 fn refuse(Place { directory, json }: &Place, error: &OpenError) -> ExitCode {
     let place = directory.display();
     if *json {
-        let mut object =
-            json!({ "directory": place.to_string(), "sound": false, "reason": error.to_string() });
-        if let OpenError::Damaged(Damage { file, offset_bytes, reason, remedy, .. }) = error {
-            object["file"] = json!(file);
-            object["offset_bytes"] = json!(offset_bytes);
-            object["reason"] = json!(reason);
-            object["remedy"] = json!(remedy);
-        }
-        if let Err(ended) = print(&format!("{object}\n")) {
+        let (reason, corruption) = match error {
+            OpenError::Damaged(Damage { file, offset_bytes, reason, remedy, .. }) => {
+                (reason.clone(), Some(CorruptionJson { file, offset_bytes: *offset_bytes, remedy }))
+            }
+            _ => (error.to_string(), None),
+        };
+        let object = FailureJson { directory: place.to_string(), sound: false, reason, corruption };
+        if let Err(ended) = print(&json::line(&object)) {
             return ended;
         }
     }
@@ -121,13 +206,13 @@ fn directory(path: &Path) -> Result<Directory, Ended> {
 
 fn verify(Place { directory: path, json }: &Place) -> Result<(), Ended> {
     let disk = directory(path)?;
-    let content = look(|| read(&disk))?;
+    let content = retry_until_stable(|| read(&disk))?;
     if content.member.is_none() && !is_unused(&disk)? {
         let (file, reason) = ("member".to_owned(), member::GONE.to_owned());
         let damage = Damage { kind: Kind::Missing, file, offset_bytes: 0, reason, remedy: REPLACE };
         return Err(OpenError::Damaged(damage).into());
     }
-    let text = if *json { format!("{}\n", content.json(path)) } else { content.to_text(path) };
+    let text = if *json { json::line(&content.json(path)) } else { content.to_text(path) };
     Ok(print(&text)?)
 }
 
@@ -137,27 +222,26 @@ impl Content {
         self.durable.entries.front().zip(self.durable.entries.back())
     }
 
-    fn json(&self, path: &Path) -> Value {
+    fn json(&self, path: &Path) -> VerifyJson {
         let Content { member, log, durable, committed } = self;
-        let mut object = json!({
-            "directory": path.display().to_string(),
-            "sound": true,
-            "segments": log.segment_count(),
-            "next_batch": log.next_batch,
-            "torn": log.is_torn,
-            "term": durable.hard_state.term.0,
-            "voted_for": durable.hard_state.voted_for.map(|vote| format!("{vote:x}")),
-            "snapshot": { "index": durable.snapshot.last.index.0, "term": durable.snapshot.last.term.0 },
-            "entries": self.entries().map(|(first, last)| [first.id.index.0, last.id.index.0]),
-            "last": { "index": durable.last().index.0, "term": durable.last().term.0 },
-            "committed": { "index": committed.index.0, "term": committed.term.0 },
-        });
-        if let Some(Record { identity, start, .. }) = member {
-            object["member"] = json!(format!("{:x}", identity.member));
-            object["cluster"] = json!(format!("{:016x}", identity.cluster));
-            object["starts"] = json!(start.generation);
+        VerifyJson {
+            directory: path.display().to_string(),
+            sound: true,
+            segments: log.segment_count(),
+            next_batch: log.next_batch,
+            torn: log.is_torn,
+            term: durable.hard_state.term.0,
+            voted_for: durable.hard_state.voted_for.map(|vote| format!("{vote:x}")),
+            snapshot: durable.snapshot.last.into(),
+            entries: self.entries().map(|(first, last)| [first.id.index.0, last.id.index.0]),
+            last: durable.last().into(),
+            committed: (*committed).into(),
+            identity: member.as_ref().map(|Record { identity, start, .. }| IdentityJson {
+                member: format!("{:x}", identity.member),
+                cluster: format!("{:016x}", identity.cluster),
+                starts: start.generation,
+            }),
         }
-        object
     }
 
     fn to_text(&self, path: &Path) -> String {
@@ -194,13 +278,13 @@ fn dump(Place { directory: path, json }: &Place) -> Result<(), Ended> {
     let disk = directory(path)?;
     let mut out = io::BufWriter::new(io::stdout().lock());
     let (mut printed, mut written) = (0, Ok(()));
-    let outcome = look(|| {
+    let outcome = retry_until_stable(|| {
         wal::inspect(&disk, |batch| {
             // What was printed before the log was read anew stays true.
             if batch.number > printed && written.is_ok() {
                 // The place of a batch that only marks the end is for the next one.
                 printed = batch.number - u64::from(batch.writes.is_empty() && !batch.begins_segment);
-                let text = if *json { format!("{}\n", batch_json(&batch)) } else { batch_text(&batch) };
+                let text = if *json { json::line(&batch_json(&batch)) } else { batch_text(&batch) };
                 written = out.write_all(text.as_bytes());
             }
         })
@@ -247,28 +331,26 @@ fn batch_text(batch: &Batch<'_>) -> String {
     text
 }
 
-fn batch_json(batch: &Batch<'_>) -> Value {
-    let Batch { file, offset_bytes, number, writes, .. } = batch;
-    let writes: Vec<_> = writes
-        .iter()
-        .map(|Write { hard_state, snapshot, purge, entries }| {
-            let entries = entries.iter().map(|Entry { id, payload }| {
-                json!({ "index": id.index.0, "term": id.term.0, "content": describe(payload) })
-            });
-            json!({
-                "term": hard_state.map(|state| state.term.0),
-                "voted_for": hard_state.and_then(|state| state.voted_for).map(|vote| vote.0),
-                "snapshot": snapshot.as_ref().map(|snapshot| snapshot.last.index.0),
-                "purged": purge.map(|purge| purge.to.index.0),
-                "entries": entries.collect::<Vec<_>>(),
-            })
-        })
-        .collect();
-    let mut object = json!({ "file": file, "offset_bytes": offset_bytes, "batch": number, "writes": writes });
-    if writes.is_empty() {
-        object["purpose"] = json!(purpose(batch));
+fn batch_json<'a>(batch: &'a Batch<'_>) -> BatchJson<'a> {
+    let entry = |Entry { id, payload }: &Entry<Bytes>| LogEntryJson {
+        index: id.index.0,
+        term: id.term.0,
+        content: describe(payload),
+    };
+    let writes = batch.writes.iter().map(|Write { hard_state, snapshot, purge, entries }| WriteJson {
+        term: hard_state.map(|state| state.term.0),
+        voted_for: hard_state.and_then(|state| state.voted_for).map(|vote| vote.0),
+        snapshot: snapshot.as_ref().map(|snapshot| snapshot.last.index.0),
+        purged: purge.map(|purge| purge.to.index.0),
+        entries: entries.iter().map(entry).collect(),
+    });
+    BatchJson {
+        file: batch.file,
+        offset_bytes: batch.offset_bytes,
+        batch: batch.number,
+        writes: writes.collect(),
+        purpose: batch.writes.is_empty().then(|| purpose(batch)),
     }
-    object
 }
 
 fn describe(payload: &Payload<Bytes>) -> String {
@@ -301,13 +383,13 @@ fn describe_op(op: &Op) -> String {
     }
 }
 
-fn mend(Repair { place: Place { directory: path, json }, dry_run }: &Repair) -> Result<(), Ended> {
+fn repair(Repair { place: Place { directory: path, json }, dry_run }: &Repair) -> Result<(), Ended> {
     // Nobody may work in the directory, and none is made where there is none.
     let looked_at = directory(path)?;
     let disk = if *dry_run { looked_at } else { Directory::take(path)? };
-    let Content { log, .. } = look(|| read(&disk))?;
+    let Content { log, .. } = retry_until_stable(|| read(&disk))?;
     let (file, at, batch) = (log.last_file(), log.end_bytes, log.next_batch);
-    let cut = log.is_torn.then(|| json!({ "file": file, "offset_bytes": at, "batch": batch }));
+    let cut = log.is_torn.then(|| CutJson { file: &file, offset_bytes: at, batch });
     let what =
         format!("batch {batch} at byte {at} of {file}, which a crash interrupted: nobody was told of it");
     let place = path.display();
@@ -322,8 +404,8 @@ fn mend(Repair { place: Place { directory: path, json }, dry_run }: &Repair) -> 
         }
     }
     if *json {
-        let object = json!({ "directory": place.to_string(), "cut": cut, "done": !dry_run });
-        print(&format!("{object}\n"))?;
+        let object = RepairJson { directory: place.to_string(), cut, done: !dry_run };
+        print(&json::line(&object))?;
     }
     Ok(())
 }

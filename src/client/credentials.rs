@@ -1,40 +1,41 @@
 //! A client's TLS flags, under `etcdctl`'s names.
 
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-/// A client's.
+use super::EndpointError;
+
 #[derive(clap::Args, Debug, Clone, Default)]
-pub(crate) struct OfClient {
-    /// Whose certificates members have, in PEM; with it TLS is spoken with them
+pub(crate) struct ClientTls {
+    /// CA of the members' certificates, in PEM; enables TLS
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// The certificate to show them
-    #[arg(long = "cert", value_name = "FILE", requires_all = ["shown_key", "cacert"])]
-    shown: Option<PathBuf>,
-    /// The key of that
-    #[arg(long = "key", value_name = "FILE", requires = "shown")]
-    shown_key: Option<PathBuf>,
+    /// Client certificate, in PEM
+    #[arg(long, value_name = "FILE", requires_all = ["client_key", "cacert"])]
+    cert: Option<PathBuf>,
+    /// Private key of the client certificate
+    #[arg(long = "key", value_name = "FILE", requires = "cert")]
+    client_key: Option<PathBuf>,
 }
 
-fn read(path: &PathBuf) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
+fn read(path: &Path) -> Result<Vec<u8>, EndpointError> {
+    fs::read(path).map_err(|source| EndpointError::Read { path: path.to_owned(), source })
 }
 
-impl OfClient {
-    /// What may be wrong if a member ends a connection without a word: that it asked for a certificate is found out too late to be
-    /// told.
-    pub(crate) fn hint(&self) -> &str {
-        let shows_none = self.cacert.is_some() && self.shown.is_none();
-        if shows_none { "; perhaps a certificate is asked for: --cert and --key" } else { "" }
+impl ClientTls {
+    /// Whether TLS is used without a client certificate. In TLS 1.3 a server that requires one rejects the
+    /// client only after the handshake, so the client may see nothing but a closed connection.
+    pub(crate) fn may_need_certificate(&self) -> bool {
+        self.cacert.is_some() && self.cert.is_none()
     }
 
-    /// What TLS needs to know, if it is to be spoken.
-    pub(crate) fn config(&self) -> Result<Option<ClientTlsConfig>, String> {
+    /// The TLS configuration, or `None` for plain text.
+    pub(super) fn config(&self) -> Result<Option<ClientTlsConfig>, EndpointError> {
         let Some(authorities) = &self.cacert else { return Ok(None) };
         let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(authorities)?));
-        Ok(Some(match (&self.shown, &self.shown_key) {
+        Ok(Some(match (&self.cert, &self.client_key) {
             (Some(certificate), Some(key)) => {
                 config.identity(Identity::from_pem(read(certificate)?, read(key)?))
             }

@@ -1,6 +1,7 @@
 //! The gRPC client of the commands and tools. It works with dkv and with etcd.
 
-pub(crate) mod credentials;
+mod credentials;
+mod error;
 
 use std::error::Error;
 use std::time::Duration;
@@ -12,25 +13,26 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{IntoRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+pub(crate) use self::credentials::ClientTls;
+pub(crate) use self::error::{ClientError, EndpointError, Unreachable};
 use crate::api::messages::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse};
-use crate::tls;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Endpoints {
-    /// Members to ask; the next one if one does not answer
+    /// Member addresses, tried in order until one answers
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub(crate) endpoints: Vec<String>,
     #[command(flatten)]
-    pub(crate) credentials: credentials::OfClient,
+    pub(crate) credentials: ClientTls,
 }
 
-/// How long it may take to connect.
+/// The timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a request may take: longer than a member waits before it says why it does not carry it out.
+/// The request timeout. It is longer than a member's own, so that the member's error arrives first.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One call over one connection.
+/// Makes one unary call.
 pub(crate) async fn call<I, O>(
     channel: Channel,
     method: &'static str,
@@ -40,11 +42,11 @@ where
     I: Message + 'static,
     O: Message + Default + 'static,
 {
-    respond(channel, method, request).await.map(Response::into_inner)
+    call_with_metadata(channel, method, request).await.map(Response::into_inner)
 }
 
-/// The same, with what stands beside the answer.
-pub(crate) async fn respond<I, O>(
+/// Makes one unary call, and returns the response with its metadata.
+pub(crate) async fn call_with_metadata<I, O>(
     channel: Channel,
     method: &'static str,
     request: impl IntoRequest<I>,
@@ -59,7 +61,7 @@ where
     client.unary(request.into_request(), PathAndQuery::from_static(method), codec).await
 }
 
-/// Has a member send a backup.
+/// Starts streaming a backup from a member.
 pub(crate) async fn stream(channel: Channel) -> Result<Streaming<SnapshotResponse>, Status> {
     let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
     client.ready().await.map_err(|error| Status::from_error(error.into()))?;
@@ -69,43 +71,32 @@ pub(crate) async fn stream(channel: Channel) -> Result<Streaming<SnapshotRespons
 }
 
 impl Endpoints {
-    /// These, without encryption.
+    /// Endpoints without TLS.
     pub(crate) fn plain(endpoints: Vec<String>) -> Endpoints {
-        Endpoints { endpoints, credentials: credentials::OfClient::default() }
+        Endpoints { endpoints, credentials: ClientTls::default() }
     }
 
-    /// One of them alone.
+    /// One address, with the same TLS flags.
     pub(crate) fn only(&self, address: &str) -> Endpoints {
         Endpoints { endpoints: vec![address.to_owned()], credentials: self.credentials.clone() }
     }
 
-    /// How the member at this address is reached: with TLS if the address says so, or if it says nothing and there are
-    /// certificates to believe.
-    pub(crate) fn endpoint(&self, address: &str) -> Result<Endpoint, String> {
+    /// The connection settings for `address`. An address without a scheme uses TLS if `--cacert` is set.
+    pub(crate) fn endpoint(&self, address: &str) -> Result<Endpoint, EndpointError> {
         let config = self.credentials.config()?;
         let scheme = if config.is_some() { "https" } else { "http" };
         let url = if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") };
-        let endpoint = Endpoint::from_shared(url)
-            .map_err(|_| format!("{address:?} is no address such as 127.0.0.1:2379"))?;
+        let endpoint =
+            Endpoint::from_shared(url).map_err(|_| EndpointError::InvalidAddress(address.to_owned()))?;
         match config {
             _ if endpoint.uri().scheme_str() != Some("https") => Ok(endpoint),
-            Some(config) => endpoint
-                .tls_config(config)
-                .map_err(|error| format!("--cacert, --cert and --key make no sense: {}", innermost(&error))),
-            None => Err(format!("{address} needs --cacert, which says whose certificates to believe")),
+            Some(config) => endpoint.tls_config(config).map_err(EndpointError::InvalidCredentials),
+            None => Err(EndpointError::MissingAuthority(address.to_owned())),
         }
     }
 }
 
-/// What an error is about in the end.
-fn innermost(mut error: &(dyn Error + 'static)) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
-}
-
-/// The methods that change nothing, so that somebody else may be asked the same.
+/// The read-only methods, which are safe to retry at another member.
 const READS: [&str; 4] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Cluster/MemberList",
@@ -113,66 +104,61 @@ const READS: [&str; 4] = [
     "/etcdserverpb.Maintenance/HashKV",
 ];
 
-/// How long a member may say nothing while there are others to ask.
+/// How long a member has to answer a probe before the next member is tried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether a member says anything, whatever it is: one that is paused takes connections and requests, too.
+/// Whether a member answers at all. Connecting does not show this: the kernel accepts connections for a
+/// paused process.
 async fn responds(channel: Channel) -> bool {
-    let asked =
+    let probe =
         call::<_, StatusResponse>(channel, "/etcdserverpb.Maintenance/Status", StatusRequest::default());
-    timeout(RESPONSE_TIMEOUT, asked).await.is_ok()
+    timeout(RESPONSE_TIMEOUT, probe).await.is_ok()
 }
 
-/// What it means that a member says nothing.
-pub(crate) const SILENT: &str = "it takes requests, and says nothing";
-
-/// Members one after the other, without those that cannot be reached.
+/// Connects to the endpoints in order, and skips the unreachable ones.
 pub(crate) struct Reachable<'a> {
     members: &'a Endpoints,
-    left: std::slice::Iter<'a, String>,
-    /// Where nobody answers, and why.
-    silent: Vec<String>,
+    remaining: std::slice::Iter<'a, String>,
+    /// The addresses that were skipped, and why.
+    skipped: Vec<(String, Unreachable)>,
 }
 
 impl<'a> Reachable<'a> {
     pub(crate) fn of(members: &'a Endpoints) -> Reachable<'a> {
-        Reachable { members, left: members.endpoints.iter(), silent: Vec::new() }
+        Reachable { members, remaining: members.endpoints.iter(), skipped: Vec::new() }
     }
 
-    /// The next one, and a connection with it. One that says nothing is left out while there are others to ask.
+    /// Connects to the next member. Each member but the last must answer a probe first.
     ///
     /// # Errors
-    /// There is none any more, or an address makes no sense.
-    pub(crate) async fn next(&mut self) -> Result<(&'a String, Channel), String> {
-        while let Some(address) = self.left.next() {
+    /// No endpoint is left, or an endpoint is invalid.
+    pub(crate) async fn next(&mut self) -> Result<(&'a String, Channel), ClientError> {
+        while let Some(address) = self.remaining.next() {
             let endpoint = self.members.endpoint(address)?.connect_timeout(CONNECT_TIMEOUT);
-            // A handshake of TLS has no end of its own.
+            // `connect_timeout` does not cover the TLS handshake.
             match timeout(CONNECT_TIMEOUT, endpoint.connect()).await {
-                Ok(Ok(channel)) if self.left.len() == 0 || responds(channel.clone()).await => {
+                Ok(Ok(channel)) if self.remaining.len() == 0 || responds(channel.clone()).await => {
                     return Ok((address, channel));
                 }
-                Ok(Ok(_)) | Err(_) => self.leave_out(address),
-                Ok(Err(error)) => {
-                    let reason = tls::explain(&error).map(|reason| format!(" ({reason})"));
-                    self.silent.push(format!("{address}{}", reason.unwrap_or_default()));
-                }
+                Ok(Ok(_)) | Err(_) => self.skip(address),
+                Ok(Err(error)) => self.skipped.push((address.clone(), error.into())),
             }
         }
-        Err(format!("nobody answers at {}", self.silent.join(", ")))
+        Err(ClientError::Unreachable(std::mem::take(&mut self.skipped)))
     }
 
-    /// It was reached, and says nothing.
-    pub(crate) fn leave_out(&mut self, address: &str) {
-        self.silent.push(format!("{address} ({SILENT})"));
+    /// Records that a member timed out.
+    pub(crate) fn skip(&mut self, address: &str) {
+        self.skipped.push((address.to_owned(), Unreachable::Timeout));
     }
 }
 
-/// Asks one member after the other until one answers. A change is not asked for again: it may have been made.
+/// Sends a request to the first member that answers. A write that times out is not retried.
 pub(crate) async fn ask<I, O>(
     members: &Endpoints,
     method: &'static str,
     request: impl IntoRequest<I>,
-) -> Result<O, String>
+) -> Result<O, ClientError>
 where
     I: Message + Clone + 'static,
     O: Message + Default + 'static,
@@ -182,26 +168,24 @@ where
     loop {
         let (address, channel) = reachable.next().await?;
         let request = Request::from_parts(metadata.clone(), extensions.clone(), message.clone());
-        let told = |status: Status| match status.source() {
-            None => status.message().to_owned(),
-            Some(error) => format!("{}{}", innermost(error), members.credentials.hint()),
+        let failed = |source: Status| match source.source() {
+            None => ClientError::Rejected(source),
+            Some(_) => ClientError::Transport {
+                source,
+                may_need_certificate: members.credentials.may_need_certificate(),
+            },
         };
         match timeout(TIMEOUT, call::<I, O>(channel, method, request)).await {
-            Ok(answer) => return answer.map_err(told),
-            Err(_) if READS.contains(&method) => reachable.leave_out(address),
-            Err(_) => {
-                let seconds = TIMEOUT.as_secs();
-                return Err(format!(
-                    "{address} has said nothing for {seconds} seconds: nobody knows whether this was done"
-                ));
-            }
+            Ok(answer) => return answer.map_err(failed),
+            Err(_) if READS.contains(&method) => reachable.skip(address),
+            Err(_) => return Err(ClientError::OutcomeUnknown { address: address.clone() }),
         }
     }
 }
 
-/// All keys with a prefix: the first one, and the end.
+/// The start and the end of the range of all keys with a prefix.
 pub(crate) fn prefix_range(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    // No key is empty, so all begin with nothing and are not before this one.
+    // Keys are never empty, so the empty prefix starts at the smallest key.
     let first = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
     (first, prefix_end(prefix))
 }

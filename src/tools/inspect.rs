@@ -8,7 +8,7 @@ use crate::node::snapshots::Snapshots;
 use crate::node::wal::{self, OpenError, Summary};
 use crate::raft::{Bytes, Durable, EntryId, Index};
 
-/// What a member's directory holds.
+/// The verified content of a data directory.
 pub(crate) struct Content {
     pub(crate) member: Option<Record>,
     pub(crate) log: Summary,
@@ -17,8 +17,9 @@ pub(crate) struct Content {
     pub(crate) committed: EntryId,
 }
 
-/// Looks until the same is found twice, or nothing is wrong.
-pub(crate) fn look<T>(mut read: impl FnMut() -> Result<T, OpenError>) -> Result<T, OpenError> {
+/// Repeats `read` until it succeeds or fails twice with the same error. Writes of a running member can look
+/// like corruption, but real corruption stays in place.
+pub(crate) fn retry_until_stable<T>(mut read: impl FnMut() -> Result<T, OpenError>) -> Result<T, OpenError> {
     let mut seen = None;
     loop {
         match read() {
@@ -33,11 +34,11 @@ pub(crate) fn read(disk: &Directory) -> Result<Content, OpenError> {
     let (log, durable) = wal::inspect(disk, |_| ())?;
     let known = known.in_log(log.log);
     committed::is_reached(known, &durable, log.last_file(), log.end_bytes).map_err(|damage| {
-        // What it had is still there, in part.
+        // Part of the missing entries is still on disk.
         let kind = if log.is_torn || log.is_cut { Kind::Altered } else { damage.kind };
         OpenError::Damaged(Damage { kind, ..damage })
     })?;
-    // Without the end of its log it names a snapshot that was replaced since.
+    // Check the snapshot last: a log that lost its end may name a snapshot that was replaced since.
     if durable.snapshot.last.index > Index::ZERO {
         Snapshots::new(disk).verify(&durable.snapshot)?;
     }

@@ -40,7 +40,7 @@ fn transactions_can_be_typed() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), "SUCCESS\n\nOK\n\n1\n\n");
     let output = with_input(&mut txn(), "if lock is free");
     assert_eq!(output.status.code(), Some(2), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("no condition"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("not a condition"), "{output:?}");
 }
 
 /// Members know where clients find the others, also after they came back elsewhere.

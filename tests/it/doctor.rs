@@ -114,7 +114,7 @@ fn nothing_is_wrong_with_a_cluster_that_works() {
     drop(members);
     let (_, said) =
         Serve::start(&cluster.directory(1), free_port(), &["--name", "b"]).err().expect("it has others");
-    assert!(said.contains("it holds a member that is not alone: name --initial-cluster"), "{said}");
+    assert!(said.contains("it holds a member of a larger cluster: pass --initial-cluster"), "{said}");
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn a_lost_quorum_is_told_from_members_that_do_not_answer() {
     finds(&[&a.clients], "lost-quorum", "nobody leads: of 3 members 1 answer, and 2 must");
     let place = a.clients.clone();
     drop(a);
-    finds(&[&place], "silent-member", "nobody answers at");
+    finds(&[&place], "silent-member", "no member answers at");
 }
 
 /// Nobody is gone, and whoever began anew with this one would only have a third cluster.
@@ -356,11 +356,11 @@ fn a_missing_certificate_is_no_lost_quorum() {
     let arguments: Vec<&str> = files.iter().chain([&peers]).map(String::as_str).collect();
     let member = Serve::start(&scratch.0.join("member"), free_port(), &arguments)
         .unwrap_or_else(|(_, said)| panic!("{said}"));
-    finds(&[&member.clients], "no-access", "whoever is there ends the connection");
+    finds(&[&member.clients], "no-access", "the server closed the connection");
     finds(
         &[&member.clients, "--cacert", &place("ca.crt")],
         "no-access",
-        "perhaps a certificate is asked for",
+        "it may require a client certificate",
     );
     let [authority, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(place);
     let all = ["--cacert", &authority, "--cert", &certificate, "--key", &key];

@@ -77,7 +77,7 @@ fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
     assert_eq!(up.dkv(&["get", "secret"]), "secret\n1\n");
     let (member, authority) = (&up.endpoints[0], &up.credentials[..2]);
     refused(&mut dkv(&["get", "secret", "--endpoints", member]), "this port speaks TLS");
-    refused(dkv(&["get", "secret", "--endpoints", member]).args(authority), "a certificate is asked for");
+    refused(dkv(&["get", "secret", "--endpoints", member]).args(authority), "a client certificate");
     refused(&mut dkv(&["get", "secret", "--endpoints", &format!("https://{member}")]), "--cacert");
     let (status, told) = get(member, "/health", "");
     assert!(status == 400 && told.contains("this port speaks TLS"), "{told}");
@@ -170,7 +170,7 @@ fn who_never_ends_a_handshake_holds_up_nobody() {
         let output = dkv(command).args(credentials).output().expect("the program is there");
         let (told, text) = (String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout));
         assert_eq!(output.status.code(), Some(1), "{told}");
-        assert!(format!("{told}{text}").contains("it takes requests, and says nothing"), "{told}{text}");
+        assert!(format!("{told}{text}").contains("(timed out)"), "{told}{text}");
     }
     drop(fs::remove_dir_all(certificates));
 }

@@ -174,6 +174,7 @@ impl Cluster {
 async fn status(endpoint: &str) -> Result<StatusResponse, String> {
     ask(&Endpoints::plain(vec![endpoint.to_owned()]), "/etcdserverpb.Maintenance/Status", StatusRequest {})
         .await
+        .map_err(|error| error.to_string())
 }
 
 impl Drop for Cluster {

@@ -186,7 +186,13 @@ impl Running {
         let connections = clients.div_ceil(CLIENTS_PER_CONNECTION).max(endpoints.len().min(clients));
         let (mut channels, mut silent) = (Vec::new(), BTreeSet::new());
         for address in endpoints.iter().cycle().take(connections) {
-            match members.endpoint(address)?.tcp_nodelay(true).connect().await {
+            match members
+                .endpoint(address)
+                .map_err(|error| error.to_string())?
+                .tcp_nodelay(true)
+                .connect()
+                .await
+            {
                 Ok(channel) => channels.push(channel),
                 Err(_) => drop(silent.insert(address.as_str())),
             }

@@ -1,7 +1,7 @@
-//! How long a certificate is valid.
+//! Checks the validity period of the certificates in a PEM file.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::Path;
 
 use x509_parser::pem::Pem;
@@ -9,24 +9,23 @@ use x509_parser::time::ASN1Time;
 
 use super::{Finding, Problem};
 
-/// No chain of certificates is longer.
+/// The most that is read of a file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const DAY_SECONDS: i64 = 86_400;
 
-/// What is left for less than this should be renewed.
+/// A certificate that expires within this many days gets a warning.
 const SOON_DAYS: i64 = 30;
 
-/// What there is to do about a certificate that has expired.
+/// The remedy for an expired certificate.
 pub(super) const RENEW: &str =
     "Put a new certificate in place of the old file: members read it within a minute. `dkv cert` makes one";
 
 /// # Errors
 /// The file cannot be read.
-pub(super) fn examine(path: &Path) -> Result<Vec<Finding>, String> {
+pub(super) fn examine(path: &Path) -> io::Result<Vec<Finding>> {
     let (place, mut bytes) = (path.display(), Vec::new());
-    let file = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    file.map_err(|error| format!("{place}: {error}"))?;
+    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     let (mut findings, mut count) = (Vec::new(), 0);
     let mut find = |problem, reason: String, remedy: &str| {
         findings.push(Finding::new(place.to_string(), problem, reason, remedy));

@@ -1,4 +1,4 @@
-//! What a member's directory shows: by itself, beside other directories, and beside a cluster that runs.
+//! Checks a data directory: by itself, against other directories, and against a running cluster.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,9 +7,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use nix::sys::statvfs::statvfs;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::members::Running;
+use super::members::RunningCluster;
 use super::{Finding, Problem};
 use crate::node::damage::{Damage, Kind, REPLACE};
 use crate::node::disk::{Directory, Disk};
@@ -18,42 +18,52 @@ use crate::node::member::{self, Identity, Record};
 use crate::node::roll::{Held, told};
 use crate::node::wal::{OpenError, SEGMENT_BYTES};
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, NodeId, Payload};
-use crate::tools::inspect::{Content, look, read};
+use crate::tools::inspect::{Content, read, retry_until_stable};
+use crate::tools::json::EntryJson;
 
-/// What a file may be written ahead of this machine's clock, where another one keeps the files.
+/// How far a file's modification time may be in the future. A file server has its own clock.
 const CLOCKS_APART_MAX: Duration = Duration::from_secs(5);
 
-/// What a member's directory says of itself.
+/// A summary of one data directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct DataDirectory {
     pub(super) place: String,
     record: Record,
-    /// The last entry of its log, and the last one that is known to be committed; nothing of a log that is damaged.
+    /// The last entry, and the last entry known to be committed. `None` if the log is corrupt.
     ends: Option<(EntryId, EntryId)>,
-    /// Who takes part after that one.
+    /// The configuration at the last committed entry.
     members: Configuration,
-    /// Whether the member itself did once, as far as its log goes back.
-    took_part: bool,
-    /// How much it holds, and how much others have told it that they do.
-    held: Held,
-    told: BTreeMap<NodeId, Held>,
+    /// Whether the snapshot or the committed log ever lists this member.
+    was_member: bool,
+    /// This member's durable log position.
+    position: Held,
+    /// The highest log position that each peer has reported to this member.
+    peer_positions: BTreeMap<NodeId, Held>,
 }
 
-impl Kept {
-    pub(crate) fn json(&self) -> Value {
+#[derive(Serialize)]
+pub(super) struct DirectoryJson<'a> {
+    directory: &'a str,
+    member: String,
+    cluster: String,
+    last: Option<EntryJson>,
+    committed: Option<EntryJson>,
+}
+
+impl DataDirectory {
+    pub(super) fn json(&self) -> DirectoryJson<'_> {
         let Identity { cluster, member } = self.record.identity;
-        let entry = |entry: EntryId| json!({ "index": entry.index.0, "term": entry.term.0 });
-        json!({
-            "directory": self.place,
-            "member": format!("{member:x}"),
-            "cluster": format!("{cluster:016x}"),
-            "last": self.ends.map(|(last, _)| entry(last)),
-            "committed": self.ends.map(|(_, committed)| entry(committed)),
-        })
+        DirectoryJson {
+            directory: &self.place,
+            member: format!("{member:x}"),
+            cluster: format!("{cluster:016x}"),
+            last: self.ends.map(|(last, _)| last.into()),
+            committed: self.ends.map(|(_, committed)| committed.into()),
+        }
     }
 }
 
-impl fmt::Display for Kept {
+impl fmt::Display for DataDirectory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Identity { cluster, member } = self.record.identity;
         write!(f, "{}: member {member:x} of cluster {cluster:016x}", self.place)?;
@@ -63,36 +73,38 @@ impl fmt::Display for Kept {
     }
 }
 
-/// The directory with which a new cluster would lose the least, if others of its cluster are here as well: what a majority had is
-/// in the log that ends in the latest term, and of these in the longest (§5.4.1). Of another cluster than the one that runs none is of
-/// any use.
-pub(super) fn furthest<'a>(all: &'a [Kept], running: Option<&Running>) -> Option<&'a Kept> {
+/// The directory with the most up-to-date log (§5.4.1), if there are several to compare. Directories of other
+/// clusters are ignored.
+pub(super) fn furthest<'a>(
+    all: &'a [DataDirectory],
+    running: Option<&RunningCluster>,
+) -> Option<&'a DataDirectory> {
     let cluster = running.map(|running| running.cluster).or_else(|| common_cluster(all))?;
-    let own = all.iter().filter(|kept| kept.record.identity.cluster == cluster);
-    let ends = own.filter_map(|kept| Some((kept, kept.ends?.0)));
+    let own = all.iter().filter(|directory| directory.record.identity.cluster == cluster);
+    let ends = own.filter_map(|directory| Some((directory, directory.ends?.0)));
     (ends.clone().count() > 1)
         .then(|| ends.max_by_key(|(_, last)| (last.term, last.index)))?
-        .map(|(kept, _)| kept)
+        .map(|(directory, _)| directory)
 }
 
-/// The cluster of most of them.
-fn common_cluster(all: &[Kept]) -> Option<u64> {
-    let clusters = all.iter().map(|kept| kept.record.identity.cluster);
-    // Of as many, the first one.
+/// The cluster that most directories belong to.
+fn common_cluster(all: &[DataDirectory]) -> Option<u64> {
+    let clusters = all.iter().map(|directory| directory.record.identity.cluster);
+    // The first one wins a tie.
     clusters.clone().rev().max_by_key(|cluster| clusters.clone().filter(|other| other == cluster).count())
 }
 
-/// Adds what is wrong with a directory. Returns what it says of itself.
+/// Adds the findings for one directory, and returns its summary if it has a member file.
 ///
 /// # Errors
 /// It cannot be read.
-pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Option<Kept>> {
+pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Option<DataDirectory>> {
     let disk = Directory::look_at(Path::new(place))?;
     let record = Record::read(&disk);
     let mut find = |problem, reason: String, remedy: &str| {
         findings.push(Finding::new(place, problem, reason, remedy));
     };
-    // It may just be being written.
+    // Check twice, because the member may be writing the file.
     if Record::may_be_older(&disk) && Record::may_be_older(&disk) {
         let reason = "one of the two places of the file `member` is not intact, and the other one may say how it was before: a power \
                       failure interrupted the last change, or a byte is not what was written";
@@ -101,7 +113,7 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
         find(Problem::DamagedBytes, reason.to_owned(), remedy);
     }
     let (mut snapshot_bytes, mut found) = (0, None);
-    match look(|| read(&disk)) {
+    match retry_until_stable(|| read(&disk)) {
         Ok(Content { log, durable, committed, .. }) => {
             snapshot_bytes = durable.snapshot.size_bytes;
             found = Some((durable, committed));
@@ -137,10 +149,10 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
                 let reason = "there is nothing of a member of dkv in it".to_owned();
                 find(Problem::ForeignDirectory, reason, "Name the directory that --data-dir names");
             }
-            return Ok(kept(place, &disk, record, None));
+            return Ok(summarize(place, &disk, record, None));
         }
     }
-    let available = room(place)?;
+    let available = free_bytes(place)?;
     let names = disk.names()?;
     let needed = snapshot_bytes.max(SEGMENT_BYTES as u64);
     if available < needed {
@@ -159,34 +171,50 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
                       clocks; but certificates depend on them";
         find(Problem::ClockStep, reason, remedy);
     }
-    Ok(kept(place, &disk, record, found))
+    Ok(summarize(place, &disk, record, found))
 }
 
-fn kept(
+fn summarize(
     place: &str,
     disk: &Directory,
     record: io::Result<Option<Record>>,
     found: Option<(Durable<Bytes>, EntryId)>,
-) -> Option<Kept> {
-    // What is wrong with the record itself has been said.
-    let (record, place, told) = (record.unwrap_or_default()?, place.to_owned(), told(disk));
+) -> Option<DataDirectory> {
+    // An unreadable member file is already reported.
+    let (record, place, peer_positions) = (record.unwrap_or_default()?, place.to_owned(), told(disk));
     let Some((durable, committed)) = found else {
-        let (members, held) = (Configuration::default(), Held::default());
-        return Some(Kept { place, record, ends: None, members, took_part: false, held, told });
+        let (members, position) = (Configuration::default(), Held::default());
+        return Some(DataDirectory {
+            place,
+            record,
+            ends: None,
+            members,
+            was_member: false,
+            position,
+            peer_positions,
+        });
     };
     let member = record.identity.member;
     let is_in = |entry: &Entry<Bytes>| match &entry.payload {
         Payload::Configuration(members) => members.contains(member),
         Payload::Noop | Payload::Command(_) => false,
     };
-    let took_part =
+    let was_member =
         durable.snapshot.configuration.contains(member) || durable.committed_up_to(committed).any(is_in);
     let (ends, members) = (Some((durable.last(), committed)), durable.configuration_after(committed).clone());
-    Some(Kept { place, record, ends, members, took_part, held: Held::by(&durable), told })
+    Some(DataDirectory {
+        place,
+        record,
+        ends,
+        members,
+        was_member,
+        position: Held::by(&durable),
+        peer_positions,
+    })
 }
 
-/// How many bytes are free where a directory is.
-fn room(place: &str) -> io::Result<u64> {
+/// The free space of a directory's file system.
+fn free_bytes(place: &str) -> io::Result<u64> {
     let found = statvfs(place)?;
     Ok(found.blocks_available() * found.fragment_size())
 }
@@ -200,23 +228,23 @@ fn written_ahead(path: &Path, names: &[String]) -> Option<(String, Duration)> {
     ahead.filter(|(_, ahead)| *ahead > CLOCKS_APART_MAX).max_by_key(|(_, ahead)| *ahead)
 }
 
-impl Kept {
-    /// Whether it is the directory of a member that was removed, as it says itself or one of these that knows more: it took part,
-    /// and no longer does.
-    fn was_removed(&self, all: &[Kept]) -> bool {
+impl DataDirectory {
+    /// Whether the member was removed, according to its own log or to a directory that has committed more.
+    fn was_removed(&self, all: &[DataDirectory]) -> bool {
         let Identity { cluster, member } = self.record.identity;
-        let committed = |kept: &Kept| kept.ends.map(|(_, committed)| committed.index);
-        let knows =
-            |kept: &&Kept| kept.record.identity.cluster == cluster && committed(kept) >= committed(self);
-        self.took_part && all.iter().filter(knows).any(|kept| !kept.members.contains(member))
+        let committed = |directory: &DataDirectory| directory.ends.map(|(_, committed)| committed.index);
+        let knows = |directory: &&DataDirectory| {
+            directory.record.identity.cluster == cluster && committed(directory) >= committed(self)
+        };
+        self.was_member && all.iter().filter(knows).any(|directory| !directory.members.contains(member))
     }
 }
 
-/// Adds what only several of them show: directories with their names, and the cluster of the members that run.
-pub(super) fn compare(all: &[Kept], running: Option<&Running>, findings: &mut Vec<Finding>) {
+/// Adds the findings from comparing the directories with each other and with the running cluster.
+pub(super) fn compare(all: &[DataDirectory], running: Option<&RunningCluster>, findings: &mut Vec<Finding>) {
     let expected = running.map(|running| running.cluster).or_else(|| common_cluster(all));
-    for kept in all {
-        let Kept { place, record, ends, held, .. } = kept;
+    for directory in all {
+        let DataDirectory { place, record, ends, position, .. } = directory;
         let Identity { cluster: own, member } = record.identity;
         if Some(own) != expected {
             let reason = format!(
@@ -228,21 +256,23 @@ pub(super) fn compare(all: &[Kept], running: Option<&Running>, findings: &mut Ve
             findings.push(Finding::new(place, Problem::ForeignDirectory, reason, remedy));
             continue;
         }
-        let is_out = |running: &Running| !running.members.contains(&member.0);
-        if running.map_or_else(|| kept.was_removed(all), is_out) {
+        let is_out = |running: &RunningCluster| !running.members.contains(&member.0);
+        if running.map_or_else(|| directory.was_removed(all), is_out) {
             let reason = format!("it is that of member {member:x}, which was removed from the cluster");
             let remedy = "Remove it. To have a member here again, add one with `dkv member add`, which begins with nothing";
             findings.push(Finding::new(place, Problem::ForeignDirectory, reason, remedy));
             continue;
         }
         let others = all.iter().filter(|other| other.place != *place && other.record.identity.cluster == own);
-        let refusal = others.filter_map(|Kept { place: other, record: others, told, .. }| {
-            let is_same = others.identity == record.identity;
-            let known = if is_same { others.start } else { *others.others.get(&member)? };
-            // What a damaged log held is not known.
-            let told = told.get(&member).copied().filter(|_| ends.is_some()).unwrap_or_default();
-            Some((other, record.refused_after(known, told, *held)?))
-        });
+        let refusal =
+            others.filter_map(|DataDirectory { place: other, record: others, peer_positions, .. }| {
+                let is_same = others.identity == record.identity;
+                let known = if is_same { others.start } else { *others.others.get(&member)? };
+                // The position of a corrupt log is unknown.
+                let reported =
+                    peer_positions.get(&member).copied().filter(|_| ends.is_some()).unwrap_or_default();
+                Some((other, record.refused_after(known, reported, *position)?))
+            });
         if let Some((other, reason)) = { refusal }.next() {
             findings.push(Finding::new(
                 place,

@@ -1,51 +1,51 @@
-//! What members say who run, and who does not answer.
+//! Queries the running members of a cluster, and checks their answers against each other.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::certificate::RENEW;
 use super::{Finding, Problem};
+use crate::api::diagnostics::{self, Problems, RefusalKind};
 use crate::api::messages::{
     HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusRequest,
     StatusResponse,
 };
-use crate::api::read_refusal;
-use crate::client::{Endpoints, SILENT, call, respond};
-use crate::node::OTHER_CLUSTER;
+use crate::client::{Endpoints, Unreachable, call, call_with_metadata};
 use crate::node::damage::REPLACE;
-use crate::tls::{self, EXPIRED};
 
 /// How long a member may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long members may take to elect somebody, and to catch up.
-const PATIENCE: Duration = Duration::from_secs(6);
+/// How long to wait for an election to finish and for members to catch up.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Two clocks that follow a time server differ by less.
 const CLOCKS_APART_MAX: Duration = Duration::from_secs(1);
 
-/// How exactly a member tells the time: in whole seconds, and it may keep the text of one for another.
+/// The precision of the `date` header: it has whole seconds, and is cached for one second.
 const DATE_RANGE: Duration = Duration::from_secs(2);
 
-/// What there is to do about members of several clusters.
+/// The remedy for members of different clusters.
 const CHOOSE: &str = "See with which cluster clients are to work, and stop the members of the others: what is written there is \
                       not here";
 
-/// What a member says.
+/// The answers of one member.
 #[derive(Clone, Debug)]
 struct Answer {
     status: StatusResponse,
+    problems: Problems,
     /// All members, as it knows them.
     members: Vec<Member>,
-    /// How far its clock is from ours, if it is, and whether ahead.
+    /// Its clock skew if that is significant, and whether its clock is ahead.
     clock: Option<(Duration, bool)>,
-    /// The hash of its keys and their revision, if it has them in time.
+    /// The hash of its keys and the revision of that hash, if it arrived in time.
     hash: Option<(u32, i64)>,
 }
 
@@ -60,34 +60,65 @@ impl Answer {
 }
 
 /// A cluster that runs.
-pub(super) struct Running {
+pub(super) struct RunningCluster {
     pub(super) cluster: u64,
-    /// Who takes part.
+    /// The ids of its members.
     pub(super) members: BTreeSet<u64>,
 }
 
-/// By address. Who says nothing may at least show why: it speaks TLS, or believes other certificates.
-type Answers = BTreeMap<String, Result<Answer, Option<String>>>;
+/// The answer from each address.
+type Answers = BTreeMap<String, Result<Answer, Unreachable>>;
 
-/// Adds what is wrong with the members at these addresses, and with all others that they know. Returns their cluster as whoever
-/// answers knows it that has applied the most.
-pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) -> Option<Running> {
-    let (end, mut reached) = (Instant::now() + PATIENCE, BTreeMap::new());
+/// A known member that did not answer.
+#[derive(Default)]
+struct SilentMember<'a> {
+    /// Its client URLs, and why each gave no answer. Empty if no URL is known.
+    attempts: Vec<(&'a str, Option<&'a Unreachable>)>,
+}
+
+impl SilentMember<'_> {
+    fn failed_with(&self, is_cause: fn(&Unreachable) -> bool) -> bool {
+        self.attempts.iter().any(|(_, cause)| cause.is_some_and(is_cause))
+    }
+}
+
+impl fmt::Display for SilentMember<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.attempts.is_empty() {
+            return f.write_str("no member that answers has heard of it since it started");
+        }
+        let attempts: Vec<_> = self.attempts.iter().map(|(url, cause)| describe(url, *cause)).collect();
+        write!(f, "it does not answer at {}", attempts.join(", "))
+    }
+}
+
+fn is_timeout(cause: &Unreachable) -> bool {
+    matches!(cause, Unreachable::Timeout)
+}
+
+fn is_expired(cause: &Unreachable) -> bool {
+    matches!(cause, Unreachable::Handshake(error) if error.is_expired())
+}
+
+/// Adds the findings for the members at these addresses, and for all members that they list. Returns the
+/// cluster as seen by the member with the highest applied index.
+pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) -> Option<RunningCluster> {
+    let (end, mut reached) = (Instant::now() + SETTLE_TIMEOUT, BTreeMap::new());
     loop {
-        let answers = ask_all(members).await;
+        let answers = query_all(members).await;
         if reached.is_empty() {
             for answer in answers.values().flatten() {
                 let furthest = reached.entry(answer.cluster()).or_default();
                 *furthest = answer.status.raft_applied_index.max(*furthest);
             }
         }
-        let (found, may_pass) = judge(&answers, &reached);
-        // Others may be late, too, with what they say of each other.
-        if !may_pass || Instant::now() >= end {
+        let (found, is_transient) = diagnose(&answers, &reached);
+        // Retry while a finding may be transient.
+        if !is_transient || Instant::now() >= end {
             findings.extend(found);
             let furthest =
                 answers.into_values().flatten().max_by_key(|answer| answer.status.raft_applied_index);
-            return furthest.map(|answer| Running {
+            return furthest.map(|answer| RunningCluster {
                 cluster: answer.cluster(),
                 members: answer.members.iter().map(|member| member.id).collect(),
             });
@@ -96,25 +127,25 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
     }
 }
 
-/// An address without what it may have before it: whether members speak TLS, the credentials say.
+/// Strips the scheme from a URL. The TLS flags decide whether TLS is used.
 fn bare(url: &str) -> String {
     url.split_once("://").map_or(url, |(_, address)| address).trim_end_matches('/').to_owned()
 }
 
-/// Asks these, and whomever they name.
-async fn ask_all(members: &Endpoints) -> Answers {
+/// Queries these endpoints, and then the members that they list.
+async fn query_all(members: &Endpoints) -> Answers {
     let mut answers = Answers::new();
     let mut next: BTreeSet<String> = members.endpoints.iter().map(|address| bare(address)).collect();
     while !next.is_empty() {
-        let ask_one = |address: String| {
+        let query_one = |address: String| {
             let members = members.only(&address);
             async move {
-                let answer = ask(&address, &members).await;
+                let answer = query(&address, &members).await;
                 (address, answer)
             }
         };
-        let mut asked: JoinSet<_> = next.into_iter().map(ask_one).collect();
-        while let Some(Ok((address, answer))) = asked.join_next().await {
+        let mut queries: JoinSet<_> = next.into_iter().map(query_one).collect();
+        while let Some(Ok((address, answer))) = queries.join_next().await {
             answers.insert(address, answer);
         }
         let answered: BTreeSet<u64> = answers.values().flatten().map(Answer::member).collect();
@@ -126,70 +157,69 @@ async fn ask_all(members: &Endpoints) -> Answers {
     answers
 }
 
-async fn ask(address: &str, members: &Endpoints) -> Result<Answer, Option<String>> {
-    let endpoint = members.endpoint(address).map_err(Some)?.connect_timeout(TIMEOUT);
-    let silent = |_: Elapsed| Some(SILENT.to_owned());
-    let channel = timeout(TIMEOUT, endpoint.connect()).await.map_err(silent)?;
-    let channel = channel.map_err(|error| tls::explain(&error))?;
+async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable> {
+    let endpoint = members.endpoint(address)?.connect_timeout(TIMEOUT);
+    let silent = |_: Elapsed| Unreachable::Timeout;
+    let channel = timeout(TIMEOUT, endpoint.connect()).await.map_err(silent)??;
     let before = SystemTime::now();
     let method = "/etcdserverpb.Maintenance/Status";
-    // Somebody is there, and does not understand what is asked, or does not want to.
+    // A server listens, but it uses another protocol or rejects this client.
     let refused =
-        |_: Status| Some(format!("whoever is there ends the connection{}", members.credentials.hint()));
-    let status = respond::<_, StatusResponse>(channel.clone(), method, StatusRequest {});
+        |_: Status| Unreachable::Closed { may_need_certificate: members.credentials.may_need_certificate() };
+    let status = call_with_metadata::<_, StatusResponse>(channel.clone(), method, StatusRequest {});
     let status = timeout(TIMEOUT, status).await.map_err(silent)?.map_err(refused)?;
     let date =
         status.metadata().get("date").and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
     let clock = date.and_then(|date| clocks_apart(before, date, SystemTime::now()));
+    let status = status.into_inner();
+    let problems = call(channel.clone(), diagnostics::METHOD, ());
+    let problems = match timeout(TIMEOUT, problems).await.map_err(silent)? {
+        Err(error) if error.code() == Code::Unimplemented => Problems::parse_legacy_status(&status),
+        problems => problems.map_err(refused)?,
+    };
     let request = MemberListRequest { linearizable: false };
     let list = call(channel.clone(), "/etcdserverpb.Cluster/MemberList", request);
     let list: MemberListResponse = timeout(TIMEOUT, list).await.map_err(silent)?.map_err(refused)?;
     let hash = call(channel, "/etcdserverpb.Maintenance/HashKV", HashKvRequest::default());
     let hash = timeout(TIMEOUT, hash).await.ok().and_then(Result::ok);
     let hash = hash.map(|found: HashKvResponse| (found.hash, found.hash_revision));
-    Ok(Answer { status: status.into_inner(), members: list.members, clock, hash })
+    Ok(Answer { status, problems, members: list.members, clock, hash })
 }
 
-/// How far a clock is from ours at least that showed `date` at some time between two of ours, and whether it is ahead. Nothing
-/// if they may agree.
+/// The least skew of a clock that showed `date` between our times `before` and `after`, and whether that clock
+/// is ahead. `None` if the clocks may agree.
 fn clocks_apart(before: SystemTime, date: SystemTime, after: SystemTime) -> Option<(Duration, bool)> {
     let ahead = date.duration_since(after).ok().map(|gap| (gap, true));
     let behind = before.duration_since(date + DATE_RANGE).ok().map(|gap| (gap, false));
     ahead.or(behind).filter(|(gap, _)| *gap > CLOCKS_APART_MAX)
 }
 
-/// What is wrong when somebody of each cluster had applied the entry `reached` before this was answered, and whether some of it may
-/// pass.
-fn judge(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, bool) {
-    // Whoever says nothing may only have much to do.
-    let is_silent = |answer: &Result<Answer, Option<String>>| {
-        answer.as_ref().is_err_and(|reason| reason.as_deref() == Some(SILENT))
-    };
-    let (mut findings, mut may_pass) = (Vec::new(), answers.values().any(is_silent));
+/// Returns the findings, and whether any of them may be transient. `reached` is the highest applied index of
+/// each cluster in the first round of queries.
+fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, bool) {
+    // A member that timed out may only be busy.
+    let has_timeout = answers.values().any(|answer| answer.as_ref().is_err_and(is_timeout));
+    let (mut findings, mut is_transient) = (Vec::new(), has_timeout);
     let answered: Vec<(&String, &Answer)> =
         answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?))).collect();
-    let is_led = answered.iter().any(|(_, answer)| answer.status.leader != 0);
+    let has_leader = answered.iter().any(|(_, answer)| answer.status.leader != 0);
     let mut refused = BTreeMap::new();
     for (address, answer) in &answered {
-        let Answer { status, clock, .. } = answer;
+        let Answer { status, problems, clock, .. } = answer;
         let reached = reached.get(&answer.cluster()).copied().unwrap_or_default();
-        for error in &status.errors {
-            if let Some((member, reason)) = read_refusal(error) {
-                refused.insert(member, reason.to_owned());
-            }
+        refused.extend(problems.refused_peers.iter().map(|peer| (peer.member_id, peer)));
+        if problems.is_store_full {
             let (size, quota) = (status.db_size_in_use, status.db_size_quota);
-            if error.contains("alarm:NOSPACE") && quota > 0 && size >= quota {
-                let remedy = "Delete keys; or, if the members have the memory, start all of them with a larger \
-                              --quota-backend-bytes, one after the other";
-                let reason = format!(
-                    "it refuses puts, since keys and values take {size} bytes, and {quota} are what they may"
-                );
-                findings.push(Finding::new(address, Problem::FullStore, reason, remedy));
-            } else if error.contains("alarm:NOSPACE") {
-                let remedy = "Make room on the disk of this member. It goes on by itself";
-                let reason = "its disk is full: it does not lead, or refuses writes, and serves reads";
-                findings.push(Finding::new(address, Problem::FullDisk, reason, remedy));
-            }
+            let reason =
+                format!("it refuses puts: keys and values take {size} bytes, and the quota is {quota}");
+            let remedy = "Delete keys. Or, if the members have the memory, restart them one at a time with a \
+                          larger --quota-backend-bytes";
+            findings.push(Finding::new(address, Problem::FullStore, reason, remedy));
+        }
+        if problems.is_disk_full {
+            let reason = "its disk is full: it does not lead, or refuses writes, and serves reads";
+            let remedy = "Free space on this member's disk. The member resumes by itself";
+            findings.push(Finding::new(address, Problem::FullDisk, reason, remedy));
         }
         if let Some((gap, is_ahead)) = clock {
             let (seconds, way) = (gap.as_secs(), if *is_ahead { "ahead of" } else { "behind" });
@@ -199,11 +229,11 @@ fn judge(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, bool
             findings.push(Finding::new(address, Problem::ClockStep, reason, remedy));
         }
         let (applied, lacks_leader) = (status.raft_applied_index, status.leader == 0);
-        // Nobody of another cluster can tell it anything.
-        let is_led =
+        // Only a leader of its own cluster can replicate to it.
+        let has_leader =
             answered.iter().any(|(_, other)| other.status.leader != 0 && other.cluster() == answer.cluster());
-        if is_led && (applied < reached || lacks_leader) {
-            may_pass = true;
+        if has_leader && (applied < reached || lacks_leader) {
+            is_transient = true;
             let sees = if lacks_leader { ", and sees no leader" } else { "" };
             let reason = format!("it has applied entry {applied}, and another member {reached}{sees}");
             let remedy = "See whether the others reach it, at its address in their --initial-cluster, and it them; else give \
@@ -211,13 +241,12 @@ fn judge(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, bool
             findings.push(Finding::new(address, Problem::StaleMember, reason, remedy));
         }
     }
-    for (member, reason) in &refused {
-        let (problem, remedy) = if reason == OTHER_CLUSTER {
-            (Problem::SeveralClusters, CHOOSE)
-        } else {
-            (Problem::StaleMember, REPLACE)
+    for (member, peer) in &refused {
+        let (problem, remedy) = match peer.kind() {
+            RefusalKind::OtherCluster => (Problem::SeveralClusters, CHOOSE),
+            RefusalKind::NotAdmitted => (Problem::StaleMember, REPLACE),
         };
-        findings.push(Finding::new(format_args!("member {member:x}"), problem, reason, remedy));
+        findings.push(Finding::new(format_args!("member {member:x}"), problem, &peer.message, remedy));
     }
     findings.extend(versions(&answered));
     let several = clusters(&answered);
@@ -225,19 +254,19 @@ fn judge(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, bool
     let silent = silent(answers, &answered);
     let (answering, voters) = voters(&answered, &silent);
     let is_majority = answering > voters / 2;
-    let elsewhere = refused.values().filter(|reason| *reason == OTHER_CLUSTER).count();
-    // Then nobody has to be started, nor is gone for good.
+    let elsewhere = refused.values().filter(|peer| peer.kind() == RefusalKind::OtherCluster).count();
+    // The missing members run in another cluster, so this is not a lost quorum.
     let is_elsewhere = several.is_some() || elsewhere > 0 && answering + elsewhere > voters / 2;
     findings.extend(several);
-    // Whoever led before the others went does not notice at once.
-    let is_stable = is_led && is_majority;
-    may_pass |= !answered.is_empty() && !is_stable;
-    if is_led {
-        findings.extend(nobodys(answers, &answered));
+    // A leader that has lost its quorum takes a while to step down.
+    let is_stable = has_leader && is_majority;
+    is_transient |= !answered.is_empty() && !is_stable;
+    if has_leader {
+        findings.extend(unknown_addresses(answers, &answered));
         for (member, reason) in silent.iter().filter(|(member, _)| !refused.contains_key(member)) {
-            let (problem, remedy) = if EXPIRED.iter().any(|expired| reason.contains(expired)) {
+            let (problem, remedy) = if reason.failed_with(is_expired) {
                 (Problem::ExpiredCertificate, RENEW)
-            } else if reason.contains(SILENT) {
+            } else if reason.failed_with(is_timeout) {
                 (
                     Problem::SilentMember,
                     "It runs, or seems to. See what it waits for, or stop it and start it again",
@@ -245,71 +274,79 @@ fn judge(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, bool
             } else {
                 (Problem::SilentMember, "Start it, or see whether this machine reaches it")
             };
-            findings.push(Finding::new(format_args!("member {member:x}"), problem, reason, remedy));
+            findings.push(Finding::new(
+                format_args!("member {member:x}"),
+                problem,
+                reason.to_string(),
+                remedy,
+            ));
         }
     } else if answered.is_empty() || !is_elsewhere {
-        // Nothing else can be mended before.
-        let finding =
-            if answered.is_empty() { unheard(answers) } else { without_leader(answering, voters, &silent) };
+        // This must be fixed first, so it is listed first.
+        let finding = if answered.is_empty() {
+            no_answers(answers)
+        } else {
+            without_leader(answering, voters, &silent)
+        };
         findings.insert(0, finding);
     }
-    (findings, may_pass)
+    (findings, is_transient)
 }
 
-/// Members that do not answer, and what is known of them.
-fn silent(answers: &Answers, answered: &[(&String, &Answer)]) -> BTreeMap<u64, String> {
+/// The members that others list and that did not answer.
+fn silent<'a>(answers: &'a Answers, answered: &[(&String, &'a Answer)]) -> BTreeMap<u64, SilentMember<'a>> {
     let heard: BTreeSet<u64> = answered.iter().map(|(_, answer)| answer.member()).collect();
     let members = answered.iter().flat_map(|(_, answer)| &answer.members);
-    let mut silent = BTreeMap::new();
+    let mut silent: BTreeMap<u64, SilentMember<'_>> = BTreeMap::new();
     for Member { id, client_urls, .. } in members.filter(|member| !heard.contains(&member.id)) {
-        let asked = client_urls.iter().filter_map(|url| Some(silence(url, answers.get(&bare(url))?)));
-        let asked: Vec<_> = asked.collect();
-        if !asked.is_empty() {
-            silent.insert(*id, format!("it does not answer at {}", asked.join(", ")));
+        let attempt = |url: &'a String| Some((url.as_str(), answers.get(&bare(url))?.as_ref().err()));
+        let attempts: Vec<_> = client_urls.iter().filter_map(attempt).collect();
+        let member = silent.entry(*id).or_default();
+        if !attempts.is_empty() {
+            member.attempts = attempts;
         }
-        silent
-            .entry(*id)
-            .or_insert_with(|| "no member that answers has heard of it since it started".to_owned());
     }
     silent
 }
 
-/// An address that does not answer, and what shows why.
-fn silence(address: &str, answer: &Result<Answer, Option<String>>) -> String {
-    match answer {
-        Err(Some(reason)) => format!("{address} ({reason})"),
-        _ => address.to_owned(),
-    }
+/// An address, with the reason why it gave no answer.
+fn describe(address: &str, cause: Option<&Unreachable>) -> String {
+    cause.map_or_else(|| address.to_owned(), |cause| cause.describe(address))
 }
 
-/// Addresses that somebody gave and at which nobody answers, nor says that a member should.
-fn nobodys<'a>(answers: &'a Answers, answered: &[(&String, &Answer)]) -> impl Iterator<Item = Finding> + 'a {
+/// The findings for addresses that do not answer and that no member advertises.
+fn unknown_addresses<'a>(
+    answers: &'a Answers,
+    answered: &[(&String, &Answer)],
+) -> impl Iterator<Item = Finding> + 'a {
     let members = answered.iter().flat_map(|(_, answer)| &answer.members);
     let known: BTreeSet<String> =
         members.flat_map(|member| &member.client_urls).map(|url| bare(url)).collect();
     let silent = answers.iter().filter(move |(address, answer)| answer.is_err() && !known.contains(*address));
     silent.map(|(address, answer)| {
-        let reason =
-            format!("nobody answers at {}, and no member says that it is there", silence(address, answer));
+        let reason = format!(
+            "no member answers at {}, and no member advertises this address",
+            describe(address, answer.as_ref().err())
+        );
         Finding::new(address, Problem::SilentMember, reason, "See whether the address is right")
     })
 }
 
-/// How many of those who vote answer, and how many there are, as those who answer know them.
-fn voters(answered: &[(&String, &Answer)], silent: &BTreeMap<u64, String>) -> (usize, usize) {
+/// The number of voters that answer, and the number of all voters.
+fn voters(answered: &[(&String, &Answer)], silent: &BTreeMap<u64, SilentMember<'_>>) -> (usize, usize) {
     let members = answered.first().map_or(&[][..], |(_, first)| &first.members);
     let voters = members.iter().filter(|member| !member.is_learner);
     (voters.clone().filter(|voter| !silent.contains_key(&voter.id)).count(), voters.count())
 }
 
-/// What it means that nobody answers at all. Whether anybody leads is not known then.
-fn unheard(answers: &Answers) -> Finding {
-    let places: Vec<_> = answers.iter().map(|(address, answer)| silence(address, answer)).collect();
-    let said = answers.values().filter_map(|answer| answer.as_ref().err()?.as_deref());
-    let said: Vec<_> = said.filter(|reason| *reason != SILENT).collect();
-    let (problem, remedy) = if said.iter().any(|reason| EXPIRED.contains(reason)) {
+/// The finding when no member answers. Whether there is a leader is then unknown.
+fn no_answers(answers: &Answers) -> Finding {
+    let places: Vec<_> =
+        answers.iter().map(|(address, answer)| describe(address, answer.as_ref().err())).collect();
+    let mut causes = answers.values().filter_map(|answer| answer.as_ref().err());
+    let (problem, remedy) = if causes.clone().any(is_expired) {
         (Problem::ExpiredCertificate, RENEW)
-    } else if said.is_empty() {
+    } else if causes.all(|cause| matches!(cause, Unreachable::Connect(_) | Unreachable::Timeout)) {
         let remedy = "See whether these addresses are right, and name other members if there are any. If none runs, start them";
         (Problem::SilentMember, remedy)
     } else {
@@ -317,11 +354,11 @@ fn unheard(answers: &Answers) -> Finding {
             "Give the --cacert, --cert and --key that clients need there, or none if no TLS is spoken";
         (Problem::NoAccess, remedy)
     };
-    Finding::new("the cluster", problem, format!("nobody answers at {}", places.join(", ")), remedy)
+    Finding::new("the cluster", problem, format!("no member answers at {}", places.join(", ")), remedy)
 }
 
-/// Why nobody leads, although somebody answers.
-fn without_leader(answering: usize, voters: usize, silent: &BTreeMap<u64, String>) -> Finding {
+/// The finding when members answer and none knows a leader.
+fn without_leader(answering: usize, voters: usize, silent: &BTreeMap<u64, SilentMember<'_>>) -> Finding {
     let others: Vec<_> =
         silent.iter().map(|(member, reason)| format!("; member {member:x}: {reason}")).collect();
     let others = others.concat();
@@ -385,7 +422,13 @@ mod tests {
         let header = ResponseHeader { cluster_id, revision, ..ResponseHeader::default() };
         let status =
             StatusResponse { header: Some(header), raft_applied_index: applied, ..StatusResponse::default() };
-        Answer { status, members: Vec::new(), clock: None, hash: Some((hash, revision)) }
+        Answer {
+            status,
+            problems: Problems::default(),
+            members: Vec::new(),
+            clock: None,
+            hash: Some((hash, revision)),
+        }
     }
 
     #[test]

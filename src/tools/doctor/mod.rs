@@ -1,72 +1,71 @@
-//! `dkv doctor`: what is wrong with members, and what to do.
+//! `dkv doctor`: diagnoses members and clusters, and suggests remedies.
 //!
-//! It looks at directories, also beside the members that work in them, asks members that run, and compares what each knows. It
-//! writes nothing. What may pass by itself, such as an election, is given a few seconds to do so.
+//! It reads data directories, even while their members run, queries running members, and compares the results.
+//! It never writes. It waits a few seconds for transient conditions, such as an election, to pass.
 //!
 //! ```text
-//! directory      one member's files: its log, its snapshot, whose it is, the disk and the clock under them
-//! members        what those say who run, and who does not answer
-//! certificate    how long a certificate is valid
+//! directory      one member's log, snapshot and identity, and the disk and clock under them
+//! members        the status of running members, and which members do not answer
+//! certificate    the validity period of a certificate
 //! ```
 //!
-//! Left out: differences between members that are written to all the time, since they are compared at one revision; and those of
-//! members that take more than two seconds to go through their keys.
+//! Left out: divergence between members under constant writes, because hashes are compared at equal revisions
+//! only; and divergence of members that need more than two seconds to hash their keys.
 
 mod certificate;
 mod directory;
 mod members;
 
-use std::fmt;
 use std::path::Path;
+use std::{fmt, io};
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
-pub(crate) use self::directory::Kept;
+use self::directory::{DataDirectory, DirectoryJson};
 use super::up::kept_in;
-use crate::client::Endpoints;
-use crate::client::credentials::OfClient;
+use crate::client::{ClientTls, EndpointError, Endpoints};
 
-/// What can be wrong.
+/// The kind of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Problem {
     /// A crash interrupted the last write.
     TornTail,
-    /// Something that was written is not there any more as it was.
+    /// A file is corrupt.
     DamagedBytes,
     /// A part of the log, or a snapshot, is gone.
     MissingSegment,
-    /// It belongs to another member or cluster, or to none.
+    /// The directory belongs to another member or cluster, or to none.
     ForeignDirectory,
-    /// A member lacks what the others have, or what it had itself.
+    /// A member lags behind the others, or has lost data that it once had.
     StaleMember,
-    /// There is no room for what members have to write.
+    /// The disk is full.
     FullDisk,
-    /// Members hold as many keys as they may.
+    /// The store has reached its quota.
     FullStore,
     /// Two clocks differ, or one has gone back.
     ClockStep,
-    /// Nobody leads.
+    /// There is no leader.
     LostQuorum,
     /// Members that know each other are not of one cluster.
     SeveralClusters,
     /// Members hold different keys where they must hold the same.
     ReplicasDiffer,
-    /// Somebody is there, and does not speak with whom this is.
+    /// A server listens, but its TLS settings do not match ours.
     NoAccess,
     /// A member does not answer, and the others do without it.
     SilentMember,
     /// Programs or files are of different versions.
     VersionMismatch,
-    /// It was valid once.
+    /// A certificate has expired.
     ExpiredCertificate,
-    /// It is valid, and not for long any more.
+    /// A certificate expires soon.
     ExpiringCertificate,
-    /// It is not valid yet, or none.
+    /// A certificate is malformed or not valid yet.
     UnusableCertificate,
 }
 
 impl Problem {
-    /// Whether nothing has to be done.
+    /// Whether no action is needed now.
     pub(crate) fn is_harmless(self) -> bool {
         matches!(self, Problem::TornTail | Problem::ExpiringCertificate)
     }
@@ -96,13 +95,13 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Something that is wrong, or looks so.
+/// One problem that the doctor found.
 #[derive(Clone, Debug)]
 pub(crate) struct Finding {
-    /// With what.
+    /// The affected file, address or member.
     pub(crate) place: String,
     pub(crate) problem: Problem,
-    /// How it shows.
+    /// The evidence.
     pub(crate) reason: String,
     /// What to do.
     pub(crate) remedy: String,
@@ -118,69 +117,114 @@ impl Finding {
         Finding { place: place.to_string(), problem, reason: reason.into(), remedy: remedy.into() }
     }
 
-    pub(crate) fn json(&self) -> Value {
+    fn json(&self) -> FindingJson<'_> {
         let Finding { place, problem, reason, remedy } = self;
-        json!({
-            "place": place,
-            "problem": problem.to_string().replace(' ', "-"),
-            "harmless": problem.is_harmless(),
-            "reason": reason,
-            "remedy": remedy,
-        })
+        let (problem, harmless) = (problem.to_string().replace(' ', "-"), problem.is_harmless());
+        FindingJson { place, problem, harmless, reason, remedy }
     }
 }
 
-/// What was found.
-pub(crate) struct Examined {
+#[derive(Serialize)]
+struct FindingJson<'a> {
+    place: &'a str,
+    problem: String,
+    harmless: bool,
+    reason: &'a str,
+    remedy: &'a str,
+}
+
+#[derive(Serialize)]
+struct DiagnosisJson<'a> {
+    well: bool,
+    findings: Vec<FindingJson<'a>>,
+    directories: Vec<DirectoryJson<'a>>,
+    furthest: Option<&'a str>,
+}
+
+/// Why the doctor cannot examine what the arguments name.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DoctorError {
+    #[error("{0:?} is neither an existing path nor an address such as 127.0.0.1:2379")]
+    UnknownTarget(String),
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+    #[error("{path}: {source}")]
+    Read { path: String, source: io::Error },
+    #[error(transparent)]
+    Runtime(io::Error),
+}
+
+/// The result of an examination.
+pub(crate) struct Diagnosis {
     pub(crate) findings: Vec<Finding>,
-    pub(crate) directories: Vec<Kept>,
-    /// The one of them with which a new cluster would lose the least.
+    pub(crate) directories: Vec<DataDirectory>,
+    /// The directory with the most up-to-date log, which is the best one for `dkv recover`.
     pub(crate) furthest: Option<String>,
 }
 
-/// What a member should say of a certificate of its own as it starts: if it is not valid, or not for long any more.
-pub(crate) fn of_certificate(path: &Path) -> Vec<String> {
-    // Whether it can be read at all was found out before.
+impl Diagnosis {
+    /// Whether all findings are harmless.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.findings.iter().all(|finding| finding.problem.is_harmless())
+    }
+
+    /// The `--json` output.
+    pub(crate) fn json(&self) -> impl Serialize {
+        DiagnosisJson {
+            well: self.is_healthy(),
+            findings: self.findings.iter().map(Finding::json).collect(),
+            directories: self.directories.iter().map(DataDirectory::json).collect(),
+            furthest: self.furthest.as_deref(),
+        }
+    }
+}
+
+/// The warnings that a member logs at startup if its certificate is invalid or expires soon.
+pub(crate) fn certificate_warnings(path: &Path) -> Vec<String> {
+    // The member has already loaded the file, and reported any read error.
     let findings = certificate::examine(path).unwrap_or_default().into_iter();
     findings.map(|Finding { place, reason, remedy, .. }| format!("{place}: {reason}. {remedy}")).collect()
 }
 
+/// Examines directories, certificate files and member addresses.
+///
 /// # Errors
-/// The arguments name what is not there.
-pub(crate) fn examine(places: &[String], credentials: &OfClient) -> Result<Examined, String> {
-    let (here, addresses): (Vec<&String>, Vec<&String>) =
-        places.iter().partition(|place| Path::new(place).exists());
+/// A target does not exist or cannot be read.
+pub(crate) fn examine(targets: &[String], credentials: &ClientTls) -> Result<Diagnosis, DoctorError> {
+    let (paths, addresses): (Vec<&String>, Vec<&String>) =
+        targets.iter().partition(|place| Path::new(place).exists());
     let members =
         Endpoints { endpoints: addresses.into_iter().cloned().collect(), credentials: credentials.clone() };
     for address in &members.endpoints {
         if !address.contains(':') {
-            return Err(format!("{address:?} is not here, and no address such as 127.0.0.1:2379"));
+            return Err(DoctorError::UnknownTarget(address.clone()));
         }
         members.endpoint(address)?;
     }
     let mut findings = Vec::new();
     let (directories, files): (Vec<&String>, Vec<&String>) =
-        here.into_iter().partition(|place| Path::new(place).is_dir());
+        paths.into_iter().partition(|place| Path::new(place).is_dir());
     for file in files {
-        findings.extend(certificate::examine(Path::new(file))?);
+        let found = certificate::examine(Path::new(file));
+        findings.extend(found.map_err(|source| DoctorError::Read { path: file.clone(), source })?);
     }
-    let mut kept = Vec::new();
+    let mut examined = Vec::new();
     for place in directories {
         let members: Vec<_> =
             kept_in(Path::new(place)).iter().map(|path| path.display().to_string()).collect();
         for place in if members.is_empty() { vec![place.clone()] } else { members } {
-            let found =
-                directory::examine(&place, &mut findings).map_err(|error| format!("{place}: {error}"))?;
-            kept.extend(found);
+            let found = directory::examine(&place, &mut findings)
+                .map_err(|source| DoctorError::Read { path: place, source })?;
+            examined.extend(found);
         }
     }
     let mut running = None;
     if !members.endpoints.is_empty() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| error.to_string())?;
+        let runtime = runtime.map_err(DoctorError::Runtime)?;
         running = runtime.block_on(members::examine(&members, &mut findings));
     }
-    directory::compare(&kept, running.as_ref(), &mut findings);
-    let furthest = directory::furthest(&kept, running.as_ref()).map(|kept| kept.place.clone());
-    Ok(Examined { findings, directories: kept, furthest })
+    directory::compare(&examined, running.as_ref(), &mut findings);
+    let furthest = directory::furthest(&examined, running.as_ref()).map(|examined| examined.place.clone());
+    Ok(Diagnosis { findings, directories: examined, furthest })
 }

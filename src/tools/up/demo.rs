@@ -257,7 +257,7 @@ impl Demo {
                 let revision = answer.header.unwrap_or_default().revision;
                 text(StatusCode::OK, format!("revision {revision}"))
             }
-            Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, error),
+            Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
         }
     }
 }

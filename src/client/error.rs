@@ -1,0 +1,89 @@
+//! The errors of the gRPC client.
+
+use std::error::Error;
+use std::io;
+use std::path::PathBuf;
+
+use tonic::Status;
+
+use super::TIMEOUT;
+use crate::tls::HandshakeError;
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClientError {
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+    /// Each address that was tried, and why it was skipped.
+    #[error("no member answers at {}", describe_all(.0))]
+    Unreachable(Vec<(String, Unreachable)>),
+    /// The member answered with an error.
+    #[error("{}", .0.message())]
+    Rejected(#[source] Status),
+    /// The connection failed during the request.
+    #[error("{}{}", root_cause(.source), certificate_hint(*.may_need_certificate))]
+    Transport { source: Status, may_need_certificate: bool },
+    /// A write timed out. It is not retried, because it may have taken effect.
+    #[error("{address} did not answer within {} seconds: the request may have taken effect", TIMEOUT.as_secs())]
+    OutcomeUnknown { address: String },
+}
+
+/// Why an address and the TLS flags cannot be used to connect.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EndpointError {
+    #[error("{0:?} is not an address such as 127.0.0.1:2379")]
+    InvalidAddress(String),
+    #[error("{0} needs --cacert, the CA of the members' certificates")]
+    MissingAuthority(String),
+    #[error("{}: {source}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error("--cacert, --cert or --key is invalid: {}", root_cause(.0))]
+    InvalidCredentials(#[source] tonic::transport::Error),
+}
+
+/// Why a member gave no answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unreachable {
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+    #[error("cannot connect")]
+    Connect(#[source] tonic::transport::Error),
+    #[error(transparent)]
+    Handshake(HandshakeError),
+    /// The member is paused or overloaded, or packets are dropped.
+    #[error("timed out")]
+    Timeout,
+    #[error("the server closed the connection{}", certificate_hint(*.may_need_certificate))]
+    Closed { may_need_certificate: bool },
+}
+
+impl From<tonic::transport::Error> for Unreachable {
+    fn from(error: tonic::transport::Error) -> Unreachable {
+        HandshakeError::find(&error).map_or(Unreachable::Connect(error), Unreachable::Handshake)
+    }
+}
+
+impl Unreachable {
+    /// The address, followed by the reason unless that is the usual one: nothing listens there.
+    pub(crate) fn describe(&self, address: &str) -> String {
+        match self {
+            Unreachable::Connect(_) => address.to_owned(),
+            reason => format!("{address} ({reason})"),
+        }
+    }
+}
+
+fn describe_all(failures: &[(String, Unreachable)]) -> String {
+    failures.iter().map(|(address, reason)| reason.describe(address)).collect::<Vec<_>>().join(", ")
+}
+
+fn certificate_hint(may_need_certificate: bool) -> &'static str {
+    if may_need_certificate { "; it may require a client certificate: --cert and --key" } else { "" }
+}
+
+fn root_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a dyn Error {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error
+}
