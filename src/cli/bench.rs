@@ -1,70 +1,218 @@
 //! `dkv bench`: measures the throughput and latency of a dkv or etcd cluster.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
+
+use serde::Serialize;
 
 use super::{FAILED, fail, print};
-use crate::tools::bench::{Load, Loop, catch_up, compare, failover, measure, report};
+use crate::client::Endpoints;
+use crate::tools::bench::catch_up::{self, CatchUp};
+use crate::tools::bench::compare::{self, Comparison, Row};
+use crate::tools::bench::failover::{self, Failover};
+use crate::tools::bench::load::{self, Load, Measurement, Operation};
+use crate::tools::bench::{Error, MEMBERS};
+use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
     #[command(subcommand)]
-    what: What,
+    command: Command,
 }
 
 #[derive(clap::Subcommand, Debug)]
-enum What {
-    /// Put one key
-    Put(Loop),
-    /// Read one key, linearizably
-    Get(Loop),
-    /// Read one key as the asked member has it
-    Sget(Loop),
-    /// Put a key if it exists, else create it
-    Txn(Loop),
-    /// One put among nine linearizable reads
-    Mixed(Loop),
-    /// Start three members of etcd here, then three of dkv, and put the same loads to both
-    Compare(compare::Arguments),
-    /// Kill the leader of three members here, again and again: how long until something is committed
-    Failover(failover::Arguments),
-    /// Stop one of three members here for a while: what the others lose when it catches up
-    CatchUp(catch_up::Arguments),
+enum Command {
+    /// Put one key per request
+    Put(LoadArguments),
+    /// Read one key per request, linearizably
+    Get(LoadArguments),
+    /// Read one key per request, serializably
+    Sget(LoadArguments),
+    /// Run a transaction that compares one key and puts it
+    Txn(LoadArguments),
+    /// Mix one put with nine linearizable reads
+    Mixed(LoadArguments),
+    /// Start three etcd members and three dkv members on this machine, and run the same loads against both
+    Compare(CompareArguments),
+    /// Kill the leader of a local cluster repeatedly, and measure the time until the next commit
+    Failover(FailoverArguments),
+    /// Restart a lagging follower of a local cluster, and measure the throughput while it catches up
+    CatchUp(CatchUpArguments),
 }
 
-/// Runs a loop, or a comparison, and prints what it measured; fails if a request did.
+#[derive(clap::Args, Debug)]
+struct LoadArguments {
+    /// Number of concurrent clients
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    clients: u16,
+    /// Duration of the measurement
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+    /// Size of each value, in bytes
+    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    value_bytes: u32,
+    /// Number of distinct keys
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    keys: u64,
+    /// Print one JSON object
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+/// The arguments of every benchmark that starts its own cluster.
+#[derive(clap::Args, Debug)]
+struct LocalArguments {
+    /// Directory for temporary data, on a disk that honours fsync [default: dkv in the user's data directory]
+    #[arg(long, value_name = "DIRECTORY")]
+    data: Option<PathBuf>,
+    /// Print one JSON object
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(clap::Args, Debug)]
+struct CompareArguments {
+    /// Duration of each load
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+    /// Size of each value, in bytes
+    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    value_bytes: u32,
+    #[command(flatten)]
+    local: LocalArguments,
+}
+
+#[derive(clap::Args, Debug)]
+struct FailoverArguments {
+    /// Number of leaders to kill
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    rounds: u16,
+    #[command(flatten)]
+    local: LocalArguments,
+}
+
+#[derive(clap::Args, Debug)]
+struct CatchUpArguments {
+    /// Number of puts that the follower misses
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    misses: u64,
+    /// Size of each value, in bytes
+    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    value_bytes: u32,
+    /// Number of distinct keys
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    keys: u64,
+    /// Number of concurrent clients
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    clients: u16,
+    #[command(flatten)]
+    local: LocalArguments,
+}
+
+/// Runs a benchmark and prints its result. Fails if a request failed.
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(FAILED, &error),
     };
-    let (load, options) = match &arguments.what {
-        What::Put(options) => (Load::Put, options),
-        What::Get(options) => (Load::Get, options),
-        What::Sget(options) => (Load::Sget, options),
-        What::Txn(options) => (Load::Txn, options),
-        What::Mixed(options) => (Load::Mixed, options),
-        What::Compare(arguments) => return runtime.block_on(until_interrupted(compare::run(arguments))),
-        What::Failover(arguments) => return runtime.block_on(until_interrupted(failover::run(arguments))),
-        What::CatchUp(arguments) => return runtime.block_on(until_interrupted(catch_up::run(arguments))),
-    };
-    let measured = match runtime.block_on(measure(load, options)) {
-        Ok(measured) => measured,
-        Err(error) => return fail(FAILED, &error),
-    };
-    if let Err(ended) = print(&report(options, &measured)) {
-        return ended;
-    }
-    measured.check().map_or_else(|error| fail(FAILED, &error), |()| ExitCode::SUCCESS)
+    let result = runtime.block_on(async {
+        match &arguments.command {
+            Command::Put(arguments) => run_load(Operation::Put, arguments).await,
+            Command::Get(arguments) => run_load(Operation::Get, arguments).await,
+            Command::Sget(arguments) => run_load(Operation::SerializableGet, arguments).await,
+            Command::Txn(arguments) => run_load(Operation::Txn, arguments).await,
+            Command::Mixed(arguments) => run_load(Operation::Mixed, arguments).await,
+            Command::Compare(arguments) => print_unless_interrupted(run_compare(arguments)).await,
+            Command::Failover(arguments) => print_unless_interrupted(run_failover(arguments)).await,
+            Command::CatchUp(arguments) => print_unless_interrupted(run_catch_up(arguments)).await,
+        }
+    });
+    result.unwrap_or_else(|error| fail(FAILED, &error))
 }
 
-/// Prints what a measurement has to say, unless it is interrupted.
-async fn until_interrupted(measurement: impl Future<Output = Result<String, String>>) -> ExitCode {
-    let outcome = tokio::select! {
-        outcome = measurement => outcome,
-        _ = tokio::signal::ctrl_c() => return ExitCode::from(130),
-    };
-    match outcome {
-        Ok(text) => print(&text).map_or_else(|ended| ended, |()| ExitCode::SUCCESS),
-        Err(error) => fail(FAILED, &error),
+async fn print_unless_interrupted(
+    benchmark: impl Future<Output = Result<String, Error>>,
+) -> Result<ExitCode, Error> {
+    tokio::select! {
+        output = benchmark => Ok(print(&output?).err().unwrap_or(ExitCode::SUCCESS)),
+        _ = tokio::signal::ctrl_c() => Ok(ExitCode::from(130)),
     }
+}
+
+/// The JSON output of a single load.
+#[derive(Serialize)]
+struct LoadReport<'a> {
+    clients: u16,
+    #[serde(flatten)]
+    measurement: &'a Measurement,
+}
+
+async fn run_load(operation: Operation, arguments: &LoadArguments) -> Result<ExitCode, Error> {
+    let LoadArguments { clients, seconds, value_bytes, keys, json, ref endpoints } = *arguments;
+    let load = Load { operation, clients, value_bytes, keys };
+    let measurement = &load::measure(load, endpoints, Duration::from_secs(seconds)).await?;
+    let Measurement { per_second, seconds, p50_ms, p99_ms, p999_ms, max_ms, .. } = measurement;
+    let output = if json {
+        json::line(&LoadReport { clients, measurement })
+    } else {
+        format!(
+            "{per_second:.0} requests per second, {clients} clients, {seconds:.1} s\n\
+             latency  p50 {p50_ms:.2} ms  p99 {p99_ms:.2} ms  p99.9 {p999_ms:.2} ms  max {max_ms:.2} ms\n"
+        )
+    };
+    if let Err(status) = print(&output) {
+        return Ok(status);
+    }
+    measurement.check()?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn run_compare(
+    CompareArguments { seconds, value_bytes, local }: &CompareArguments,
+) -> Result<String, Error> {
+    let comparison = compare::run(local.data.as_deref(), Duration::from_secs(*seconds), *value_bytes).await?;
+    if local.json {
+        return Ok(json::line(&comparison));
+    }
+    let Comparison { etcd_version, sync_ms, loads } = comparison;
+    let mut text = format!("{:<30}{:^27}{:^27}\n{:<30}", "", "dkv", format!("etcd {etcd_version}"), "");
+    text += &format!("{:>9}{:>9}{:>9}", "/s", "p50 ms", "p99 ms").repeat(2);
+    text += "  dkv/etcd\n";
+    let columns = |of: &Measurement| format!("{:>9.0}{:>9.2}{:>9.2}", of.per_second, of.p50_ms, of.p99_ms);
+    for Row { load, dkv, etcd, ratio, .. } in &loads {
+        text += &format!("{load:<30}{}{}{ratio:>10.2}\n", columns(dkv), columns(etcd));
+    }
+    Ok(format!(
+        "{text}\n{MEMBERS} members each on this machine, {seconds} s for each load, values of {value_bytes} bytes; \
+         a sync takes {sync_ms:.2} ms\n"
+    ))
+}
+
+async fn run_failover(FailoverArguments { rounds, local }: &FailoverArguments) -> Result<String, Error> {
+    let result = failover::run(local.data.as_deref(), *rounds).await?;
+    if local.json {
+        return Ok(json::line(&result));
+    }
+    let Failover { rounds, min_s, median_s, max_s } = result;
+    Ok(format!(
+        "{rounds} leaders killed: the next put was committed after {median_s:.2} s (median), {min_s:.2} to {max_s:.2} s\n"
+    ))
+}
+
+async fn run_catch_up(arguments: &CatchUpArguments) -> Result<String, Error> {
+    let CatchUpArguments { misses, value_bytes, keys, clients, ref local } = *arguments;
+    let load = Load { operation: Operation::Put, clients, value_bytes, keys };
+    let result = catch_up::run(local.data.as_deref(), load, misses).await?;
+    if local.json {
+        return Ok(json::line(&result));
+    }
+    let CatchUp { before_per_second, without_per_second, during_per_second, catch_up_s, loss } = result;
+    Ok(format!(
+        "{before_per_second:.0} puts per second with all members, {without_per_second:.0} while one was down and missed \
+         {misses}\n{during_per_second:.0} during its catch-up of {catch_up_s:.1} s: {:.0} % less than with all members\n",
+        100.0 * loss,
+    ))
 }

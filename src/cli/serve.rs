@@ -35,8 +35,8 @@ use crate::raft::Raft;
 use crate::replica::{Rules, SnapshotPolicy};
 use crate::tls::Credentials;
 use crate::tools::doctor;
+use crate::tools::supervisor::Event;
 pub(super) use crate::tools::up::DEFAULT_TOKEN;
-use crate::tools::up::SERVES;
 
 /// How many entries behind a snapshot stay in the log, for members that lag a little; as many as etcd keeps.
 const KEEP_ENTRIES: u64 = 5_000;
@@ -352,7 +352,10 @@ async fn listen(address: &str) -> Result<TcpListener, ServeError> {
         socket.bind(place)?;
         socket.listen(WAITING_CONNECTIONS_MAX)
     };
-    listener.await.map_err(|source| ServeError::Listen { address: address.to_owned(), source })
+    listener.await.map_err(|source| {
+        Event::ListenFailed { address: address.to_owned() }.report();
+        ServeError::Listen { address: address.to_owned(), source }
+    })
 }
 
 async fn serve<R: Rules, D>(plan: Plan, disk: impl FnOnce(Directory) -> D) -> Result<(), ServeError>
@@ -399,12 +402,13 @@ where
     let (clients, process) = (clients.collect::<Vec<_>>().join(","), std::process::id());
     // Whoever reads that it serves may stop it at once.
     let mut terminated = signal(SignalKind::terminate()).expect("every system has this signal");
-    let begins = format!("{SERVES} {clients}, keeps everything in {place}, is process {process}");
+    let begins = format!("serves clients on {clients}, keeps everything in {place}, is process {process}");
     let is_json = plan.log.is_json();
     if is_json {
         tracing::info!("{begins}");
     }
-    if !is_json || until_input_ends {
+    let is_reported = Event::Serving { message: format!("{name} {begins}") }.report();
+    if !is_reported && (!is_json || until_input_ends) {
         print(&format!("{name} {begins}\n")).ok();
     }
     let client = server.client.clone();

@@ -1,97 +1,111 @@
 //! `dkv torture`: injects faults into a cluster of real processes and checks the clients' history.
+//!
+//! Exit status 1 means that a guarantee was violated. Status 3 means that the harness failed and nothing is known.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use super::{FAILED, USAGE, fail, print};
-use crate::tools::torture::{
-    INTERRUPTED, Kind, Options, Outcomes, REPORT, Trouble, members, prepare, report, torture, unused,
-};
+use crate::tools::json;
+use crate::tools::torture::{self, INTERRUPTED, Kind, Options, Summary};
 
-/// The harness could not do its work.
+/// The exit status of a harness failure.
 const HARNESS: u8 = 3;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// How long things go wrong; what was begun is brought to its end
+    /// How long faults are injected; the last fault is completed
     #[arg(long, default_value_t = 1.0, value_parser = minutes)]
     minutes: f64,
-    /// What is drawn: which faults, and what clients ask for [default: another one each time]
+    /// Seed of the faults and of the clients' operations [default: random]
     #[arg(long, value_parser = super::sim::seed)]
     seed: Option<u64>,
-    /// How many members
+    /// Number of members
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: u8,
-    /// How many clients
+    /// Number of clients
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..=256))]
     clients: u16,
-    /// What may go wrong [default: everything]
+    /// Kinds of fault to inject [default: all]
     #[arg(long, value_name = "KIND,…", value_delimiter = ',')]
     faults: Vec<Kind>,
-    /// Members take a snapshot after so many entries
+    /// Members take a snapshot after this many entries
     #[arg(long, value_name = "ENTRIES", default_value_t = 500)]
     snapshot_count: u64,
-    /// Members record what happens to their consensus, in `recordings` below --out, for `dkv replay`
+    /// Record each member's consensus inputs in `recordings` below --out, for `dkv replay`
     #[arg(long)]
     record: bool,
-    /// Where the history, the report and all that members keep go [default: torture-SEED, with a number if that is there]
+    /// Directory for the history, the report and the members' data [default: torture-SEED, numbered if that exists]
     #[arg(long, value_name = "DIRECTORY")]
     out: Option<PathBuf>,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
-    /// The program whose `serve` is started [default: this one]
+    /// Program to run as `PROGRAM serve` for each member [default: this one]
     #[arg(long, value_name = "PROGRAM")]
     server: Option<PathBuf>,
 }
 
-fn minutes(text: &str) -> Result<f64, String> {
+fn minutes(text: &str) -> Result<f64, &'static str> {
     let minutes = text.parse().ok().filter(|minutes| (0.01..=10_000.0).contains(minutes));
-    minutes.ok_or_else(|| "between 0.01 and 10000".to_owned())
+    minutes.ok_or("must be a number from 0.01 to 10000")
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let seed = match arguments.seed.map_or_else(getrandom::u64, Ok) {
         Ok(seed) => seed,
-        Err(error) => return fail(HARNESS, &error),
+        Err(error) => {
+            return fail(HARNESS, &format_args!("cannot choose a seed, so give one with --seed: {error}"));
+        }
     };
-    let folder = arguments.out.clone().unwrap_or_else(|| unused(&format!("torture-{seed}")));
-    if let Err(reason) = prepare(&folder) {
-        return fail(USAGE, &reason);
+    let out = match torture::prepare_output(arguments.out.clone(), seed) {
+        Ok(out) => out,
+        Err(error) => return fail(USAGE, &error),
+    };
+    let options = Options {
+        seed,
+        duration: Duration::from_secs_f64(arguments.minutes * 60.0),
+        nodes: usize::from(arguments.nodes),
+        clients: arguments.clients,
+        faults: arguments.faults.clone(),
+        snapshot_count: arguments.snapshot_count,
+        record: arguments.record,
+        out,
+        server: arguments.server.clone(),
+        progress_bar: !arguments.json,
+    };
+    let summary = match torture::run(&options) {
+        Ok(summary) => summary,
+        Err(error) => return fail(HARNESS, &format_args!("the harness failed: {error}")),
+    };
+    let output = if arguments.json { json::line(&summary) } else { text(&summary) };
+    match print(&output) {
+        _ if !summary.findings.is_empty() => ExitCode::from(FAILED),
+        Err(status) => status,
+        Ok(()) if summary.interrupted => ExitCode::from(INTERRUPTED),
+        Ok(()) => ExitCode::SUCCESS,
     }
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(HARNESS, &error),
-    };
-    let Arguments { minutes, nodes, clients, snapshot_count, record, json, .. } = *arguments;
-    let (faults, server) = (arguments.faults.clone(), arguments.server.clone());
-    let options = Options { minutes, nodes, clients, faults, snapshot_count, record, json, server };
-    let outcomes = match runtime.block_on(torture(&options, seed, &folder)) {
-        Ok(outcomes) => outcomes,
-        Err(Trouble::Harness(reason)) => return fail(HARNESS, &format_args!("the harness failed: {reason}")),
-        Err(Trouble::System(reason)) => return fail(FAILED, &reason),
-    };
-    conclude(arguments, &outcomes, &folder)
 }
 
-/// Says what became of it.
-fn conclude(arguments: &Arguments, outcomes: &Outcomes, folder: &Path) -> ExitCode {
-    let report = folder.join(REPORT);
-    if let Err(error) = fs::write(&report, report::html(outcomes)) {
-        return fail(HARNESS, &format_args!("the harness failed: {}: {error}", report.display()));
+fn text(summary: &Summary) -> String {
+    let Summary { seed, answered, per_second, refused, unknown, latency_ms, findings, report, .. } = summary;
+    let faults: Vec<_> = summary.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
+    let mut text = format!(
+        "{answered} operations answered, {per_second:.0} per second, {refused} refused, {unknown} of unknown outcome\n\
+         latency  p50 {:.1} ms  p99 {:.1} ms  max {:.1} ms\nfaults   {}\n",
+        latency_ms.p50,
+        latency_ms.p99,
+        latency_ms.max,
+        if faults.is_empty() { "none".to_owned() } else { faults.join(", ") },
+    );
+    for finding in findings {
+        text += &format!("\nFOUND: {}\n{}\n", finding.what, finding.detail);
     }
-    let is_clean = outcomes.findings.is_empty();
-    if is_clean {
-        // What members kept is of use to find out what went wrong, and nothing did.
-        members::clear(folder);
-    }
-    let summary = report::Summary::of(outcomes);
-    let text = if arguments.json { summary.json(outcomes, folder) } else { summary.text(outcomes, folder) };
-    match (print(&text), is_clean) {
-        (_, false) => ExitCode::from(FAILED),
-        (Err(ended), true) => ended,
-        (Ok(()), true) if outcomes.is_interrupted => ExitCode::from(INTERRUPTED),
-        (Ok(()), true) => ExitCode::SUCCESS,
-    }
+    let verdict = if findings.is_empty() {
+        summary.clean_verdict()
+    } else {
+        "the members' data and logs are kept beside the report".to_owned()
+    };
+    format!("{text}\n{verdict}; seed {seed}, {report}\n")
 }

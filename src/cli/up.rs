@@ -1,12 +1,89 @@
 //! `dkv up`: runs a cluster on this machine.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::{FAILED, fail};
-use crate::tools::up;
-pub(super) use crate::tools::up::Arguments;
+use super::{FAILED, fail, print};
+use crate::tools::certificates;
+use crate::tools::up::{self, Change, NODES_MAX, Notice, Options, Ready};
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Arguments {
+    /// Number of members of a new cluster [default: 3]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
+    nodes: Option<u16>,
+    /// Directory for the members' data directories [default: dkv in the user's data directory]
+    #[arg(long, value_name = "DIRECTORY")]
+    data: Option<PathBuf>,
+    /// The first member's client port; ports in use are skipped [default: 2379, then the ports of the previous run]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=60_000))]
+    ports: Option<u16>,
+    /// Use TLS for members and clients from now on, with certificates in the data directory
+    #[arg(long)]
+    tls: bool,
+    /// Record each member's consensus inputs in this directory, for `dkv replay`
+    #[arg(long, value_name = "DIRECTORY")]
+    record: Option<PathBuf>,
+    /// Serve a page that injects faults and shows how the cluster recovers
+    #[arg(long, conflicts_with = "tls")]
+    demo: bool,
+    /// Port of the demo page [default: any free port]
+    #[arg(long, value_name = "PORT", requires = "demo", value_parser = clap::value_parser!(u16).range(1024..))]
+    demo_port: Option<u16>,
+}
 
 /// Runs the cluster until it is interrupted.
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    up::run(arguments).map_or_else(|reason| fail(FAILED, &reason), |()| ExitCode::SUCCESS)
+    let options = Options {
+        nodes: arguments.nodes,
+        data: arguments.data.clone(),
+        first_port: arguments.ports,
+        tls: arguments.tls,
+        record: arguments.record.clone(),
+        demo_port: arguments.demo.then(|| arguments.demo_port.unwrap_or(0)),
+    };
+    up::run(&options, &show).map_or_else(|error| fail(FAILED, &error), |()| ExitCode::SUCCESS)
+}
+
+/// Prints a notice. The cluster keeps running if standard output is closed.
+fn show(notice: Notice<'_>) {
+    match notice {
+        Notice::Ready(ready) => print(&instructions(&ready)).unwrap_or(()),
+        Notice::Member { name, change } => match change {
+            Change::Serving { message } => print(&format!("{message}\n")).unwrap_or(()),
+            Change::Restarting(status) => eprintln!("dkv: {name} exited ({status}) and will be restarted"),
+            Change::GivenUp(status) => {
+                eprintln!(
+                    "dkv: {name} exited ({status}) and will not be restarted: it keeps failing during startup"
+                );
+            }
+            Change::Failed(error) => eprintln!("dkv: {error}"),
+        },
+        Notice::ClusterReplaced { data } => {
+            eprintln!("dkv: the cluster in {} has lost all its data; starting a new one", data.display());
+        }
+        Notice::PortChanged { name, usual, port } => {
+            let last = usual.saturating_add(2);
+            eprintln!(
+                "dkv: {name} uses port {port} for this run, because a port from {usual} to {last} is in use"
+            );
+        }
+        Notice::NotSaved(error) => eprintln!("dkv: cannot record that all members have started: {error}"),
+    }
+}
+
+/// How to use the cluster.
+fn instructions(Ready { data, nodes, endpoints, page, certificates }: &Ready<'_>) -> String {
+    let members = match (endpoints.len(), *nodes) {
+        (1, 1) => "1 member".to_owned(),
+        (serving, _) if serving == *nodes => format!("{nodes} members"),
+        (serving, _) => format!("{serving} of {nodes} members"),
+    };
+    let credentials = certificates.map(|directory| format!(" {}", certificates::of_clients(directory)));
+    let flags = format!("--endpoints {}{}", endpoints.join(","), credentials.unwrap_or_default());
+    format!(
+        "{members}, everything in {}\n\n  {page}\n  etcdctl {flags} put hello world\n  dkv get hello {flags}\n\n\
+         Ctrl-C stops the cluster. The same command restarts it with its data.\n",
+        data.display()
+    )
 }

@@ -1,18 +1,17 @@
-//! The network between members: whoever connects to a member finds a port of ours, which passes on what it says, or not.
+//! A fault-injecting proxy for the traffic between members.
 //!
-//! In front of every member is one such port. Who has come is said in the greeting, so that each way from one member to
-//! another has a [`Weather`] of its own, while all members are told the same addresses. From then on whole packets are
-//! passed on, and each may be lost, doubled, or kept for a while. What is kept outlives the connection that it came over,
-//! as it would on a network that carries packets by themselves.
+//! The proxy listens on each member's advertised peer address. The peer handshake names the sender, so each directed link
+//! has its own [`LinkFaults`] although all members use the same addresses. After the handshake the proxy forwards whole
+//! packets, and may drop, duplicate or delay each one. A delayed packet outlives its connection, as it would on a datagram
+//! network.
 //!
 //! ```text
-//! greeting   magic 8 bytes  versions u16 u16  length u32  cluster u64  from u64  …
-//! place      length u16  text
-//! packet     length u32  checksum u32  content                                       as often as there is one
+//! handshake        magic 8 bytes  versions u16 u16  length u32  cluster u64  from u64  …
+//! client address   length u16  text
+//! packet           length u32  checksum u32  content                          repeated
 //! ```
 //!
-//! Left out: packets that are damaged on their way, which their checksums are for; questions of members that join, and of those
-//! that pass on a change of members, which always arrive.
+//! Left out: corrupt packets, which the checksums catch, and faults in peer RPCs (joins and forwarded membership changes).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,248 +26,258 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::random::Random;
 
-/// How it begins. Whoever does not greet has a question, which is passed on as it is, for it does not say who asks.
-const GREETING: &[u8] = b"DKVPEERS";
+/// The magic of a peer handshake. Any other connection is a peer RPC, which names no sender and is forwarded unchanged.
+const HANDSHAKE_MAGIC: &[u8] = b"DKVPEERS";
 
-/// Before the content of a greeting stand its magic, two versions and its length.
-const GREETING_HEADER_BYTES: usize = 16;
+/// The magic, two versions and the length.
+const HANDSHAKE_HEADER_BYTES: usize = 16;
 
-/// Where in a greeting it says from whom it is.
+/// The position of the sender's id in a handshake.
 const FROM: std::ops::Range<usize> = 24..32;
 
-/// Longer than any greeting, and than any packet.
-const GREETING_BYTES_MAX: usize = 4096;
+/// Upper bounds on the size of a handshake and of a packet.
+const HANDSHAKE_BYTES_MAX: usize = 4096;
 const PACKET_BYTES_MAX: usize = 16 << 20;
 
-/// As much waits on a way; more is lost.
-const WAITING_BYTES_MAX: usize = 32 << 20;
+/// The capacity of a link's queue. Further packets are dropped.
+const QUEUE_BYTES_MAX: usize = 32 << 20;
 
-/// How packets fare on a way from one member to another.
+/// The fault profile of one directed link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Weather {
-    /// Nothing gets through.
+pub(super) struct LinkFaults {
+    /// All packets are dropped.
     pub(super) is_cut: bool,
-    /// Nothing gets through for now, and all of it later.
+    /// All packets are queued until the flag is cleared.
     pub(super) is_held: bool,
-    /// Each packet is kept for at most so long, and others may overtake it.
+    /// Each packet is delayed by a random time up to this, so packets may be reordered.
     pub(super) delay_max: Duration,
-    /// Of a thousand packets, so many are lost.
+    /// The probability that a packet is dropped, in permille.
     pub(super) loss: u64,
-    /// So many arrive twice.
-    pub(super) doubling: u64,
-    /// After so many the connection breaks.
-    pub(super) breaking: u64,
+    /// The probability that a packet is duplicated, in permille.
+    pub(super) duplication: u64,
+    /// The probability that a packet resets the connection, in permille.
+    pub(super) reset: u64,
 }
 
-/// A way from one member to another.
-struct Way {
-    weather: watch::Sender<Weather>,
-    kept: Mutex<Kept>,
-    /// Something is kept that was not before.
-    news: Notify,
+/// A directed link between two members.
+struct Link {
+    faults: watch::Sender<LinkFaults>,
+    queue: Mutex<Queue>,
+    /// Signalled when a packet is queued.
+    queued: Notify,
 }
 
-/// Packets on their way, by when they are due.
+/// Packets in flight, ordered by delivery time.
 #[derive(Default)]
-struct Kept {
+struct Queue {
     packets: BTreeMap<(Instant, u64), Vec<u8>>,
     bytes: usize,
-    /// How many there ever were.
+    /// The number of packets ever queued. It orders packets with the same delivery time.
     count: u64,
 }
 
-/// All ways between the places of members, which are numbers from 0.
-pub(super) struct Links {
+/// The links between all members. A member is identified by its slot, a number from 0.
+pub(super) struct Proxy {
     members: usize,
-    /// Whether whoever is at no place is let through, always, or not at all.
-    takes_strangers: bool,
-    /// Who is at which place, by the ids that members have in the cluster.
-    places: Mutex<BTreeMap<u64, usize>>,
-    ways: Vec<Way>,
+    /// Whether a member without a slot is forwarded without faults, or rejected.
+    forwards_unknown: bool,
+    /// The slot of each member id.
+    slots: Mutex<BTreeMap<u64, usize>>,
+    links: Vec<Link>,
     random: Mutex<Random>,
 }
 
-fn wrong() -> io::Error {
+fn invalid_data() -> io::Error {
     io::ErrorKind::InvalidData.into()
 }
 
-impl Way {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().expect("nobody panics with it")
+impl Link {
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().expect("no holder of the lock panics")
     }
 
-    fn keep(&self, due: Instant, packet: Vec<u8>) {
-        let mut kept = self.kept();
-        if kept.bytes + packet.len() <= WAITING_BYTES_MAX {
-            kept.bytes += packet.len();
-            kept.count += 1;
-            let number = kept.count;
-            kept.packets.insert((due, number), packet);
-            self.news.notify_one();
+    fn push(&self, due: Instant, packet: Vec<u8>) {
+        let mut queue = self.queue();
+        if queue.bytes + packet.len() <= QUEUE_BYTES_MAX {
+            queue.bytes += packet.len();
+            queue.count += 1;
+            let number = queue.count;
+            queue.packets.insert((due, number), packet);
+            self.queued.notify_one();
         }
     }
 
-    /// All that is due, or when the next is.
-    fn due(&self) -> Result<Vec<u8>, Option<Instant>> {
-        let (mut kept, now, mut all) = (self.kept(), Instant::now(), Vec::new());
-        while let Some(first) = kept.packets.first_entry() {
+    /// Takes the packets that are due. If there are none, returns the next delivery time.
+    fn take_due(&self) -> Result<Vec<u8>, Option<Instant>> {
+        let (mut queue, now, mut all) = (self.queue(), Instant::now(), Vec::new());
+        while let Some(first) = queue.packets.first_entry() {
             if first.key().0 > now {
                 break;
             }
             all.extend(first.remove());
         }
-        kept.bytes -= all.len();
-        if all.is_empty() { Err(kept.packets.keys().next().map(|(due, _)| *due)) } else { Ok(all) }
+        queue.bytes -= all.len();
+        if all.is_empty() { Err(queue.packets.keys().next().map(|(due, _)| *due)) } else { Ok(all) }
     }
 }
 
-impl Links {
-    /// A network of so many members on which nothing goes wrong yet. What will is drawn from `seed`.
-    pub(super) fn new(members: usize, seed: u64, takes_strangers: bool) -> Arc<Links> {
-        let way = |_| Way {
-            weather: watch::Sender::new(Weather::default()),
-            kept: Mutex::default(),
-            news: Notify::new(),
+impl Proxy {
+    /// Creates a proxy for this many slots, with no faults yet. `seed` decides which packets later faults hit.
+    pub(super) fn new(members: usize, seed: u64, forwards_unknown: bool) -> Arc<Proxy> {
+        let link = |_| Link {
+            faults: watch::Sender::new(LinkFaults::default()),
+            queue: Mutex::default(),
+            queued: Notify::new(),
         };
-        let ways = (0..members * members).map(way).collect();
-        let (places, random) = (Mutex::default(), Mutex::new(Random::new(seed)));
-        Arc::new(Links { members, takes_strangers, places, ways, random })
+        let links = (0..members * members).map(link).collect();
+        let (slots, random) = (Mutex::default(), Mutex::new(Random::new(seed)));
+        Arc::new(Proxy { members, forwards_unknown, slots, links, random })
     }
 
-    /// Whoever says that it is `id` is at this place.
-    pub(super) fn know(&self, id: u64, place: usize) {
-        self.places.lock().expect("nobody panics with it").insert(id, place);
+    /// Assigns the member with this id to a slot.
+    pub(super) fn assign(&self, id: u64, slot: usize) {
+        self.slots.lock().expect("no holder of the lock panics").insert(id, slot);
     }
 
-    /// At which place somebody is.
-    pub(super) fn place(&self, id: u64) -> Option<usize> {
-        self.places.lock().expect("nobody panics with it").get(&id).copied()
+    /// The slot of the member with this id.
+    pub(super) fn slot(&self, id: u64) -> Option<usize> {
+        self.slots.lock().expect("no holder of the lock panics").get(&id).copied()
     }
 
-    fn way(&self, from: usize, to: usize) -> &Way {
-        &self.ways[from * self.members + to]
+    fn link(&self, from: usize, to: usize) -> &Link {
+        &self.links[from * self.members + to]
     }
 
-    /// From now on packets fare like this on all ways for which it is said.
-    pub(super) fn set(&self, weather: impl Fn(usize, usize) -> Option<Weather>) {
+    /// Sets the profile of each link `(from, to)` for which `faults` returns one.
+    pub(super) fn set(&self, faults: impl Fn(usize, usize) -> Option<LinkFaults>) {
         for (from, to) in (0..self.members).flat_map(|from| (0..self.members).map(move |to| (from, to))) {
-            if let Some(weather) = weather(from, to) {
-                self.way(from, to).weather.send_replace(weather);
+            if let Some(faults) = faults(from, to) {
+                self.link(from, to).faults.send_replace(faults);
             }
         }
     }
 
-    /// Passes on what comes for the member `to`, which listens at `address`.
-    pub(super) async fn serve(self: Arc<Links>, listener: TcpListener, to: usize, address: String) {
+    /// Removes all faults.
+    pub(super) fn heal(&self) {
+        self.set(|_, _| Some(LinkFaults::default()));
+    }
+
+    /// Forwards connections to the member in slot `to`, which listens on `address`.
+    pub(super) async fn serve(self: Arc<Proxy>, listener: TcpListener, to: usize, address: String) {
         loop {
             if let Ok((stream, _)) = listener.accept().await {
-                let (links, address) = (Arc::clone(&self), address.clone());
-                // Whoever sent notices that the connection is closed, and comes again.
-                tokio::spawn(async move { links.carry(stream, to, &address).await });
+                let (proxy, address) = (Arc::clone(&self), address.clone());
+                // After an error the sender sees a closed connection and reconnects.
+                tokio::spawn(async move { proxy.forward(stream, to, &address).await });
             }
         }
     }
 
-    async fn carry(&self, mut source: TcpStream, to: usize, address: &str) -> io::Result<()> {
+    async fn forward(&self, mut source: TcpStream, to: usize, address: &str) -> io::Result<()> {
         source.set_nodelay(true)?;
-        let mut greeting = vec![0; GREETING_HEADER_BYTES];
-        source.read_exact(&mut greeting).await?;
-        let length = u32::from_le_bytes(greeting[12..].try_into().map_err(|_| wrong())?) as usize;
-        if !greeting.starts_with(GREETING) {
-            return pass_on(source, address, &greeting).await;
+        let mut handshake = vec![0; HANDSHAKE_HEADER_BYTES];
+        source.read_exact(&mut handshake).await?;
+        let length = u32::from_le_bytes(handshake[12..].try_into().map_err(|_| invalid_data())?) as usize;
+        if !handshake.starts_with(HANDSHAKE_MAGIC) {
+            return forward_unchanged(source, address, &handshake).await;
         }
-        if length > GREETING_BYTES_MAX {
-            return Err(wrong());
+        if length > HANDSHAKE_BYTES_MAX {
+            return Err(invalid_data());
         }
-        greeting.resize(GREETING_HEADER_BYTES + length, 0);
-        source.read_exact(&mut greeting[GREETING_HEADER_BYTES..]).await?;
-        let from = greeting.get(FROM).and_then(|word| word.try_into().ok()).ok_or_else(wrong)?;
-        let from = match self.place(u64::from_le_bytes(from)) {
-            Some(place) => place,
-            None if self.takes_strangers => return pass_on(source, address, &greeting).await,
-            None => return Err(wrong()),
+        handshake.resize(HANDSHAKE_HEADER_BYTES + length, 0);
+        source.read_exact(&mut handshake[HANDSHAKE_HEADER_BYTES..]).await?;
+        let from = handshake.get(FROM).and_then(|word| word.try_into().ok()).ok_or_else(invalid_data)?;
+        let from = match self.slot(u64::from_le_bytes(from)) {
+            Some(slot) => slot,
+            None if self.forwards_unknown => return forward_unchanged(source, address, &handshake).await,
+            None => return Err(invalid_data()),
         };
-        let way = self.way(from, to);
-        let mut weather = way.weather.subscribe();
+        let link = self.link(from, to);
+        let mut faults = link.faults.subscribe();
         tokio::select! {
-            _ = weather.wait_for(|weather| !weather.is_cut && !weather.is_held) => {}
-            // It says nothing before it is answered, so it is gone.
+            _ = faults.wait_for(|faults| !faults.is_cut && !faults.is_held) => {}
+            // The sender is silent until its handshake is answered, so it has disconnected.
             _ = source.read_u8() => return Ok(()),
         }
         let mut target = TcpStream::connect(address).await?;
         target.set_nodelay(true)?;
-        target.write_all(&greeting).await?;
+        target.write_all(&handshake).await?;
         let ((source, mut back), (mut answers, target)) = (source.into_split(), target.into_split());
         tokio::select! {
-            // The answer to the greeting, and then the end.
+            // The receiver sends only its answer to the handshake.
             ended = copy(&mut answers, &mut back) => ended.map(drop),
-            ended = self.pass(way, source, target) => ended,
+            ended = self.forward_packets(link, source, target) => ended,
         }
     }
 
-    /// Passes on where clients find a member, and then its packets.
-    async fn pass(&self, way: &Way, mut source: OwnedReadHalf, mut target: OwnedWriteHalf) -> io::Result<()> {
+    /// Forwards the sender's client address, and then its packets.
+    async fn forward_packets(
+        &self,
+        link: &Link,
+        mut source: OwnedReadHalf,
+        mut target: OwnedWriteHalf,
+    ) -> io::Result<()> {
         let length = source.read_u16_le().await?;
-        let mut place = length.to_le_bytes().to_vec();
-        place.resize(2 + usize::from(length), 0);
-        source.read_exact(&mut place[2..]).await?;
-        target.write_all(&place).await?;
+        let mut address = length.to_le_bytes().to_vec();
+        address.resize(2 + usize::from(length), 0);
+        source.read_exact(&mut address[2..]).await?;
+        target.write_all(&address).await?;
         tokio::select! {
-            ended = self.take(way, source) => ended,
-            ended = bring(way, target) => ended,
+            ended = self.enqueue(link, source) => ended,
+            ended = deliver(link, target) => ended,
         }
     }
 
-    /// Takes packets from whoever sends, and decides what becomes of them.
-    async fn take(&self, way: &Way, source: OwnedReadHalf) -> io::Result<()> {
+    /// Reads the sender's packets, applies the link's faults and queues the packets that remain.
+    async fn enqueue(&self, link: &Link, source: OwnedReadHalf) -> io::Result<()> {
         let mut source = tokio::io::BufReader::with_capacity(1 << 16, source);
         loop {
             let mut packet = vec![0; 8];
             source.read_exact(&mut packet).await?;
-            let length = u32::from_le_bytes(packet[..4].try_into().map_err(|_| wrong())?) as usize;
+            let length = u32::from_le_bytes(packet[..4].try_into().map_err(|_| invalid_data())?) as usize;
             if length > PACKET_BYTES_MAX {
-                return Err(wrong());
+                return Err(invalid_data());
             }
             packet.resize(8 + length, 0);
             source.read_exact(&mut packet[8..]).await?;
-            let weather = *way.weather.borrow();
-            let mut random = self.random.lock().expect("nobody panics with it");
-            if random.chance(weather.breaking) {
+            let faults = *link.faults.borrow();
+            let mut random = self.random.lock().expect("no holder of the lock panics");
+            if random.chance(faults.reset) {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
-            if weather.is_cut || random.chance(weather.loss) {
+            if faults.is_cut || random.chance(faults.loss) {
                 continue;
             }
-            let delay_max = weather.delay_max.as_micros() as u64;
+            let delay_max = faults.delay_max.as_micros() as u64;
             let mut due = || Instant::now() + Duration::from_micros(random.below(delay_max + 1));
             let (first, second) = (due(), due());
-            if random.chance(weather.doubling) {
-                way.keep(second, packet.clone());
+            if random.chance(faults.duplication) {
+                link.push(second, packet.clone());
             }
-            way.keep(first, packet);
+            link.push(first, packet);
         }
     }
 }
 
-/// Passes on everything as it comes, after what was read of it already.
-async fn pass_on(mut source: TcpStream, address: &str, read: &[u8]) -> io::Result<()> {
+/// Forwards the bytes already `read`, and then both directions unchanged.
+async fn forward_unchanged(mut source: TcpStream, address: &str, read: &[u8]) -> io::Result<()> {
     let mut target = TcpStream::connect(address).await?;
     target.set_nodelay(true)?;
     target.write_all(read).await?;
     copy_bidirectional(&mut source, &mut target).await.map(drop)
 }
 
-/// Brings packets to whom they are for, when they are due.
-async fn bring(way: &Way, mut target: OwnedWriteHalf) -> io::Result<()> {
-    let mut weather = way.weather.subscribe();
+/// Writes the queued packets to the receiver when they are due.
+async fn deliver(link: &Link, mut target: OwnedWriteHalf) -> io::Result<()> {
+    let mut faults = link.faults.subscribe();
     loop {
-        drop(weather.wait_for(|weather| !weather.is_held).await);
-        match way.due() {
-            // What was under way when the way was cut is lost too.
-            Ok(_) if weather.borrow().is_cut => {}
+        drop(faults.wait_for(|faults| !faults.is_held).await);
+        match link.take_due() {
+            // A cut also drops the packets in flight.
+            Ok(_) if faults.borrow().is_cut => {}
             Ok(packets) => target.write_all(&packets).await?,
             Err(due) => tokio::select! {
-                () = way.news.notified() => {}
+                () = link.queued.notified() => {}
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             },
         }

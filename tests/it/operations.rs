@@ -199,7 +199,7 @@ fn certificates_are_made_once() {
     let content =
         |name: &str| fs::read(directory.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
     let before = ["ca.crt", "ca.key", "client.crt", "a.crt"].map(content);
-    refused(&mut cert(&["b=10.0.0.2", "a=10.0.0.1"]), "nothing is written over");
+    refused(&mut cert(&["b=10.0.0.2", "a=10.0.0.1"]), "is not overwritten");
     assert!(!directory.join("b.crt").exists(), "it is all or nothing");
     succeed(&mut cert(&["b=10.0.0.2"]));
     assert_eq!(["ca.crt", "ca.key", "client.crt", "a.crt"].map(content), before);

@@ -248,3 +248,17 @@ fn etcdctl_works_as_it_is() {
     let healthy = up.etcdctl(&["endpoint", "health"]);
     assert!(healthy.status.success(), "{healthy:?}");
 }
+
+/// The supervisor relies on this event to tell a port conflict from a failure of the member.
+#[test]
+fn a_supervised_member_reports_a_port_conflict_as_an_event() {
+    let taken = TcpListener::bind("127.0.0.1:0").expect("there is a free port");
+    let address = taken.local_addr().expect("the listener is bound").to_string();
+    let scratch = crate::directory::Scratch::new("port-conflict");
+    let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
+    serve.env("DKV_SUPERVISOR_EVENTS", "1").args(["serve", "--listen-peer-urls", &address, "--data-dir"]);
+    let output = serve.arg(&scratch.0).output().expect("the program exists");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let event: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is one event");
+    assert_eq!(event, serde_json::json!({ "event": "listen_failed", "address": address }));
+}

@@ -1,185 +1,164 @@
-//! A cluster on this machine that is there to be measured: three members of dkv or of etcd, on free ports, with a directory
-//! that goes when they do.
+//! A temporary cluster of three dkv or etcd members on free ports of this machine.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
+use std::{fmt, fs};
 
-use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
-use super::{Load, Loop, Measured, measure};
+use super::Error;
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::client::{Endpoints, ask};
-use crate::tools::up::{Place, default_data, places};
+use crate::tools::supervisor::ports::{self, MemberPorts};
+use crate::tools::supervisor::{self, MemberFlags, Process};
 
-/// How long a cluster may take until somebody leads.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a cluster may take to elect a leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Between two questions whether something has happened.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The pause between two status requests.
+const POLL: Duration = Duration::from_millis(20);
 
-pub(super) const MEMBERS: u16 = 3;
+/// The size of the cluster.
+pub(crate) const MEMBERS: u16 = 3;
 
-#[derive(clap::Args, Debug)]
-pub(super) struct Data {
-    /// Where everything is kept meanwhile, on a disk of which syncs are real [default: below the user's data directory]
-    #[arg(long, value_name = "DIRECTORY")]
-    data: Option<PathBuf>,
-}
-
-impl Data {
-    pub(super) fn directory(&self) -> Result<PathBuf, String> {
-        let directory = self.data.clone().or_else(default_data);
-        directory.ok_or_else(|| "there is no home directory; say where with --data".to_owned())
-    }
-}
-
+/// The server that is measured.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum System {
+pub(crate) enum System {
     Etcd,
     Dkv,
 }
 
-/// A cluster that runs until it is dropped.
-pub(super) struct Cluster {
-    system: System,
-    /// How each member is started, and its process.
-    members: Vec<(Command, Child)>,
-    endpoints: Vec<String>,
-    directory: PathBuf,
-}
-
-impl System {
-    /// The command that runs the member at `place`.
-    fn member(self, place: &Place, cluster: &str, directory: &Path) -> Result<Command, String> {
-        let Place { name, clients, peers } = place;
-        let [clients, peers] = [clients, peers].map(|port| format!("http://127.0.0.1:{port}"));
-        let mut command = match self {
-            System::Etcd => {
-                let mut etcd = Command::new("etcd");
-                etcd.args(["--advertise-client-urls", &clients, "--listen-peer-urls", &peers]);
-                etcd.args(["--initial-advertise-peer-urls", &peers]);
-                etcd
-            }
-            System::Dkv => {
-                let mut dkv = Command::new(std::env::current_exe().map_err(|error| error.to_string())?);
-                dkv.arg("serve");
-                dkv
-            }
-        };
-        command.args(["--name", name, "--listen-client-urls", &clients, "--initial-cluster", cluster]);
-        command.arg("--data-dir").arg(directory.join(name));
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-        Ok(command)
+impl fmt::Display for System {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            System::Etcd => "etcd",
+            System::Dkv => "dkv",
+        })
     }
 }
 
+impl System {
+    fn process(
+        self,
+        member: &MemberPorts,
+        initial_cluster: &str,
+        directory: &Path,
+    ) -> Result<Process, Error> {
+        let client_url = &format!("http://{}", member.client_address());
+        let peer_url = &format!("http://{}", member.peer_address());
+        let data_dir = &directory.join(&member.name);
+        let flags = MemberFlags { name: &member.name, client_url, initial_cluster, data_dir };
+        let mut process = match self {
+            System::Dkv => Process::dkv(&supervisor::current_exe()?, &flags),
+            System::Etcd => {
+                let mut etcd = Process::etcd(&flags);
+                etcd.command().args(["--advertise-client-urls", client_url, "--listen-peer-urls", peer_url]);
+                etcd.command().args(["--initial-advertise-peer-urls", peer_url]);
+                etcd
+            }
+        };
+        process.command().stderr(Stdio::null());
+        Ok(process)
+    }
+}
+
+/// A running cluster. Dropping it kills the members and removes their data. Methods identify a member by its position.
+pub(super) struct Cluster {
+    pub(super) system: System,
+    members: Vec<Process>,
+    addresses: Vec<String>,
+    directory: PathBuf,
+}
+
 impl Cluster {
-    /// Starts one on free ports from `port` on.
-    pub(super) fn start(system: System, data: &Path, port: u16) -> Result<Cluster, String> {
-        let directory = data.join(format!("bench-{}-{port}", std::process::id()));
-        let places = places(MEMBERS, &[], port)?;
-        let urls: Vec<_> =
-            places.iter().map(|place| format!("{}=http://127.0.0.1:{}", place.name, place.peers)).collect();
-        let endpoints = places.iter().map(|place| format!("127.0.0.1:{}", place.clients)).collect();
-        let mut cluster = Cluster { system, members: Vec::new(), endpoints, directory };
-        for place in &places {
-            let mut member = system.member(place, &urls.join(","), &cluster.directory)?;
-            let child =
-                member.spawn().map_err(|error| format!("a member of {system:?} cannot start: {error}"))?;
-            cluster.members.push((member, child));
+    /// Starts the members on free ports from `first_port` on, with their data below `data`.
+    pub(super) fn start(system: System, data: &Path, first_port: u16) -> Result<Cluster, Error> {
+        let directory = data.join(format!("bench-{}-{first_port}", std::process::id()));
+        let ports = ports::assign(MEMBERS, &[], first_port)?;
+        let peers = ports.iter().map(|member| format!("{}=http://{}", member.name, member.peer_address()));
+        let initial_cluster = peers.collect::<Vec<_>>().join(",");
+        let addresses = ports.iter().map(MemberPorts::client_address).collect();
+        let mut cluster = Cluster { system, members: Vec::new(), addresses, directory };
+        for member in &ports {
+            let mut process = system.process(member, &initial_cluster, &cluster.directory)?;
+            process.start()?;
+            cluster.members.push(process);
         }
         Ok(cluster)
     }
 
-    /// Waits until every member knows a leader.
-    pub(super) async fn has_leader(&mut self) -> Result<(), String> {
-        let end = Instant::now() + START_TIMEOUT;
-        for (endpoint, (_, member)) in self.endpoints.iter().zip(&mut self.members) {
-            loop {
-                if status(endpoint).await.is_ok_and(|status| status.leader > 0) {
-                    break;
-                }
-                if let Ok(Some(status)) = member.try_wait() {
-                    return Err(format!("a member of {:?} ended ({status})", self.system));
-                }
-                if Instant::now() > end {
-                    return Err(format!("nobody leads the members of {:?}", self.system));
-                }
-                sleep(PAUSE).await;
-            }
-        }
-        Ok(())
-    }
-
     pub(super) fn endpoints(&self) -> Endpoints {
-        Endpoints::plain(self.endpoints.clone())
+        Endpoints::plain(self.addresses.clone())
     }
 
-    /// Puts a load to it; fails if a request does.
-    pub(super) async fn measure(&self, load: Load, options: &Loop) -> Result<Measured, String> {
-        let measured = measure(load, options).await?;
-        measured.check().map_err(|error| format!("{:?}, {load:?}: {error}", self.system))?;
-        Ok(measured)
+    pub(super) async fn status(&self, member: usize) -> Result<StatusResponse, Error> {
+        let endpoint = Endpoints::plain(vec![self.addresses[member].clone()]);
+        Ok(ask(&endpoint, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?)
     }
 
-    /// Who leads, as the members see it, by his place among them.
-    pub(super) async fn leader(&self) -> Result<usize, String> {
-        let end = Instant::now() + START_TIMEOUT;
-        while Instant::now() < end {
-            for (place, endpoint) in self.endpoints.iter().enumerate() {
-                let leads = |status: StatusResponse| {
-                    status.header.is_some_and(|header| header.member_id == status.leader)
-                };
-                if status(endpoint).await.is_ok_and(leads) {
-                    return Ok(place);
-                }
+    /// Waits until every member knows a leader and one of them is that leader. Returns the leader.
+    pub(super) async fn wait_for_leader(&mut self) -> Result<usize, Error> {
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        while Instant::now() < deadline {
+            let mut statuses = Vec::new();
+            for member in 0..self.members.len() {
+                statuses.extend(self.status(member).await.ok().filter(|status| status.leader != 0));
             }
-            sleep(PAUSE).await;
+            let leads = |status: &StatusResponse| {
+                status.header.as_ref().is_some_and(|header| header.member_id == status.leader)
+            };
+            if statuses.len() == self.members.len()
+                && let Some(leader) = statuses.iter().position(leads)
+            {
+                return Ok(leader);
+            }
+            self.check_running()?;
+            sleep(POLL).await;
         }
-        Err("nobody leads".to_owned())
+        Err(Error::NoLeader { system: self.system, timeout: ELECTION_TIMEOUT })
     }
 
-    /// Ends a member's process at once, as `kill -9` does.
-    pub(super) async fn kill(&mut self, place: usize) -> Result<(), String> {
-        self.members[place].1.kill().await.map_err(|error| format!("a member cannot be killed: {error}"))
-    }
-
-    /// Starts a member again that was killed.
-    pub(super) fn restart(&mut self, place: usize) -> Result<(), String> {
-        let (command, child) = &mut self.members[place];
-        *child = command.spawn().map_err(|error| format!("a member cannot start again: {error}"))?;
-        Ok(())
-    }
-
-    /// Waits until a member has applied what another had when this was called.
-    pub(super) async fn has_caught_up(&self, place: usize, with: usize) -> Result<(), String> {
-        let goal = status(&self.endpoints[with]).await?.raft_applied_index;
-        while !status(&self.endpoints[place]).await.is_ok_and(|status| status.raft_applied_index >= goal) {
-            sleep(PAUSE).await;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn stop(&mut self) -> Result<(), String> {
-        for (_, member) in &mut self.members {
-            member.kill().await.map_err(|error| format!("a member cannot be stopped: {error}"))?;
+    /// Fails if a member has exited on its own.
+    fn check_running(&mut self) -> Result<(), Error> {
+        for member in &mut self.members {
+            if let Some(status) = member.try_wait() {
+                return Err(Error::MemberExited {
+                    system: self.system,
+                    name: member.name().to_owned(),
+                    status,
+                });
+            }
         }
         Ok(())
     }
-}
 
-async fn status(endpoint: &str) -> Result<StatusResponse, String> {
-    ask(&Endpoints::plain(vec![endpoint.to_owned()]), "/etcdserverpb.Maintenance/Status", StatusRequest {})
-        .await
-        .map_err(|error| error.to_string())
+    pub(super) async fn kill(&mut self, member: usize) {
+        self.members[member].kill().await;
+    }
+
+    /// Restarts a killed member and waits until it has applied what `peer` had applied at the restart.
+    pub(super) async fn restart(&mut self, member: usize, peer: usize) -> Result<(), Error> {
+        self.members[member].start()?;
+        let goal = self.status(peer).await?.raft_applied_index;
+        while !self.status(member).await.is_ok_and(|status| status.raft_applied_index >= goal) {
+            self.check_running()?;
+            sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Kills the members and waits for them, so that none writes while the data is removed.
+    pub(super) async fn stop(mut self) {
+        for member in &mut self.members {
+            member.kill().await;
+        }
+    }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // What still runs is killed, and needs none of it.
-        drop(fs::remove_dir_all(&self.directory));
+        self.members.clear();
+        fs::remove_dir_all(&self.directory).ok();
     }
 }

@@ -1,128 +1,89 @@
-//! `dkv bench compare`: the same loads against three members of etcd and three of dkv, on this machine, with everything written
-//! to the same disk.
+//! Runs the same loads against three etcd members and three dkv members, on the same machine and disk.
 //!
-//! Each load is put to one right after the other, while the other has nothing to do, so that both meet the same machine.
-//! Members and clients share it: ratios say more than single figures. How long a sync of the disk takes is
-//! measured first, for those who want to know whether it was one.
+//! Each load runs against one cluster and then at once against the other, so both meet the same conditions. Members and
+//! clients share the machine, so the ratios say more than the single figures. The fsync latency shows whether the disk
+//! really syncs.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-use tokio::process::Command;
+use serde::Serialize;
 
-use super::cluster::{Cluster, Data, MEMBERS, System};
-use super::{Load, Loop, Measured};
+use super::Error;
+use super::cluster::{Cluster, System};
+use super::load::{Load, Measurement, Operation, measure};
+use crate::tools::up::data_directory;
 
 const KEYS: u64 = 10_000;
 
-/// The first member's port for clients, if it is free.
+/// The first member's client port, if it is free.
 const FIRST_PORT: u16 = 22_379;
 
-/// What is compared: a name, the load, how many clients.
-const LOADS: [(&str, Load, u16); 4] = [
-    ("puts, 64 clients", Load::Put, 64),
-    ("puts, 1 client", Load::Put, 1),
-    ("linearizable reads, 64 clients", Load::Get, 64),
-    ("serializable reads, 64 clients", Load::Sget, 64),
+/// The name, the operation and the number of clients of each load.
+const LOADS: [(&str, Operation, u16); 4] = [
+    ("puts, 64 clients", Operation::Put, 64),
+    ("puts, 1 client", Operation::Put, 1),
+    ("linearizable reads, 64 clients", Operation::Get, 64),
+    ("serializable reads, 64 clients", Operation::SerializableGet, 64),
 ];
 
-#[derive(clap::Args, Debug)]
-pub(crate) struct Arguments {
-    /// How long each load is measured
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    seconds: u64,
-    /// The size of values, in bytes
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
-    value_bytes: u32,
-    #[command(flatten)]
-    data: Data,
-    /// Print one JSON object
-    #[arg(long)]
-    json: bool,
+/// The results of all loads.
+#[derive(Serialize)]
+pub(crate) struct Comparison {
+    pub(crate) etcd_version: String,
+    /// The median latency of an fsync.
+    pub(crate) sync_ms: f64,
+    pub(crate) loads: Vec<Row>,
 }
 
-/// Runs everything and returns a table; fails if a request did.
-pub(crate) async fn run(arguments: &Arguments) -> Result<String, String> {
-    let version = Command::new("etcd").arg("--version").output().await;
-    let version = version.map_err(|error| format!("cannot run `etcd`, which this needs: {error}"))?;
-    let version = String::from_utf8_lossy(&version.stdout);
-    let version = version.lines().next().and_then(|line| line.split_whitespace().last()).unwrap_or("?");
-    let data = arguments.data.directory()?;
-    let sync_ms = sync_ms(&data).map_err(|error| format!("{}: {error}", data.display()))?;
-    let rows = rows(arguments, &data).await?;
-    if arguments.json {
-        let loads: Vec<_> = rows.iter().map(Row::object).collect();
-        return Ok(format!("{}\n", json!({ "etcd_version": version, "sync_ms": sync_ms, "loads": loads })));
-    }
-    let mut text = format!("{:<30}{:^27}{:^27}\n{:<30}", "", "dkv", format!("etcd {version}"), "");
-    text.push_str(&format!("{:>9}{:>9}{:>9}", "/s", "p50 ms", "p99 ms").repeat(2));
-    text.push_str("  dkv/etcd\n");
-    rows.iter().for_each(|row| text.push_str(&row.line()));
-    text.push_str(&format!(
-        "\n{MEMBERS} members each on this machine, {} s for each load, values of {} bytes; a sync takes {sync_ms:.2} ms\n",
-        arguments.seconds, arguments.value_bytes,
-    ));
-    Ok(text)
-}
-
-/// Starts both clusters, puts every load to both, and stops them.
-async fn rows(arguments: &Arguments, data: &Path) -> Result<Vec<Row>, String> {
-    let mut etcd = Cluster::start(System::Etcd, data, FIRST_PORT)?;
-    let mut dkv = Cluster::start(System::Dkv, data, FIRST_PORT + 100)?;
-    etcd.has_leader().await?;
-    dkv.has_leader().await?;
-    let mut rows = Vec::new();
-    for (name, load, clients) in LOADS {
-        let options = |cluster: &Cluster| Loop {
-            clients,
-            seconds: arguments.seconds,
-            value_bytes: arguments.value_bytes,
-            keys: KEYS,
-            json: false,
-            endpoints: cluster.endpoints(),
-        };
-        let of_etcd = etcd.measure(load, &options(&etcd)).await?;
-        let of_dkv = dkv.measure(load, &options(&dkv)).await?;
-        rows.push(Row { name, clients, dkv: of_dkv, etcd: of_etcd });
-    }
-    etcd.stop().await?;
-    dkv.stop().await?;
-    Ok(rows)
-}
-
-/// What came of a load.
-struct Row {
-    name: &'static str,
+/// The results of one load.
+#[derive(Serialize)]
+pub(crate) struct Row {
+    pub(crate) load: &'static str,
     clients: u16,
-    dkv: Measured,
-    etcd: Measured,
+    pub(crate) dkv: Measurement,
+    pub(crate) etcd: Measurement,
+    /// dkv's throughput divided by etcd's.
+    pub(crate) ratio: f64,
 }
 
-impl Row {
-    fn ratio(&self) -> f64 {
-        self.dkv.per_second() / self.etcd.per_second()
-    }
-
-    fn line(&self) -> String {
-        let part = |of: &Measured| {
-            format!("{:>9.0}{:>9.2}{:>9.2}", of.per_second(), of.milliseconds(500), of.milliseconds(990))
+/// Starts both clusters and runs each load against each for `duration`. Fails if a request fails.
+pub(crate) async fn run(
+    data: Option<&Path>,
+    duration: Duration,
+    value_bytes: u32,
+) -> Result<Comparison, Error> {
+    let data = data_directory(data)?;
+    let sync_ms = sync_ms(&data).map_err(|source| Error::Sync { path: data.clone(), source })?;
+    let mut etcd = Cluster::start(System::Etcd, &data, FIRST_PORT)?;
+    let mut dkv = Cluster::start(System::Dkv, &data, FIRST_PORT + 100)?;
+    let leader = etcd.wait_for_leader().await?;
+    dkv.wait_for_leader().await?;
+    let etcd_version = etcd.status(leader).await?.version;
+    let mut loads = Vec::new();
+    for (name, operation, clients) in LOADS {
+        let run = async |cluster: &Cluster| {
+            let load = Load { operation, clients, value_bytes, keys: KEYS };
+            let measurement = measure(load, &cluster.endpoints(), duration).await?;
+            measurement.check().map_err(|source| Error::Comparison {
+                system: cluster.system,
+                load: name,
+                source,
+            })?;
+            Ok::<_, Error>(measurement)
         };
-        format!("{:<30}{}{}{:>10.2}\n", self.name, part(&self.dkv), part(&self.etcd), self.ratio())
+        let (etcd, dkv) = (run(&etcd).await?, run(&dkv).await?);
+        loads.push(Row { load: name, clients, ratio: dkv.per_second / etcd.per_second, dkv, etcd });
     }
-
-    fn object(&self) -> Value {
-        json!({
-            "load": self.name, "clients": self.clients, "dkv": self.dkv.object(), "etcd": self.etcd.object(),
-            "ratio": self.ratio(),
-        })
-    }
+    etcd.stop().await;
+    dkv.stop().await;
+    Ok(Comparison { etcd_version, sync_ms, loads })
 }
 
-/// How long it takes until a few bytes are on disk: the median of some attempts.
-fn sync_ms(data: &Path) -> std::io::Result<f64> {
+/// The median latency of a small write and its fsync.
+fn sync_ms(data: &Path) -> io::Result<f64> {
     fs::create_dir_all(data)?;
     let path = data.join("bench-sync");
     let mut file = File::create(&path)?;

@@ -1,88 +1,78 @@
-//! `dkv bench failover`: how long nobody can write after the leader's process was killed.
+//! Measures how long writes are unavailable after the leader's process is killed.
 //!
-//! The clock runs from the kill to the first put that is answered by the two who are left. A put that somebody had passed on to
-//! the leader waits longer for its outcome, so a new one is sent every few milliseconds. Then the member starts again, and
-//! the next round begins when it has caught up.
+//! The clock runs from the kill to the first put that a remaining member acknowledges. A put that was forwarded to the dead
+//! leader waits longer for its result, so a new put is sent every few milliseconds. The next round begins when the killed
+//! member has restarted and caught up.
 
+use std::path::Path;
 use std::time::Duration;
 
-use serde_json::json;
+use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval};
 
-use super::cluster::{Cluster, Data, MEMBERS, System};
+use super::Error;
+use super::cluster::{Cluster, MEMBERS, System};
 use crate::api::messages::{PutRequest, PutResponse};
 use crate::client::ask;
+use crate::tools::up::data_directory;
 
-/// Between two puts that try whether somebody leads.
-const TRY_EVERY: Duration = Duration::from_millis(20);
+/// The interval between two puts.
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A cluster that takes longer has failed.
+/// A failover that takes longer fails the benchmark.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The first member's port for clients, if it is free.
+/// The first member's client port, if it is free.
 const FIRST_PORT: u16 = 22_579;
 
-#[derive(clap::Args, Debug)]
-pub(crate) struct Arguments {
-    /// How many leaders are killed
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
-    rounds: u16,
-    #[command(flatten)]
-    data: Data,
-    /// Print one JSON object
-    #[arg(long)]
-    json: bool,
+/// The failover times, in seconds.
+#[derive(Serialize)]
+pub(crate) struct Failover {
+    pub(crate) rounds: u16,
+    pub(crate) min_s: f64,
+    pub(crate) median_s: f64,
+    pub(crate) max_s: f64,
 }
 
-/// Kills one leader after the other, and returns what that cost.
-pub(crate) async fn run(arguments: &Arguments) -> Result<String, String> {
-    let mut cluster = Cluster::start(System::Dkv, &arguments.data.directory()?, FIRST_PORT)?;
-    cluster.has_leader().await?;
+/// Kills the leader `rounds` times, which must be at least 1.
+pub(crate) async fn run(data: Option<&Path>, rounds: u16) -> Result<Failover, Error> {
+    let mut cluster = Cluster::start(System::Dkv, &data_directory(data)?, FIRST_PORT)?;
     let mut seconds = Vec::new();
-    for _ in 0..arguments.rounds {
+    for _ in 0..rounds {
         seconds.push(round(&mut cluster).await?.as_secs_f64());
     }
-    cluster.stop().await?;
+    cluster.stop().await;
     seconds.sort_by(f64::total_cmp);
-    let (least, median, most) = (seconds[0], seconds[seconds.len() / 2], seconds[seconds.len() - 1]);
-    if arguments.json {
-        let object = json!({ "rounds": seconds.len(), "min_s": least, "median_s": median, "max_s": most });
-        return Ok(format!("{object}\n"));
-    }
-    let rounds = seconds.len();
-    Ok(format!(
-        "{rounds} leaders killed: the next put was committed after {median:.2} s (median), {least:.2} to {most:.2} s\n"
-    ))
+    let (min_s, median_s, max_s) = (seconds[0], seconds[seconds.len() / 2], seconds[seconds.len() - 1]);
+    Ok(Failover { rounds, min_s, median_s, max_s })
 }
 
-async fn round(cluster: &mut Cluster) -> Result<Duration, String> {
-    let leader = cluster.leader().await?;
-    cluster.kill(leader).await?;
+async fn round(cluster: &mut Cluster) -> Result<Duration, Error> {
+    let leader = cluster.wait_for_leader().await?;
+    cluster.kill(leader).await;
     let killed = Instant::now();
-    let members = cluster.endpoints();
-    let mut left = members.endpoints.clone();
-    left.remove(leader);
-    let (mut tries, mut ticks) = (JoinSet::new(), interval(TRY_EVERY));
-    let mut of_whom = left.iter().cycle();
+    let mut remaining = cluster.endpoints();
+    remaining.endpoints.remove(leader);
+    let (mut puts, mut ticks) = (JoinSet::new(), interval(PROBE_INTERVAL));
+    let mut addresses = remaining.endpoints.iter().cycle();
     loop {
         tokio::select! {
             _ = ticks.tick() => {
-                let member = members.only(of_whom.next().expect("two are left"));
-                tries.spawn(async move {
+                let member = remaining.only(addresses.next().expect("two members remain"));
+                puts.spawn(async move {
                     let put = PutRequest { key: b"failover".to_vec(), ..PutRequest::default() };
                     ask::<_, PutResponse>(&member, "/etcdserverpb.KV/Put", put).await
                 });
             }
-            Some(tried) = tries.join_next() => if let Ok(Ok(_)) = tried { break },
+            Some(put) = puts.join_next() => if let Ok(Ok(_)) = put { break },
         }
         if killed.elapsed() > ROUND_TIMEOUT {
-            return Err("the members that are left commit nothing".to_owned());
+            return Err(Error::NoFailover { timeout: ROUND_TIMEOUT });
         }
     }
-    let took = killed.elapsed();
-    drop(tries);
-    cluster.restart(leader)?;
-    cluster.has_caught_up(leader, (leader + 1) % usize::from(MEMBERS)).await?;
-    Ok(took)
+    let elapsed = killed.elapsed();
+    drop(puts);
+    cluster.restart(leader, (leader + 1) % usize::from(MEMBERS)).await?;
+    Ok(elapsed)
 }

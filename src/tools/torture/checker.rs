@@ -1,14 +1,14 @@
-//! Whether what was seen can be seen of a store that keeps its promises.
+//! Checks a history against the store's guarantees.
 //!
-//! | promise | judged by |
+//! | guarantee | check |
 //! |---|---|
-//! | there is one order of all operations, which explains every answer; nothing that was acknowledged is lost | [`linearizable::check`], up to a read of all keys when all was healed |
-//! | a member's own state is an earlier one of the store | the same, where such a read may have taken place at any time before it was answered |
-//! | it does not go back, however often its process is killed | [`goes_back`] |
-//! | replicas are equal | their keys at the same revision, and the bytes that each would save at the same entry |
+//! | operations are linearizable, and no acknowledged write is lost | [`linearizable::check`], including the final read of all keys |
+//! | a serializable read returns an earlier state of the store | [`linearizable::check_revisions`], with such reads moved to the start |
+//! | a member's state never goes back, however often it is killed | [`find_regression`] |
+//! | replicas are equal | [`first_difference`] at the same revision, and the hashes of their snapshots |
 //!
-//! After a power failure a member may show less than before, and starts that follow are not told from one of those: here only
-//! processes die.
+//! After a real power failure a member may serve an older state than before. The third check holds because only processes
+//! die here.
 
 use std::collections::BTreeMap;
 
@@ -17,26 +17,26 @@ use crate::raft::Bytes;
 use crate::sim::history::{Found, Operation};
 use crate::sim::linearizable::{self, Start, Verdict};
 
-/// For each key; each step remembers a hundred bytes.
+/// The search limit for each key. A step takes about 100 bytes.
 const STEPS_MAX: u64 = 5_000_000;
 
-/// What a member holds.
+/// A member's state.
 #[derive(Clone, Debug)]
 pub(super) struct Content {
     pub(super) revision: u64,
     pub(super) keys: Vec<(Bytes, Found)>,
-    /// The hash of everything, sessions and members too, with the last entry that is applied.
-    pub(super) saved: Vec<u8>,
+    /// The hash of its snapshot, which also covers sessions, members and the applied index.
+    pub(super) hash: Vec<u8>,
 }
 
-/// A promise that did not hold.
+/// A violated guarantee.
 #[derive(Clone, Debug)]
-pub(crate) struct Finding {
-    /// Which.
+pub(super) struct Finding {
+    /// Which guarantee was violated.
     pub(super) what: String,
-    /// How it shows.
+    /// The evidence.
     pub(super) detail: String,
-    /// In which operations, as positions among the entries.
+    /// The operations that prove it, as positions among the history's entries.
     pub(super) entries: Vec<usize>,
 }
 
@@ -46,8 +46,8 @@ impl Finding {
     }
 }
 
-/// All that is wrong with what clients saw, and whether the search for an order of the values was given up.
-pub(super) fn judge(entries: &[Entry]) -> (Vec<Finding>, bool) {
+/// Returns the violations in a history, and whether the linearizability search reached its limit.
+pub(super) fn check(entries: &[Entry]) -> (Vec<Finding>, bool) {
     let mut findings = Vec::new();
     let (with_all, without): (Vec<_>, Vec<_>) =
         (history(entries, |_| true), history(entries, |entry| entry.serializable.is_none()));
@@ -66,12 +66,12 @@ pub(super) fn judge(entries: &[Entry]) -> (Vec<Finding>, bool) {
     } else if let Err(violation) = linearizable::check_revisions(&operations(&with_all), &Start::default()) {
         findings.push(find(violation, "a member showed what never was", &with_all));
     }
-    findings.extend(goes_back(entries));
+    findings.extend(find_regression(entries));
     (findings, is_undecided)
 }
 
-/// The operations to judge, and which entries they are. A read of whatever a member has may show any earlier state: so it
-/// is put as if it had begun before everything else.
+/// The operations to check, each with its position among the entries. A serializable read may return any earlier state, so
+/// its invocation is moved before all other operations.
 fn history(entries: &[Entry], is_wanted: impl Fn(&Entry) -> bool) -> Vec<(usize, Operation)> {
     let early = entries.iter().filter(|entry| entry.serializable.is_some()).count() as u64;
     let wanted = entries.iter().enumerate().filter(|(_, entry)| is_wanted(entry));
@@ -90,22 +90,23 @@ fn history(entries: &[Entry], is_wanted: impl Fn(&Entry) -> bool) -> Vec<(usize,
     operations.collect()
 }
 
-/// A member that showed a revision and then an earlier one, with the same directory.
-fn goes_back(entries: &[Entry]) -> Option<Finding> {
-    // Calls and returns in their order, of reads that one member answered.
-    let mut moments = Vec::new();
+/// Finds a member that served a revision and later a lower one from the same data directory.
+fn find_regression(entries: &[Entry]) -> Option<Finding> {
+    // The invocations and completions of serializable reads, in order.
+    let mut events = Vec::new();
     for (at, entry) in entries.iter().enumerate() {
-        if let (Some(Some(life)), Some((returned, answer))) = (entry.serializable, &entry.operation.returned)
+        if let (Some(Some(generation)), Some((returned, answer))) =
+            (entry.serializable, &entry.operation.returned)
         {
-            let (of, revision) = ((entry.member, life), answer.revision.unwrap_or_default());
-            moments.push((entry.operation.invoked, at, of, revision, false));
-            moments.push((*returned, at, of, revision, true));
+            let (of, revision) = ((entry.member, generation), answer.revision.unwrap_or_default());
+            events.push((entry.operation.invoked, at, of, revision, false));
+            events.push((*returned, at, of, revision, true));
         }
     }
-    moments.sort_unstable();
-    // The highest revision that was seen of each, and where; and what that was when a read began.
+    events.sort_unstable();
+    // Each member's highest revision with the read that saw it, and that pair at the invocation of each open read.
     let (mut highest, mut floors) = (BTreeMap::new(), BTreeMap::new());
-    for (_, at, of, revision, is_return) in moments {
+    for (_, at, of, revision, is_return) in events {
         let seen = highest.entry(of).or_insert((0, at));
         if !is_return {
             floors.insert(at, *seen);
@@ -125,20 +126,20 @@ fn goes_back(entries: &[Entry]) -> Option<Finding> {
     None
 }
 
-/// The first difference between the keys of members, which all have the same revision.
-pub(super) fn differ(contents: &[Content]) -> Option<Finding> {
+/// The first difference between the keys of members that have the same revision.
+pub(super) fn first_difference(contents: &[Content]) -> Option<Finding> {
     let (first, others) = contents.split_first()?;
     for (member, other) in (2..).zip(others) {
         let all = |content: &Content| content.keys.iter().cloned().collect::<BTreeMap<_, _>>();
         let (left, right) = (all(first), all(other));
         let key = left.keys().chain(right.keys()).find(|key| left.get(*key) != right.get(*key));
         if let Some(key) = key {
-            let say = |found: Option<&Found>| found.map_or("nothing".to_owned(), ToString::to_string);
+            let describe = |found: Option<&Found>| found.map_or("nothing".to_owned(), ToString::to_string);
             let detail = format!(
                 "at revision {} member 1 has {key:?}={}, and member {member} has {}",
                 first.revision,
-                say(left.get(key)),
-                say(right.get(key))
+                describe(left.get(key)),
+                describe(right.get(key))
             );
             return Some(Finding::new("the replicas differ", detail));
         }
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_may_be_behind_and_not_go_back() {
+    fn a_member_may_lag_but_not_regress() {
         let own = Some(Some(1));
         let mut entries = vec![
             entry((1, 2), 0, None, 2),
@@ -188,30 +189,30 @@ mod tests {
             entry((5, 6), 1, own, 1),
             entry((7, 8), 1, own, 2),
             entry((9, 10), 0, own, 3),
-            // Of somebody new in its place, and of either.
+            // A read from a new member in the slot, and one during a replacement.
             entry((11, 12), 1, Some(Some(3)), 1),
             entry((13, 14), 0, Some(None), 2),
         ];
-        assert!(judge(&entries).0.is_empty(), "{:?}", judge(&entries));
+        assert!(check(&entries).0.is_empty(), "{:?}", check(&entries));
         entries.push(entry((15, 16), 0, own, 2));
-        let (findings, _) = judge(&entries);
+        let (findings, _) = check(&entries);
         assert_eq!(findings.len(), 1);
         assert_eq!(findings[0].entries, [4, 7]);
     }
 
     #[test]
-    fn a_member_shows_nothing_that_never_was() {
+    fn a_serializable_read_must_return_an_earlier_state() {
         let early = vec![entry((1, 2), 0, Some(Some(1)), 2), entry((3, 4), 0, None, 2)];
-        assert_eq!(judge(&early).0[0].what, "a member showed what never was");
+        assert_eq!(check(&early).0[0].what, "a member showed what never was");
     }
 
     #[test]
     fn replicas_are_compared_with_revisions() {
         let found = |version| Found { value: "v".into(), create_revision: 2, mod_revision: 3, version };
-        let holding = |keys| Content { revision: 3, keys, saved: Vec::new() };
+        let holding = |keys| Content { revision: 3, keys, hash: Vec::new() };
         let content = |version| holding(vec![(Bytes::from("k"), found(version))]);
-        assert!(differ(&[content(2), content(2), content(2)]).is_none());
-        assert!(differ(&[content(2), content(2), content(1)]).is_some());
-        assert!(differ(&[content(2), holding(Vec::new())]).is_some());
+        assert!(first_difference(&[content(2), content(2), content(2)]).is_none());
+        assert!(first_difference(&[content(2), content(2), content(1)]).is_some());
+        assert!(first_difference(&[content(2), holding(Vec::new())]).is_some());
     }
 }

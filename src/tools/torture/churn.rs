@@ -1,15 +1,15 @@
-//! Members that come and go: a new one joins with an empty directory, and another one is removed, for good.
+//! The `replace-member` fault: a new member joins with an empty directory, and another one is removed for good.
 //!
-//! Any member may be asked, and leaders may change meanwhile. When nobody knows what became of a request, the list of members
-//! tells; so it is asked for until it is as it should be. Sometimes a member is killed in between.
+//! Requests go to random members, and the leader may change meanwhile. A request's outcome may be unknown, so the nemesis
+//! repeats it until the member list shows the change. It sometimes kills a member between the steps.
 
 use std::time::Duration;
 
 use prost::Message;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use super::Trouble;
+use super::error::{ClusterError, Error};
 use super::nemesis::Nemesis;
 use super::requests::endpoint;
 use crate::api::messages::{
@@ -17,113 +17,133 @@ use crate::api::messages::{
 };
 use crate::client::call;
 
-/// One member may take so long to answer, before another one is asked.
-const PATIENCE: Duration = Duration::from_secs(8);
+/// How long one member may take to answer before another one is tried.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A change that is not made by then will not be, though nothing else is wrong.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(90);
+/// A change that takes longer without any fault is a finding.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// A step of a replacement.
+#[derive(Clone, Copy)]
+enum Change<'a> {
+    Add {
+        peer_url: &'a String,
+    },
+    /// The cluster promotes a learner by itself.
+    Promote {
+        id: u64,
+    },
+    Remove {
+        id: u64,
+    },
+}
+
+impl Change<'_> {
+    /// Returns the id of the changed member if the list shows the change.
+    fn find_in(self, members: &[Member]) -> Option<u64> {
+        let mut members = members.iter();
+        match self {
+            Change::Add { peer_url } => Some(members.find(|member| member.peer_urls.contains(peer_url))?.id),
+            Change::Promote { id } => {
+                members.any(|member| member.id == id && !member.is_learner).then_some(id)
+            }
+            Change::Remove { id } => members.all(|member| member.id != id).then_some(id),
+        }
+    }
+
+    fn participle(self) -> &'static str {
+        match self {
+            Change::Add { .. } => "added",
+            Change::Promote { .. } => "promoted",
+            Change::Remove { .. } => "removed",
+        }
+    }
+}
 
 impl Nemesis<'_> {
-    /// Asks any member.
-    async fn ask<I, O>(&mut self, method: &'static str, request: I) -> Result<O, Status>
+    /// Sends a request to a random member.
+    async fn request<I, O>(&mut self, method: &'static str, request: I) -> Result<O, Status>
     where
         I: Message + 'static,
         O: Message + Default + 'static,
     {
-        let member = self.anybody();
-        let endpoint = endpoint(&self.members.all[member].clients);
-        let asked = async {
+        let member = self.random_member();
+        let endpoint = endpoint(&self.members.slots[member].client_address);
+        let response = async {
             let channel = endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
             call(channel, method, request).await
         };
-        timeout(PATIENCE, asked).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+        timeout(REQUEST_TIMEOUT, response)
+            .await
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
     }
 
-    /// Asks for the list of members, and for a change of it, until it is as it should be. Returns what was looked for in it.
-    async fn change<T, O: Message + Default + 'static>(
-        &mut self,
-        what: &str,
-        look_for: impl Fn(&[Member]) -> Option<T>,
-        request: (&'static str, Option<impl Message + Clone + 'static>),
-    ) -> Result<T, Trouble> {
-        let (end, mut refusal) = (Instant::now() + CHANGE_PATIENCE, String::new());
-        while Instant::now() < end {
+    /// Requests a change of the member in `slot` until the member list shows it. Returns the member's id.
+    async fn change(&mut self, slot: usize, change: Change<'_>) -> Result<u64, Error> {
+        let (deadline, mut last) = (Instant::now() + CHANGE_TIMEOUT, None);
+        while Instant::now() < deadline {
             let list = MemberListRequest { linearizable: true };
-            let listed: Result<MemberListResponse, _> =
-                self.ask("/etcdserverpb.Cluster/MemberList", list).await;
-            if let Some(found) = listed.ok().and_then(|list| look_for(&list.members)) {
-                return Ok(found);
+            let list = self.request::<_, MemberListResponse>("/etcdserverpb.Cluster/MemberList", list).await;
+            if let Some(id) = list.ok().and_then(|list| change.find_in(&list.members)) {
+                return Ok(id);
             }
-            if let (method, Some(request)) = &request
-                && let Err(status) = self.ask::<_, O>(method, request.clone()).await
-            {
-                status.message().clone_into(&mut refusal);
-            }
+            let error = match change {
+                Change::Add { peer_url } => {
+                    let add = MemberAddRequest { peer_urls: vec![peer_url.clone()], is_learner: false };
+                    self.request::<_, MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", add).await.err()
+                }
+                Change::Promote { .. } => None,
+                Change::Remove { id } => {
+                    let method = "/etcdserverpb.Cluster/MemberRemove";
+                    self.request::<_, MemberListResponse>(method, MemberRequest { id }).await.err()
+                }
+            };
+            last = error.map(Box::new).or(last);
             self.members.check()?;
-            tokio::time::sleep(PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
-        Err(Trouble::System(format!(
-            "{what}, for more than a minute without a fault; the last answer was {refusal:?}"
-        )))
+        let (name, change) = (self.name(slot), change.participle());
+        Err(ClusterError::Membership { name, change, timeout: CHANGE_TIMEOUT, last }.into())
     }
 
-    /// Kills a member half of the time, and starts it again.
-    async fn disturb(&mut self) -> Result<(), Trouble> {
+    /// Kills and restarts a random member, half of the time.
+    async fn maybe_restart_one(&mut self) -> Result<(), Error> {
         if self.random.chance(500) {
-            let victim = self.anybody();
-            self.members.kill(victim).await;
-            self.members.spawn(victim)?;
-            self.members.serves(victim).await?;
+            let victim = self.random_member();
+            self.members.process(victim).kill().await;
+            self.members.start(victim).await?;
         }
         Ok(())
     }
 
-    /// A new member joins, and one of the others is removed.
-    pub(super) async fn replace_member(&mut self) -> Result<String, Trouble> {
-        let present = self.members.present();
-        let free = (0..self.members.all.len()).find(|place| !present.contains(place));
-        // The first one's disk is its own.
-        let leaving: Vec<_> =
-            present.iter().copied().filter(|place| self.disk.is_none() || *place > 0).collect();
-        let (Some(place), false) = (free, leaving.is_empty()) else { return Ok(String::new()) };
-        let leaving = *self.random.pick(&leaving);
-        let mut cluster = vec![self.members.name(place)];
-        cluster.extend(present.iter().map(|place| {
-            let member = &self.members.all[*place];
-            format!("{}={}", member.name, member.front)
-        }));
-        let (joins, leaves) = (self.name(place), self.name(leaving));
-        let what = self.tell(format!("{joins} joins, and {leaves} is removed"));
+    /// Adds a new member and removes one of the others.
+    pub(super) async fn replace_member(&mut self) -> Result<String, Error> {
+        let occupied = self.members.occupied();
+        let free = (0..self.members.slots.len()).find(|slot| !occupied.contains(slot));
+        // The first member stays if it has the small disk.
+        let removable: Vec<_> =
+            occupied.iter().copied().filter(|slot| self.disk.is_none() || *slot > 0).collect();
+        let (Some(joining), false) = (free, removable.is_empty()) else { return Ok(String::new()) };
+        let leaving = *self.random.pick(&removable);
+        let mut cluster = vec![self.members.name_next(joining)];
+        cluster.extend(occupied.iter().map(|slot| self.members.slots[*slot].cluster_entry()));
+        let what =
+            self.announce(format!("{} joins, and {} is removed", self.name(joining), self.name(leaving)));
 
-        let url = format!("http://{}", self.members.all[place].front);
-        let add = MemberAddRequest { peer_urls: vec![url.clone()], is_learner: false };
-        let is_there = |members: &[Member]| {
-            members.iter().find(|member| member.peer_urls.contains(&url)).map(|member| member.id)
-        };
-        let request = ("/etcdserverpb.Cluster/MemberAdd", Some(add));
-        let id =
-            self.change::<_, MemberAddResponse>(&format!("{joins} is not added"), is_there, request).await?;
-        self.members.settle(place, id, &cluster.join(","), "existing", self.links);
-        self.members.spawn(place)?;
-        self.disturb().await?;
-        self.members.serves(place).await?;
-        let votes = |members: &[Member]| {
-            members.iter().find(|member| member.id == id && !member.is_learner).map(drop)
-        };
-        let nothing: (_, Option<MemberListRequest>) = ("", None);
-        self.change::<_, MemberListResponse>(&format!("{joins} does not come to vote"), votes, nothing)
-            .await?;
+        let peer_url = &format!("http://{}", self.members.slots[joining].peer_address);
+        let id = self.change(joining, Change::Add { peer_url }).await?;
+        self.members.occupy(joining, id, &cluster.join(","), "existing", self.proxy)?;
+        self.members.spawn(joining)?;
+        self.maybe_restart_one().await?;
+        self.members.wait_until_serving(joining).await?;
+        self.change(joining, Change::Promote { id }).await?;
 
-        let id = self.members.all[leaving].id.unwrap_or_default();
-        // It ends by itself as soon as it hears of it.
-        let process = self.members.release(leaving);
-        let is_gone = |members: &[Member]| members.iter().all(|member| member.id != id).then_some(());
-        let request = ("/etcdserverpb.Cluster/MemberRemove", Some(MemberRequest { id }));
-        self.change::<_, MemberListResponse>(&format!("{leaves} is not removed"), is_gone, request).await?;
-        self.members.leave(leaving, process).await?;
-        self.disturb().await?;
+        let id = self.members.vacate(leaving);
+        self.change(leaving, Change::Remove { id }).await?;
+        self.members.wait_for_removal(leaving).await?;
+        self.maybe_restart_one().await?;
         Ok(what)
     }
 }

@@ -1,12 +1,12 @@
-//! Clients: each asks for one thing after the other, drawn from its seed, of a few keys, and never puts a value twice.
+//! The clients: each sends random operations on a few shared keys, one at a time, and never puts a value twice.
 //!
-//! An operation whose outcome is unknown stays so, and its client asks for something else. One in five writes is repeated
-//! until its outcome is known. The API has no sessions, so the client makes its own: a key that it alone writes, with every
-//! such write, and only if the key still is as the write before left it. An attempt that finds the key changed by itself
-//! knows that an earlier one took effect, and when. So it is one operation, which takes effect once or is a violation.
+//! An operation with an unknown outcome is normally not retried. One operation in five is a write that is retried until its
+//! outcome is known. The API has no sessions, so the client builds one from a key that only it writes: the write also updates
+//! that key, on condition that the key is unchanged. A retry that finds its own update knows that an earlier attempt took
+//! effect, and at which revision. All attempts form one operation, which must take effect exactly once.
 //!
-//! Clients have a member that they ask first, and take another one when that cannot be reached. Some only read, all keys at
-//! once, and do not wait long: while a member that is cut off holds up whoever writes, somebody looks at what it says.
+//! A client prefers one member and tries others if that is unreachable. Half of the clients only read, with a short timeout,
+//! so an isolated member is still observed while it blocks the writers.
 
 use std::time::Duration;
 
@@ -16,29 +16,29 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::history::{Outcome, Recorder};
-use super::members::Lives;
-use super::requests::{carry_out, endpoint, is_refusal, read_all};
+use super::members::Generations;
+use super::requests::{endpoint, execute, is_refusal, read_all};
 use crate::cluster::random::Random;
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Found, Return, Step};
 
-/// How many keys all clients share.
+/// The number of keys that all clients share.
 pub(super) const KEYS: u64 = 8;
 
-/// A client that is not answered gives up, sometimes soon: when a leader is gone, all who asked it would wait otherwise, and
-/// nobody would see what happens next. Nothing is lost with a read.
-const PATIENCE: Duration = Duration::from_millis(2500);
-const SHORT_PATIENCE: Duration = Duration::from_millis(250);
-const READING_PATIENCE: Duration = Duration::from_millis(300);
+/// Request timeouts. Half of the requests use the short one: otherwise all clients would wait for a dead leader, and none
+/// would observe what follows.
+const TIMEOUT: Duration = Duration::from_millis(2500);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(250);
+const READ_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// As long is a write repeated whose outcome is unknown.
-const INSISTENCE: Duration = Duration::from_secs(15);
+/// How long a write with an unknown outcome is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// To connect, which a member that runs does at once.
-const CONNECTING: Duration = Duration::from_millis(500);
+/// A running member accepts a connection at once.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// So often is a member looked for that can be reached.
-const CONNECTIONS_TRIED: usize = 16;
+/// How many members a client tries before it skips an operation.
+const CONNECT_ATTEMPTS: usize = 16;
 
 /// The longest pause between two operations.
 const PAUSE_MS_MAX: u64 = 20;
@@ -46,17 +46,17 @@ const PAUSE_MS_MAX: u64 = 20;
 /// One client.
 pub(super) struct Client {
     pub(super) number: usize,
-    /// Where members are found.
-    pub(super) places: Vec<String>,
-    pub(super) lives: Lives,
+    /// The client address of each slot.
+    pub(super) addresses: Vec<String>,
+    pub(super) generations: Generations,
     pub(super) recorder: Recorder,
     pub(super) random: Random,
     channels: Vec<Option<Channel>>,
-    /// What it saw last in each key.
+    /// The value that the client last saw in each key.
     seen: Vec<Option<Bytes>>,
-    /// How many values it has put.
+    /// The number of values that the client has put.
     values: u64,
-    /// The key of its own, by how often it began anew, and what it holds.
+    /// The number of the client's session key, and that key's value.
     session: (u64, Option<Bytes>),
 }
 
@@ -65,37 +65,46 @@ fn key(number: u64) -> Bytes {
 }
 
 impl Client {
-    /// A client that has not asked for anything.
     pub(super) fn new(
         number: usize,
-        places: Vec<String>,
-        lives: Lives,
+        addresses: Vec<String>,
+        generations: Generations,
         recorder: Recorder,
         random: Random,
     ) -> Client {
-        let (channels, seen) = (vec![None; places.len()], vec![None; KEYS as usize]);
-        Client { number, places, lives, recorder, random, channels, seen, values: 0, session: (0, None) }
+        let (channels, seen) = (vec![None; addresses.len()], vec![None; KEYS as usize]);
+        Client {
+            number,
+            addresses,
+            generations,
+            recorder,
+            random,
+            channels,
+            seen,
+            values: 0,
+            session: (0, None),
+        }
     }
 
-    /// Asks until it is told to stop, and ends what it has begun.
+    /// Sends operations until `stop` is set, and finishes the current one.
     pub(super) async fn run(mut self, stop: watch::Receiver<bool>) {
         while !*stop.borrow() {
             match self.random.below(20) {
-                drawn if self.only_reads() => self.read_all(drawn < 4).await,
+                choice if self.only_reads() => self.read_all(choice < 4).await,
                 0 => self.read_all(true).await,
-                1..=4 => self.insist().await,
+                1..=4 => self.put_with_retries().await,
                 _ => {
-                    let call = self.draw();
-                    self.ask(call).await;
+                    let call = self.random_call();
+                    self.execute_once(call).await;
                 }
             }
             sleep(Duration::from_millis(self.random.below(PAUSE_MS_MAX))).await;
         }
     }
 
-    /// One client in two of each member.
+    /// Half of each member's clients only read.
     fn only_reads(&self) -> bool {
-        (self.number / self.places.len()).is_multiple_of(2)
+        (self.number / self.addresses.len()).is_multiple_of(2)
     }
 
     fn value(&mut self) -> Bytes {
@@ -103,20 +112,20 @@ impl Client {
         Bytes::from(format!("{}.{}", self.number, self.values).into_bytes())
     }
 
-    /// A key, and what it held when this client last saw it.
+    /// A random key, and the value that this client last saw in it.
     fn any_key(&mut self) -> (Bytes, Option<Bytes>) {
         let number = self.random.below(KEYS);
         (key(number), self.seen[number as usize].clone())
     }
 
-    /// Two keys that differ.
+    /// Two distinct random keys.
     fn two_keys(&mut self) -> [(Bytes, Option<Bytes>); 2] {
         let first = self.random.below(KEYS);
         let second = (first + 1 + self.random.below(KEYS - 1)) % KEYS;
         [first, second].map(|number| (key(number), self.seen[number as usize].clone()))
     }
 
-    fn draw(&mut self) -> Call {
+    fn random_call(&mut self) -> Call {
         let write = |compares, then, otherwise| Call::Write { compares, then, otherwise };
         match self.random.below(16) {
             0..=4 => Call::Read(vec![self.any_key().0]),
@@ -134,13 +143,13 @@ impl Client {
                 let ((key, seen), value) = (self.any_key(), self.value());
                 write(vec![(key.clone(), seen)], vec![Step::Put(key.clone(), value)], vec![Step::Get(key)])
             }
-            // If one key is as it was seen, another one changes.
+            // Put one key if another is unchanged.
             13 => {
                 let ([(first, seen), (second, _)], value) = (self.two_keys(), self.value());
                 let then = vec![Step::Get(second.clone()), Step::Put(second, value)];
                 write(vec![(first.clone(), seen)], then, vec![Step::Get(first)])
             }
-            // Two keys change together.
+            // Put two keys atomically.
             _ => {
                 let ([(first, _), (second, _)], values) = (self.two_keys(), [self.value(), self.value()]);
                 let [one, other] = values;
@@ -149,15 +158,19 @@ impl Client {
         }
     }
 
-    /// A connection to the client's own member, mostly, or to another one that can be reached. Nothing if none is found.
+    /// Connects to a reachable member, usually the preferred one. Returns `None` if none is found.
     async fn connect(&mut self) -> Option<(usize, Channel)> {
-        let own = self.number % self.places.len();
+        let own = self.number % self.addresses.len();
         let mut member = if self.random.chance(800) { own } else { self.any_member() };
-        for _ in 0..CONNECTIONS_TRIED {
+        for _ in 0..CONNECT_ATTEMPTS {
             if let Some(channel) = &self.channels[member] {
                 return Some((member, channel.clone()));
             }
-            match endpoint(&self.places[member]).connect_timeout(CONNECTING).tcp_nodelay(true).connect().await
+            match endpoint(&self.addresses[member])
+                .connect_timeout(CONNECT_TIMEOUT)
+                .tcp_nodelay(true)
+                .connect()
+                .await
             {
                 Ok(channel) => self.channels[member] = Some(channel),
                 Err(_) => {
@@ -170,16 +183,16 @@ impl Client {
     }
 
     fn any_member(&mut self) -> usize {
-        self.random.below(self.places.len() as u64) as usize
+        self.random.below(self.addresses.len() as u64) as usize
     }
 
-    /// What became of a request. After a failure the next one takes a new connection.
+    /// Sends one request. After a failure other than a timeout, the next request reconnects.
     async fn attempt(&mut self, member: usize, channel: Channel, call: &Call) -> Outcome {
-        let patience = if self.random.chance(500) { PATIENCE } else { SHORT_PATIENCE };
-        let outcome = timeout(patience, carry_out(channel, call)).await;
+        let limit = if self.random.chance(500) { TIMEOUT } else { SHORT_TIMEOUT };
+        let outcome = timeout(limit, execute(channel, call)).await;
         match outcome.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
             Ok(answer) => {
-                self.note(&answer);
+                self.remember(&answer);
                 Outcome::Answered(answer)
             }
             Err(status) if is_refusal(&status) => Outcome::Refused(status.message().to_owned()),
@@ -192,7 +205,7 @@ impl Client {
         }
     }
 
-    fn note(&mut self, answer: &Return) {
+    fn remember(&mut self, answer: &Return) {
         for (key, found) in &answer.found {
             let number = std::str::from_utf8(key).ok().and_then(|key| key.strip_prefix('k')?.parse().ok());
             if let Some(seen) = number.and_then(|number: usize| self.seen.get_mut(number)) {
@@ -201,19 +214,19 @@ impl Client {
         }
     }
 
-    async fn ask(&mut self, call: Call) {
+    async fn execute_once(&mut self, call: Call) {
         let Some((member, channel)) = self.connect().await else { return };
-        let asked = self.recorder.ask(call.clone());
+        let invocation = self.recorder.invoke(call.clone());
         let outcome = self.attempt(member, channel, &call).await;
-        self.recorder.end(asked, outcome, self.number, member, None);
+        self.recorder.complete(invocation, outcome, self.number, member, None);
     }
 
-    /// Reads all keys, as a member has them or as they are.
+    /// Reads all shared keys, serializably or linearizably.
     async fn read_all(&mut self, serializable: bool) {
         let Some((member, channel)) = self.connect().await else { return };
-        let (life, keys) = (self.lives.of(member), (0..KEYS).map(key).collect::<Vec<_>>());
-        let asked = self.recorder.ask(Call::Read(keys.clone()));
-        let outcome = match timeout(READING_PATIENCE, read_all(channel, serializable)).await {
+        let (generation, keys) = (self.generations.of(member), (0..KEYS).map(key).collect::<Vec<_>>());
+        let invocation = self.recorder.invoke(Call::Read(keys.clone()));
+        let outcome = match timeout(READ_TIMEOUT, read_all(channel, serializable)).await {
             Ok(Ok((revision, all))) => {
                 let find = |key: &Bytes| -> Option<Found> {
                     all.iter().find(|(of, _)| of == key).map(|(_, found)| found.clone())
@@ -227,12 +240,12 @@ impl Client {
             }
             Err(_) => Outcome::Unknown("no answer".to_owned()),
         };
-        let life = Some(life).filter(|life| *life == self.lives.of(member));
-        self.recorder.end(asked, outcome, self.number, member, serializable.then_some(life));
+        let generation = Some(generation).filter(|generation| *generation == self.generations.of(member));
+        self.recorder.complete(invocation, outcome, self.number, member, serializable.then_some(generation));
     }
 
-    /// Puts a key, and asks again until it is known to be put.
-    async fn insist(&mut self) {
+    /// Puts a key, and retries until the outcome is known.
+    async fn put_with_retries(&mut self) {
         let (put, value) = (self.any_key().0, self.value());
         let (epoch, before) = self.session.clone();
         let own = Bytes::from(format!("s{}.{epoch}", self.number).into_bytes());
@@ -241,7 +254,7 @@ impl Client {
             then: vec![Step::Put(put, value.clone()), Step::Put(own.clone(), value.clone())],
             otherwise: vec![Step::Get(own)],
         };
-        let (asked, end) = (self.recorder.ask(call.clone()), Instant::now() + INSISTENCE);
+        let (invocation, end) = (self.recorder.invoke(call.clone()), Instant::now() + RETRY_TIMEOUT);
         let mut member = 0;
         loop {
             let mut outcome = Outcome::Unknown(String::new());
@@ -252,7 +265,7 @@ impl Client {
             if let Outcome::Answered(answer) = &mut outcome {
                 let found = answer.found.first().and_then(|(_, found)| found.as_ref());
                 if let Some(found) = found.filter(|found| !answer.succeeded && found.value == value) {
-                    // An earlier attempt has put it.
+                    // An earlier attempt took effect.
                     let revision = Some(found.mod_revision);
                     *answer = Return { succeeded: true, revision, found: Vec::new() };
                 }
@@ -263,11 +276,11 @@ impl Client {
                 sleep(Duration::from_millis(self.random.between(5, 50))).await;
                 continue;
             } else {
-                // An earlier attempt may be under way even if this one was refused.
+                // An earlier attempt may still take effect, even if this one was refused.
                 outcome = Outcome::Unknown("no attempt was answered".to_owned());
                 self.session = (epoch + 1, None);
             }
-            return self.recorder.end(asked, outcome, self.number, member, None);
+            return self.recorder.complete(invocation, outcome, self.number, member, None);
         }
     }
 }

@@ -1,34 +1,35 @@
-//! What clients did and what was done to the cluster, as it happens: in memory to be judged, and in a file, a JSON object on
-//! each line (`docs/formats.md`, "History of a tortured cluster").
+//! Records the clients' operations and the nemesis's faults: in memory for the checker, and in `history.jsonl`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{BufWriter, Write};
-use std::path::Path;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::Trouble;
+use super::error::HarnessError;
+use super::lines::{FaultLine, Header, OperationLine};
 use crate::raft::Bytes;
-use crate::sim::history::{Call, Found, Operation, Return, Step};
+use crate::sim::history::{Call, Operation, Return};
+use crate::tools::json;
 
-/// An operation, and who asked whom.
+/// An operation, with its client and its member.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) operation: Operation,
-    /// Since the run began.
+    /// The time since the start of the run.
     pub(super) invoked: Duration,
     pub(super) took: Duration,
     pub(super) client: usize,
-    /// The member that was asked last.
+    /// The slot of the member that got the last attempt.
     pub(super) member: usize,
-    /// Only for reads of whatever the member has: who had its place, if that was one member from the call to the return.
+    /// Set for a serializable read. It holds the slot's generation if that did not change during the read.
     pub(super) serializable: Option<Option<u64>>,
 }
 
-/// Something that was done to the cluster.
+/// A fault that the nemesis injected.
 #[derive(Clone, Debug)]
 pub(super) struct Fault {
     pub(super) kind: &'static str,
@@ -37,10 +38,10 @@ pub(super) struct Fault {
     pub(super) to: Duration,
 }
 
-/// What became of requests within a second.
+/// The outcomes of the requests that completed within one second.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Second {
-    /// How long those took that were answered, in microseconds.
+    /// The latencies of the answered requests, in microseconds.
     pub(super) latencies: Vec<u32>,
     pub(super) refused: u32,
     pub(super) unknown: u32,
@@ -48,154 +49,146 @@ pub(super) struct Second {
 
 /// Everything that was recorded.
 #[derive(Default)]
-pub(super) struct Events {
-    /// Without what was refused and what was read in vain, of which there is nothing to say.
+pub(super) struct History {
+    /// The operations to check. Refused operations and unanswered reads constrain nothing and are left out.
     pub(super) entries: Vec<Entry>,
     pub(super) faults: Vec<Fault>,
     pub(super) seconds: Vec<Second>,
-    /// The number of the latest call or return.
-    moment: u64,
-    file: Option<BufWriter<File>>,
-    /// Why the file is not complete.
-    broken: Option<String>,
 }
 
-/// Where it is recorded. Clones are the same.
+/// A handle through which all tasks record into one history.
 #[derive(Clone)]
 pub(super) struct Recorder {
-    begun: Instant,
-    events: Arc<Mutex<Events>>,
+    start: Instant,
+    state: Arc<Mutex<State>>,
 }
 
-/// A call that was made.
-pub(super) struct Asked {
-    moment: u64,
+struct State {
+    history: History,
+    /// A logical clock that ticks at each invocation and completion.
+    clock: u64,
+    path: PathBuf,
+    file: BufWriter<File>,
+    /// The first error in writing the file.
+    error: Option<io::Error>,
+}
+
+/// An operation that is in progress.
+pub(super) struct Invocation {
+    clock: u64,
     at: Duration,
     call: Call,
 }
 
-/// How a call ended.
+/// How an operation ended.
 pub(super) enum Outcome {
     Answered(Return),
-    /// It had no effect and never will.
+    /// The operation had no effect and never will.
     Refused(String),
-    /// It may have an effect at any time, or none.
+    /// The operation may take effect at any later time, or never.
     Unknown(String),
 }
 
 impl Recorder {
-    /// Records in this file too, whose first line is `about`.
-    ///
-    /// # Errors
-    /// The file cannot be made.
-    pub(super) fn new(path: &Path, about: &Value) -> Result<Recorder, Trouble> {
-        let file = File::create(path)
-            .map_err(|error| Trouble::Harness(format!("cannot write {}: {error}", path.display())))?;
-        let mut events = Events { file: Some(BufWriter::new(file)), ..Events::default() };
-        events.write(about);
-        Ok(Recorder { begun: Instant::now(), events: Arc::new(Mutex::new(events)) })
+    /// Creates the history file and writes its first line.
+    pub(super) fn new(path: &Path, header: &Header) -> Result<Recorder, HarnessError> {
+        let file = BufWriter::new(File::create(path).map_err(HarnessError::write(path))?);
+        let mut state =
+            State { history: History::default(), clock: 0, path: path.to_owned(), file, error: None };
+        state.write(header);
+        Ok(Recorder { start: Instant::now(), state: Arc::new(Mutex::new(state)) })
     }
 
-    fn events(&self) -> MutexGuard<'_, Events> {
-        self.events.lock().expect("nobody panics with it")
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder of the lock panics")
     }
 
-    /// How long it has been going on.
+    /// The time since the start of the run.
     pub(super) fn now(&self) -> Duration {
-        self.begun.elapsed()
+        self.start.elapsed()
     }
 
-    /// How many operations were answered.
+    /// The number of answered operations.
     pub(super) fn answered(&self) -> usize {
-        self.events().seconds.iter().map(|second| second.latencies.len()).sum()
+        self.state().history.seconds.iter().map(|second| second.latencies.len()).sum()
     }
 
-    /// Every key that a client asked for.
+    /// Every key that a recorded operation names.
     pub(super) fn keys(&self) -> BTreeSet<Bytes> {
-        let events = self.events();
-        events.entries.iter().flat_map(|entry| entry.operation.call.keys().cloned()).collect()
+        let state = self.state();
+        state.history.entries.iter().flat_map(|entry| entry.operation.call.keys().cloned()).collect()
     }
 
-    /// A client asks for this, now.
-    pub(super) fn ask(&self, call: Call) -> Asked {
-        let mut events = self.events();
-        events.moment += 1;
-        Asked { moment: events.moment, at: self.now(), call }
+    /// Records that a client begins an operation.
+    pub(super) fn invoke(&self, call: Call) -> Invocation {
+        let mut state = self.state();
+        state.clock += 1;
+        Invocation { clock: state.clock, at: self.now(), call }
     }
 
-    /// It was answered, or given up, now.
-    pub(super) fn end(
+    /// Records that an operation was answered or given up.
+    pub(super) fn complete(
         &self,
-        Asked { moment, at, call }: Asked,
+        Invocation { clock, at, call }: Invocation,
         outcome: Outcome,
         client: usize,
         member: usize,
         serializable: Option<Option<u64>>,
     ) {
-        let mut events = self.events();
-        events.moment += 1;
+        let mut state = self.state();
+        state.clock += 1;
         let now = self.now();
-        let (end, took) = (events.moment, now - at);
-        let second = events.second(now);
-        let (returned, failure) = match outcome {
+        let (end, took) = (state.clock, now - at);
+        let second = state.history.second(now);
+        let (returned, refused, unknown) = match outcome {
             Outcome::Answered(answer) => {
                 second.latencies.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
-                (Some((end, answer)), None)
+                (Some((end, answer)), None, None)
             }
             Outcome::Refused(reason) => {
                 second.refused += 1;
-                (None, Some(("refused", reason)))
+                (None, Some(reason), None)
             }
             Outcome::Unknown(reason) => {
                 second.unknown += 1;
-                (None, Some(("unknown", reason)))
+                (None, None, Some(reason))
             }
         };
-        let has_effect = failure.as_ref().is_none_or(|(how, _)| *how == "unknown");
-        let operation = Operation { call, invoked: moment, returned };
+        let is_checked = returned.is_some() || unknown.is_some() && !matches!(call, Call::Read(_));
+        let operation = Operation { call, invoked: clock, returned };
         let entry = Entry { operation, invoked: at, took, client, member, serializable };
-        events.write(&line(&entry, failure));
-        let is_read = matches!(entry.operation.call, Call::Read(_));
-        if has_effect && (entry.operation.returned.is_some() || !is_read) {
-            events.entries.push(entry);
+        state.write(&OperationLine::new(&entry, refused.as_deref(), unknown.as_deref()));
+        if is_checked {
+            state.history.entries.push(entry);
         }
     }
 
-    /// Something was done to the cluster from then until now.
+    /// Records a fault that lasted from `from` until now.
     pub(super) fn fault(&self, kind: &'static str, what: String, from: Duration) {
         let fault = Fault { kind, what, from, to: self.now() };
-        let Fault { what, from, to, .. } = &fault;
-        let milliseconds = |at: &Duration| at.as_millis() as u64;
-        let line =
-            json!({ "fault": kind, "what": what, "from_ms": milliseconds(from), "to_ms": milliseconds(to) });
-        let mut events = self.events();
-        events.write(&line);
-        events.faults.push(fault);
+        let mut state = self.state();
+        state.write(&FaultLine::new(&fault));
+        state.history.faults.push(fault);
     }
 
-    /// Ends the record.
-    ///
-    /// # Errors
-    /// The file is not complete.
-    pub(super) fn finish(&self) -> Result<Events, Trouble> {
-        let mut events = std::mem::take(&mut *self.events());
-        let flushed = events.file.take().map_or(Ok(()), |mut file| file.flush());
-        match events.broken.take().or(flushed.err().map(|error| error.to_string())) {
-            Some(reason) => Err(Trouble::Harness(format!("the history cannot be written: {reason}"))),
-            None => Ok(events),
+    /// Flushes the file and returns the history. Fails if the file is incomplete.
+    pub(super) fn finish(&self) -> Result<History, HarnessError> {
+        let mut state = self.state();
+        let written = state.error.take().map_or_else(|| state.file.flush(), Err);
+        written.map_err(HarnessError::write(&state.path))?;
+        Ok(std::mem::take(&mut state.history))
+    }
+}
+
+impl State {
+    fn write(&mut self, line: &impl Serialize) {
+        if let Err(error) = self.file.write_all(json::line(line).as_bytes()) {
+            self.error.get_or_insert(error);
         }
     }
 }
 
-impl Events {
-    fn write(&mut self, line: &Value) {
-        if let Some(file) = &mut self.file
-            && let Err(error) = writeln!(file, "{line}")
-        {
-            self.broken.get_or_insert(error.to_string());
-        }
-    }
-
+impl History {
     fn second(&mut self, at: Duration) -> &mut Second {
         let at = at.as_secs() as usize;
         if self.seconds.len() <= at {
@@ -203,57 +196,4 @@ impl Events {
         }
         &mut self.seconds[at]
     }
-}
-
-fn text(bytes: &Bytes) -> Value {
-    String::from_utf8_lossy(bytes).into()
-}
-
-fn step(step: &Step) -> Value {
-    match step {
-        Step::Put(key, value) => json!({ "put": text(key), "value": text(value) }),
-        Step::Delete(key) => json!({ "delete": text(key) }),
-        Step::Get(key) => json!({ "get": text(key) }),
-    }
-}
-
-fn call(call: &Call) -> Value {
-    match call {
-        Call::Read(keys) => json!({ "read": keys.iter().map(text).collect::<Vec<_>>() }),
-        Call::Write { compares, then, otherwise } => {
-            let compares = compares.iter().map(|(key, value)| json!([text(key), value.as_ref().map(text)]));
-            let steps = |steps: &[Step]| steps.iter().map(step).collect::<Vec<_>>();
-            json!({ "if": compares.collect::<Vec<_>>(), "then": steps(then), "else": steps(otherwise) })
-        }
-    }
-}
-
-fn found(found: &Found) -> Value {
-    let Found { value, create_revision, mod_revision, version } = found;
-    json!({ "value": text(value), "created": create_revision, "put": mod_revision, "version": version })
-}
-
-fn line(entry: &Entry, failure: Option<(&str, String)>) -> Value {
-    let Entry { operation, invoked, took, client, member, serializable } = entry;
-    let mut line = json!({
-        "client": client,
-        "member": member + 1,
-        "at_ms": invoked.as_millis() as u64,
-        "took_us": took.as_micros() as u64,
-        "call": call(&operation.call),
-        "invoked": operation.invoked,
-    });
-    if serializable.is_some() {
-        line["serializable"] = true.into();
-    }
-    if let Some((time, Return { succeeded, revision, found: all })) = &operation.returned {
-        line["returned"] = (*time).into();
-        let all = all.iter().map(|(key, value)| json!([text(key), value.as_ref().map(found)]));
-        line["answer"] =
-            json!({ "succeeded": succeeded, "revision": revision, "found": all.collect::<Vec<_>>() });
-    }
-    if let Some((how, reason)) = failure {
-        line[how] = reason.into();
-    }
-    line
 }

@@ -1,9 +1,9 @@
-//! What is done to the cluster: one fault after the other, drawn from the seed, with calm in between.
+//! The nemesis: injects one random fault after another, with a recovery pause after each.
 //!
-//! The seed decides which faults there are, in which order, for how long and, where it is not the leader, to whom. What
-//! they hit depends on real processes, and is another thing each time.
+//! The seed decides the kinds of fault, their order, their durations and, unless it is the leader, their victim. Their effects
+//! depend on real processes and differ between runs.
 //!
-//! Left out: clocks that jump, of which members read none but the one that counts from their start.
+//! Left out: clock jumps, because members read only a monotonic clock.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,48 +12,49 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Trouble;
+use super::disk::SmallDisk;
+use super::error::Error;
 use super::history::Recorder;
-use super::members::{ELECTION_MS, Members, SmallDisk};
+use super::members::{ELECTION_MS, Members};
 use super::requests::endpoint;
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::client::call;
 use crate::cluster::random::Random;
-use crate::tools::proxy::{Links, Weather};
+use crate::tools::proxy::{LinkFaults, Proxy};
 
-/// What can be done.
+/// A kind of fault. The comments are the help text of `--faults`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Kind {
-    /// A process is killed, and started again
+    /// Kill a member and restart it
     Kill,
-    /// All are killed at once, as when the power fails
+    /// Kill all members at once
     PowerCut,
-    /// A process stands still for a while
+    /// Pause a member with SIGSTOP
     Pause,
-    /// A member is cut off, in both directions or in one
+    /// Isolate a member in one direction or in both
     Isolate,
-    /// The members fall apart into two groups
+    /// Partition the members into two groups
     Split,
-    /// Packets take their time, and overtake each other
+    /// Delay and reorder packets
     Slow,
-    /// Packets are lost and doubled, and connections break
+    /// Drop and duplicate packets, and reset connections
     Lossy,
-    /// Packets on some ways are held up, and arrive later
+    /// Hold the packets of some links and deliver them later
     Hold,
-    /// Whoever leads is killed, paused or cut off, and then the next one
+    /// Kill, pause or isolate one leader after another
     HuntLeaders,
-    /// Members vote on a slow network while they are killed and started again
+    /// Kill and restart members that have just voted, on a slow network
     RestlessVotes,
-    /// Each member is stopped and started in its turn
+    /// Stop and restart each member in turn
     RollingRestart,
-    /// A disk has no room
+    /// Fill a member's disk
     FullDisk,
-    /// A new member joins, and another one is removed
+    /// Add a new member and remove another one
     ReplaceMember,
 }
 
 impl Kind {
-    /// As it is named on the command line.
+    /// The name on the command line.
     pub(super) fn name(self) -> &'static str {
         match self {
             Kind::Kill => "kill",
@@ -79,85 +80,85 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Who does it.
+/// The injector of faults. It identifies a member by its slot.
 pub(super) struct Nemesis<'a> {
     pub(super) members: &'a mut Members,
-    pub(super) links: &'a Links,
-    /// The first member's, if it could be mounted.
+    pub(super) proxy: &'a Proxy,
+    /// The first member's disk, if it could be mounted.
     pub(super) disk: Option<&'a SmallDisk>,
     pub(super) kinds: Vec<Kind>,
     pub(super) random: Random,
     pub(super) recorder: Recorder,
-    /// Told what is done.
-    pub(super) tell: &'a dyn Fn(&str),
-    /// Whether it is to come to an end.
+    /// Receives the description of each fault.
+    pub(super) log: &'a dyn Fn(&str),
+    /// Set when the nemesis should stop.
     pub(super) stop: watch::Receiver<bool>,
 }
 
-/// How often it is looked whether all members are there.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How often the nemesis checks that no member has exited.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A member that does not say by then who leads is not asked for longer.
-const STATUS_PATIENCE: Duration = Duration::from_millis(200);
+/// The timeout of a status request.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 
-const CUT: Weather =
-    Weather { is_cut: true, is_held: false, delay_max: Duration::ZERO, loss: 0, doubling: 0, breaking: 0 };
-const LOSSY: Weather = Weather {
+const CUT: LinkFaults =
+    LinkFaults { is_cut: true, is_held: false, delay_max: Duration::ZERO, loss: 0, duplication: 0, reset: 0 };
+const LOSSY: LinkFaults = LinkFaults {
     is_cut: false,
     is_held: false,
     delay_max: Duration::ZERO,
     loss: 50,
-    doubling: 200,
-    breaking: 2,
+    duplication: 200,
+    reset: 2,
 };
 
-fn slow(milliseconds: u64) -> Weather {
-    Weather { delay_max: Duration::from_millis(milliseconds), ..Weather::default() }
+fn slow(milliseconds: u64) -> LinkFaults {
+    LinkFaults { delay_max: Duration::from_millis(milliseconds), ..LinkFaults::default() }
 }
 
-/// What the members at these places say of themselves, if they answer.
-async fn statuses(places: impl Iterator<Item = String>) -> Vec<StatusResponse> {
-    let mut asked = JoinSet::new();
-    for place in places {
-        asked.spawn(timeout(STATUS_PATIENCE, async move {
-            let channel = endpoint(&place).connect().await.ok()?;
+/// The statuses of the members at these addresses that answer in time.
+async fn statuses(addresses: impl Iterator<Item = String>) -> Vec<StatusResponse> {
+    let mut requests = JoinSet::new();
+    for address in addresses {
+        requests.spawn(timeout(STATUS_TIMEOUT, async move {
+            let channel = endpoint(&address).connect().await.ok()?;
             call::<_, StatusResponse>(channel, "/etcdserverpb.Maintenance/Status", StatusRequest {})
                 .await
                 .ok()
         }));
     }
-    asked.join_all().await.into_iter().filter_map(|answer| answer.ok().flatten()).collect()
+    requests.join_all().await.into_iter().filter_map(|answer| answer.ok().flatten()).collect()
 }
 
 impl Nemesis<'_> {
-    /// Does one thing after the other until it is told to stop, and leaves all in order.
+    /// Injects faults until it is stopped, and heals each one.
     ///
     /// # Errors
-    /// A member has ended by itself or does not start again, or the machine does not cooperate.
-    pub(super) async fn run(&mut self) -> Result<(), Trouble> {
-        self.rest(Duration::from_millis(500)).await?;
-        while !self.is_over() && !self.kinds.is_empty() {
+    /// A member exits on its own or fails to restart, or the harness fails.
+    pub(super) async fn run(&mut self) -> Result<(), Error> {
+        self.wait(Duration::from_millis(500)).await?;
+        while !self.is_stopped() && !self.kinds.is_empty() {
             let kind = *self.random.pick(&self.kinds);
             let from = self.recorder.now();
-            let what = self.inflict(kind).await?;
-            self.links.set(|_, _| Some(Weather::default()));
+            let what = self.inject(kind).await?;
+            self.proxy.heal();
             self.members.revive().await?;
             self.recorder.fault(kind.name(), what, from);
-            let calm = self.between(100, 1500);
-            self.rest(calm).await?;
+            let recovery = self.between(100, 1500);
+            self.wait(recovery).await?;
         }
         Ok(())
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         *self.stop.borrow()
     }
 
-    /// Lets time pass, unless it is over, and looks after the members.
-    pub(super) async fn rest(&mut self, duration: Duration) -> Result<(), Trouble> {
+    /// Waits for `duration` or until the nemesis is stopped. Fails if a member exits meanwhile.
+    async fn wait(&mut self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
-        while Instant::now() < end && !self.is_over() {
-            sleep(LOOK_EVERY.min(end.saturating_duration_since(Instant::now()))).await;
+        while Instant::now() < end && !self.is_stopped() {
+            sleep(CHECK_INTERVAL.min(end.saturating_duration_since(Instant::now()))).await;
             self.members.check()?;
         }
         Ok(())
@@ -168,110 +169,114 @@ impl Nemesis<'_> {
     }
 
     pub(super) fn name(&self, member: usize) -> String {
-        self.members.all[member].name.clone()
+        self.members.slots[member].name.clone()
     }
 
-    /// Says what is done, from now on.
-    pub(super) fn tell(&self, what: String) -> String {
-        (self.tell)(&what);
+    /// Logs the description of a fault that begins, and returns it.
+    pub(super) fn announce(&self, what: String) -> String {
+        (self.log)(&what);
         what
     }
 
-    pub(super) fn anybody(&mut self) -> usize {
-        *self.random.pick(&self.members.present())
+    pub(super) fn random_member(&mut self) -> usize {
+        *self.random.pick(&self.members.occupied())
     }
 
-    /// The leader two times out of three, if one is found, and how to speak of it.
+    /// Picks a member and returns its description. Two times in three it is the leader, if there is one.
     async fn victim(&mut self) -> (usize, String) {
         let leader = if self.random.chance(667) { self.leader().await } else { None };
         let victim = match leader {
             Some(leader) => leader,
-            None => self.anybody(),
+            None => self.random_member(),
         };
         let name = self.name(victim);
         (victim, if leader.is_some() { format!("{name}, the leader,") } else { name })
     }
 
     async fn statuses(&self) -> Vec<StatusResponse> {
-        let present = self.members.present().into_iter();
-        statuses(present.map(|place| self.members.all[place].clients.clone())).await
+        let occupied = self.members.occupied().into_iter();
+        statuses(occupied.map(|slot| self.members.slots[slot].client_address.clone())).await
     }
 
-    /// Whom the members follow, in the latest term that any of them knows; of those that answer.
-    pub(super) async fn leader(&self) -> Option<usize> {
+    /// The leader of the latest term that a responding member knows.
+    async fn leader(&self) -> Option<usize> {
         let statuses = self.statuses().await;
         let latest =
             statuses.iter().filter(|status| status.leader > 0).max_by_key(|status| status.raft_term)?;
-        self.links.place(latest.leader)
+        self.proxy.slot(latest.leader)
     }
 
-    /// Does something for a while. What was done to links and processes may be left as it is.
-    async fn inflict(&mut self, kind: Kind) -> Result<String, Trouble> {
+    /// Injects a fault, lets it last and returns its description. The caller heals it.
+    async fn inject(&mut self, kind: Kind) -> Result<String, Error> {
         match kind {
             Kind::Kill => {
                 let ((victim, name), down) = (self.victim().await, self.between(0, 1500));
-                let what = self.tell(format!("{name} is killed, and started after {} ms", down.as_millis()));
-                self.members.kill(victim).await;
-                self.rest(down).await?;
+                let what =
+                    self.announce(format!("{name} is killed, and started after {} ms", down.as_millis()));
+                self.members.process(victim).kill().await;
+                self.wait(down).await?;
                 Ok(what)
             }
             Kind::PowerCut => {
-                let what = self.tell("all are killed at once".to_owned());
-                self.cut_power().await;
+                let what = self.announce("all are killed at once".to_owned());
+                self.members.kill_all().await;
                 Ok(what)
             }
             Kind::Pause => self.pause().await,
             Kind::Isolate => self.isolate().await,
             Kind::Split => {
-                let present = self.members.present();
+                let occupied = self.members.occupied();
                 let group = loop {
-                    let group: Vec<bool> = self.members.all.iter().map(|_| self.random.chance(500)).collect();
-                    // Somebody is on each side, if there are two.
-                    if present.len() < 2 || present.iter().any(|member| group[*member] != group[present[0]]) {
+                    let group: Vec<bool> =
+                        self.members.slots.iter().map(|_| self.random.chance(500)).collect();
+                    // Neither side is empty, unless there is only one member.
+                    if occupied.len() < 2
+                        || occupied.iter().any(|member| group[*member] != group[occupied[0]])
+                    {
                         break group;
                     }
                 };
                 let names = |side| {
-                    let present = self.members.present().into_iter().filter(|member| group[*member] == side);
-                    present.map(|member| self.name(member)).collect::<Vec<_>>().join(" ")
+                    let occupied =
+                        self.members.occupied().into_iter().filter(|member| group[*member] == side);
+                    occupied.map(|member| self.name(member)).collect::<Vec<_>>().join(" ")
                 };
-                let what = self.tell(format!("[{}] and [{}] are cut apart", names(true), names(false)));
-                self.links.set(|from, to| (group[from] != group[to]).then_some(CUT));
-                self.rest_for_elections().await?;
+                let what = self.announce(format!("[{}] and [{}] are cut apart", names(true), names(false)));
+                self.proxy.set(|from, to| (group[from] != group[to]).then_some(CUT));
+                self.wait_for_elections().await?;
                 Ok(what)
             }
             Kind::Slow => {
                 let delay = self.random.between(10, 300);
-                let what = self.tell(format!("packets take up to {delay} ms"));
-                self.links.set(|_, _| Some(slow(delay)));
-                self.rest_for_elections().await?;
+                let what = self.announce(format!("packets take up to {delay} ms"));
+                self.proxy.set(|_, _| Some(slow(delay)));
+                self.wait_for_elections().await?;
                 Ok(what)
             }
             Kind::Lossy => {
-                let what = self.tell("packets are lost and doubled, and connections break".to_owned());
-                self.links.set(|_, _| Some(LOSSY));
-                self.rest_for_elections().await?;
+                let what = self.announce("packets are lost and doubled, and connections break".to_owned());
+                self.proxy.set(|_, _| Some(LOSSY));
+                self.wait_for_elections().await?;
                 Ok(what)
             }
             Kind::Hold => {
-                let ways: Vec<bool> =
-                    (0..self.members.all.len().pow(2)).map(|_| self.random.chance(300)).collect();
-                let what = self.tell("packets on some ways are held up".to_owned());
-                let members = self.members.all.len();
-                let held = Weather { is_held: true, ..Weather::default() };
-                self.links.set(|from, to| ways[from * members + to].then_some(held));
-                self.rest_for_elections().await?;
+                let held_links: Vec<bool> =
+                    (0..self.members.slots.len().pow(2)).map(|_| self.random.chance(300)).collect();
+                let what = self.announce("packets on some ways are held up".to_owned());
+                let members = self.members.slots.len();
+                let held = LinkFaults { is_held: true, ..LinkFaults::default() };
+                self.proxy.set(|from, to| held_links[from * members + to].then_some(held));
+                self.wait_for_elections().await?;
                 Ok(what)
             }
-            Kind::HuntLeaders => self.hunt().await,
-            Kind::RestlessVotes => self.disturb_votes().await,
+            Kind::HuntLeaders => self.attack_leaders().await,
+            Kind::RestlessVotes => self.restart_voters().await,
             Kind::ReplaceMember => self.replace_member().await,
             Kind::RollingRestart => {
-                let what = self.tell("each is stopped and started in its turn".to_owned());
-                for member in self.members.present() {
+                let what = self.announce("each is stopped and started in its turn".to_owned());
+                for member in self.members.occupied() {
                     self.members.stop(member).await;
-                    self.members.spawn(member)?;
-                    self.members.serves(member).await?;
+                    self.members.start(member).await?;
                 }
                 Ok(what)
             }
@@ -279,115 +284,112 @@ impl Nemesis<'_> {
                 let (Some(disk), full) = (self.disk, self.between(1000, 6000)) else {
                     return Ok(String::new());
                 };
-                let what =
-                    self.tell(format!("the disk of {} is full for {} ms", self.name(0), full.as_millis()));
+                let what = self.announce(format!(
+                    "the disk of {} is full for {} ms",
+                    self.name(0),
+                    full.as_millis()
+                ));
                 disk.fill();
-                let rested = self.rest(full).await;
+                let waited = self.wait(full).await;
                 disk.free();
-                rested.map(|()| what)
+                waited.map(|()| what)
             }
         }
     }
 
-    /// Long enough for elections, mostly.
-    async fn rest_for_elections(&mut self) -> Result<(), Trouble> {
+    /// Waits for one to eight election timeouts.
+    async fn wait_for_elections(&mut self) -> Result<(), Error> {
         let duration = self.between(ELECTION_MS, 8 * ELECTION_MS);
-        self.rest(duration).await
+        self.wait(duration).await
     }
 
-    /// Has a member stand still for a while. Half of the time it is cut off too, and finds out later than that it goes on that
-    /// others have done so without it.
-    async fn pause(&mut self) -> Result<String, Trouble> {
+    /// Pauses a member. Half of the time the member is also isolated, so after resuming it does not learn at once that it
+    /// was replaced.
+    async fn pause(&mut self) -> Result<String, Error> {
         let ((victim, name), is_cut) = (self.victim().await, self.random.chance(500));
         let still = self.between(if is_cut { 2 * ELECTION_MS } else { 100 }, 4 * ELECTION_MS);
         let how = if is_cut { ", and is cut off until it has gone on for a while" } else { "" };
-        let what = self.tell(format!("{name} stands still for {} ms{how}", still.as_millis()));
+        let what = self.announce(format!("{name} stands still for {} ms{how}", still.as_millis()));
         if is_cut {
             self.cut_off(victim);
         }
-        self.members.pause(victim);
-        self.rest(still).await?;
-        self.members.resume(victim);
+        self.members.process(victim).pause();
+        self.wait(still).await?;
+        self.members.process(victim).resume();
         let after = self.between(ELECTION_MS / 2, 2 * ELECTION_MS);
-        self.rest(after).await?;
+        self.wait(after).await?;
         Ok(what)
     }
 
     fn cut_off(&self, member: usize) {
-        self.links.set(|from, to| (from == member || to == member).then_some(CUT));
+        self.proxy.set(|from, to| (from == member || to == member).then_some(CUT));
     }
 
-    async fn isolate(&mut self) -> Result<String, Trouble> {
+    async fn isolate(&mut self) -> Result<String, Error> {
         let (victim, name) = self.victim().await;
         let (hears, is_heard, how) = match self.random.below(4) {
             0 => (true, false, "hears the others and is not heard"),
             1 => (false, true, "is heard and hears nobody"),
             _ => (false, false, "is cut off"),
         };
-        let what = self.tell(format!("{name} {how}"));
-        self.links.set(|from, to| {
+        let what = self.announce(format!("{name} {how}"));
+        self.proxy.set(|from, to| {
             let is_cut = to == victim && !hears || from == victim && !is_heard;
             is_cut.then_some(CUT)
         });
-        self.rest_for_elections().await?;
+        self.wait_for_elections().await?;
         Ok(what)
     }
 
-    /// One leader after the other.
-    async fn hunt(&mut self) -> Result<String, Trouble> {
-        let what = self.tell("leaders are hunted".to_owned());
+    /// Kills, pauses or isolates several leaders in a row.
+    async fn attack_leaders(&mut self) -> Result<String, Error> {
+        let what = self.announce("leaders are hunted".to_owned());
         for _ in 0..self.random.between(3, 8) {
             let Some(leader) = self.leader().await else {
-                self.rest(Duration::from_millis(ELECTION_MS / 5)).await?;
+                self.wait(Duration::from_millis(ELECTION_MS / 5)).await?;
                 continue;
             };
             match self.random.below(3) {
-                0 => self.members.kill(leader).await,
-                1 => self.members.pause(leader),
+                0 => self.members.process(leader).kill().await,
+                1 => self.members.process(leader).pause(),
                 _ => self.cut_off(leader),
             }
             let pause = self.between(ELECTION_MS, 3 * ELECTION_MS);
-            self.rest(pause).await?;
+            self.wait(pause).await?;
             self.members.revive().await?;
-            self.links.set(|_, _| Some(Weather::default()));
+            self.proxy.heal();
         }
         Ok(what)
     }
 
-    async fn cut_power(&mut self) {
-        for member in self.members.present() {
-            self.members.kill(member).await;
-        }
-    }
-
-    /// Has all start at once on a slow network, so that several ask for votes in the same term, and kills whoever has just
-    /// voted: it is asked again when it is back.
-    async fn disturb_votes(&mut self) -> Result<String, Trouble> {
-        let what = self.tell("on a slow network, whoever has just voted is killed and started".to_owned());
-        self.links.set(|_, _| Some(slow(ELECTION_MS / 2)));
+    /// Restarts all members at once on a slow network, so that several campaign in one term. Then kills and restarts a
+    /// member that has just voted, so that it gets a second vote request.
+    async fn restart_voters(&mut self) -> Result<String, Error> {
+        let what =
+            self.announce("on a slow network, whoever has just voted is killed and started".to_owned());
+        self.proxy.set(|_, _| Some(slow(ELECTION_MS / 2)));
         for _ in 0..self.random.between(2, 6) {
-            self.cut_power().await;
+            self.members.kill_all().await;
             self.members.revive().await?;
             let (end, mut disturbed) = (Instant::now() + Duration::from_millis(6 * ELECTION_MS), 0);
-            while Instant::now() < end && !self.is_over() {
+            while Instant::now() < end && !self.is_stopped() {
                 let statuses = self.statuses().await;
                 let term = statuses.iter().map(|status| status.raft_term).max().unwrap_or(0);
-                let is_there = |status: &&StatusResponse| status.raft_term == term;
-                let voters: Vec<_> = statuses.iter().filter(is_there).collect();
+                let is_in_term = |status: &&StatusResponse| status.raft_term == term;
+                let voters: Vec<_> = statuses.iter().filter(is_in_term).collect();
                 let ids =
                     voters.iter().filter_map(|status| status.header.as_ref()).map(|header| header.member_id);
-                // Those who ask are in the term before those who vote.
+                // Candidates enter a term before the members that vote for them.
                 if voters.len() > 2 && term > disturbed {
                     disturbed = term;
                     let leader = voters.iter().map(|status| status.leader).max();
                     let others: Vec<_> = ids.filter(|id| Some(*id) != leader).collect();
-                    if let Some(voter) = others.last().and_then(|id| self.links.place(*id)) {
-                        self.members.kill(voter).await;
-                        self.members.spawn(voter)?;
-                        self.members.serves(voter).await?;
+                    if let Some(voter) = others.last().and_then(|id| self.proxy.slot(*id)) {
+                        self.members.process(voter).kill().await;
+                        self.members.start(voter).await?;
                     }
                 }
-                self.rest(Duration::from_millis(5)).await?;
+                self.wait(Duration::from_millis(5)).await?;
             }
         }
         Ok(what)

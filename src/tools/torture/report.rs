@@ -1,125 +1,16 @@
-//! What became of it: in a few lines for the terminal, as JSON, and as a page that needs nothing else.
+//! The report of a run: one self-contained HTML page.
 //!
-//! The page shows what was done to the cluster above how many requests were answered in each second, and how long they took.
-//! Of whatever was wrong it shows the operations that prove it, among those on the same keys at that time.
+//! The page draws the faults above the throughput and the latency of each second. For each finding it draws the operations
+//! that prove it, among the concurrent operations on the same keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write;
-use std::path::Path;
 use std::time::Duration;
 
-use serde_json::json;
-
-use super::checker::Finding;
+use super::convergence::FINAL_CLIENT;
 use super::history::{Entry, Second};
-use super::{HISTORY, LAST_CLIENT, Outcomes, REPORT};
-
-/// After fewer answers nothing is said of promises.
-const ANSWERED_MIN: usize = 1000;
-
-/// Numbers of a run.
-pub(crate) struct Summary {
-    answered: usize,
-    refused: u64,
-    unknown: u64,
-    faults: BTreeMap<&'static str, u64>,
-    /// All latencies in order, in microseconds.
-    latencies: Vec<u32>,
-}
-
-/// The latency that so many in a thousand stay below, in milliseconds.
-fn percentile(sorted: &[u32], permille: usize) -> f64 {
-    let at = (sorted.len() * permille / 1000).min(sorted.len().saturating_sub(1));
-    sorted.get(at).map_or(0.0, |micros| f64::from(*micros) / 1000.0)
-}
-
-impl Summary {
-    pub(crate) fn of(outcomes: &Outcomes) -> Summary {
-        let seconds = &outcomes.events.seconds;
-        let mut latencies: Vec<_> = seconds.iter().flat_map(|second| &second.latencies).copied().collect();
-        latencies.sort_unstable();
-        let mut faults = BTreeMap::new();
-        outcomes.events.faults.iter().for_each(|fault| *faults.entry(fault.kind).or_default() += 1);
-        Summary {
-            answered: latencies.len(),
-            refused: seconds.iter().map(|second| u64::from(second.refused)).sum(),
-            unknown: seconds.iter().map(|second| u64::from(second.unknown)).sum(),
-            faults,
-            latencies,
-        }
-    }
-
-    /// What can be said if nothing was wrong.
-    fn praise(&self) -> String {
-        let (answered, faults) = (self.answered, self.faults.values().sum::<u64>());
-        if self.is_enough() {
-            return "every promise held".to_owned();
-        }
-        format!(
-            "nothing was wrong with {answered} operations and {faults} faults, too few to say that every promise held"
-        )
-    }
-
-    /// Whether so much happened that a mistake had a chance to show.
-    fn is_enough(&self) -> bool {
-        self.answered >= ANSWERED_MIN && !self.faults.is_empty()
-    }
-
-    fn per_second(&self, elapsed: Duration) -> f64 {
-        self.answered as f64 / elapsed.as_secs_f64().max(0.001)
-    }
-
-    pub(crate) fn text(&self, outcomes: &Outcomes, folder: &Path) -> String {
-        let Summary { answered, refused, unknown, latencies, .. } = self;
-        let faults: Vec<_> = self.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
-        let mut text = format!(
-            "{answered} operations answered, {:.0} per second, {refused} refused, {unknown} of unknown outcome\n\
-             latency  p50 {:.1} ms  p99 {:.1} ms  most {:.1} ms\nfaults   {}\n",
-            self.per_second(outcomes.elapsed),
-            percentile(latencies, 500),
-            percentile(latencies, 990),
-            percentile(latencies, 1000),
-            if faults.is_empty() { "none".to_owned() } else { faults.join(", ") },
-        );
-        for Finding { what, detail, .. } in &outcomes.findings {
-            let _ = write!(text, "\nFOUND: {what}\n{detail}\n");
-        }
-        let verdict = if outcomes.findings.is_empty() {
-            self.praise()
-        } else {
-            "the members' directories are kept beside it".to_owned()
-        };
-        let _ = writeln!(text, "\n{verdict}; seed {}, {}", outcomes.seed, folder.join(REPORT).display());
-        text
-    }
-
-    pub(crate) fn json(&self, outcomes: &Outcomes, folder: &Path) -> String {
-        let findings = outcomes.findings.iter().map(|Finding { what, detail, entries }| {
-            let operations = entries.iter().map(|at| outcomes.events.entries[*at].operation.invoked);
-            json!({ "what": what, "detail": detail, "operations": operations.collect::<Vec<_>>() })
-        });
-        let object = json!({
-            "seed": outcomes.seed,
-            "members": outcomes.nodes,
-            "seconds": outcomes.elapsed.as_secs_f64(),
-            "interrupted": outcomes.is_interrupted,
-            "answered": self.answered,
-            "refused": self.refused,
-            "unknown": self.unknown,
-            "per_second": self.per_second(outcomes.elapsed),
-            "latency_ms": { "p50": percentile(&self.latencies, 500), "p99": percentile(&self.latencies, 990) },
-            "faults": self.faults,
-            "skipped": outcomes.skipped,
-            "findings": findings.collect::<Vec<_>>(),
-            "enough": self.is_enough(),
-            "history": folder.join(HISTORY).display().to_string(),
-            "report": folder.join(REPORT).display().to_string(),
-        });
-        format!("{object}\n")
-    }
-}
-
-// --- the page --------------------------------------------------------------------------------------
+use super::{Run, Summary};
+use crate::tools::bench::load::percentile_ms;
 
 const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:1080px;margin:2em auto;padding:0 1em;color:#1c2430}\
     h1{font-size:1.5em}h2{font-size:1.15em;margin-top:2em}svg{display:block;width:100%;height:auto}\
@@ -128,7 +19,7 @@ const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:1080px;ma
     .fault{fill:#d9822b}.rate{fill:#7fa7d1}.half{stroke:#17724a}.most{stroke:#b3261e}.half,.most{fill:none;stroke-width:1.2}\
     .operation{fill:#b9c4d0}.proof{fill:#b3261e}.grid{stroke:#dde3e9}";
 
-/// Where drawings begin, and how wide they are, in their own units.
+/// The left edge and the width of a drawing, in SVG units.
 const LEFT: f64 = 110.0;
 const WIDTH: f64 = 940.0;
 
@@ -136,37 +27,37 @@ fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-pub(crate) fn html(outcomes: &Outcomes) -> String {
-    let (summary, seed) = (Summary::of(outcomes), outcomes.seed);
-    let (class, verdict) = if outcomes.findings.is_empty() {
-        (if summary.is_enough() { "good" } else { "" }, summary.praise())
+pub(super) fn html(run: &Run, summary: &Summary) -> String {
+    let seed = summary.seed;
+    let (class, verdict) = if run.findings.is_empty() {
+        (if summary.enough { "good" } else { "" }, summary.clean_verdict())
     } else {
-        ("bad", outcomes.findings.iter().map(|finding| finding.what.as_str()).collect::<Vec<_>>().join("; "))
+        ("bad", run.findings.iter().map(|finding| finding.what.as_str()).collect::<Vec<_>>().join("; "))
     };
     let mut page = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><title>dkv torture, seed {seed}</title><style>{STYLE}</style>\
          <h1>dkv torture, seed {seed}: <span class={class}>{}</span></h1>\
          <p>{} members for {:.0} s. {} operations answered, {:.0} per second; {} refused, {} of unknown outcome.</p>",
         escape(&verdict),
-        outcomes.nodes,
-        outcomes.elapsed.as_secs_f64(),
+        summary.members,
+        summary.seconds,
         summary.answered,
-        summary.per_second(outcomes.elapsed),
+        summary.per_second,
         summary.refused,
         summary.unknown,
     );
-    if let Some(skipped) = outcomes.skipped {
+    if let Some(skipped) = run.skipped {
         let _ = write!(page, "<p class=bad>Skipped: {}</p>", escape(skipped));
     }
-    for finding in &outcomes.findings {
+    for finding in &run.findings {
         let _ = write!(page, "<h2 class=bad>{}</h2>", escape(&finding.what));
-        page.push_str(&lanes(&outcomes.events.entries, &finding.entries));
+        page.push_str(&lanes(&run.history.entries, &finding.entries));
         let _ = write!(page, "<pre>{}</pre>", escape(&finding.detail));
     }
     page.push_str("<h2>What happened</h2>");
-    page.push_str(&timeline(outcomes));
+    page.push_str(&timeline(run));
     page.push_str("<h2>Faults</h2><table>");
-    for fault in &outcomes.events.faults {
+    for fault in &run.history.faults {
         let (from, to) = (fault.from.as_secs_f64(), fault.to.as_secs_f64());
         let _ = write!(page, "<tr><td>{from:.1} – {to:.1} s<td>{}", escape(&fault.what));
     }
@@ -174,20 +65,20 @@ pub(crate) fn html(outcomes: &Outcomes) -> String {
     page
 }
 
-/// Faults by their kind, over requests in each second and their latencies.
-fn timeline(outcomes: &Outcomes) -> String {
+/// Draws a row for each kind of fault, above the throughput and the latencies of each second.
+fn timeline(run: &Run) -> String {
     const ROW: f64 = 16.0;
     const CHART: f64 = 120.0;
-    let seconds = &outcomes.events.seconds;
-    let length = outcomes.elapsed.as_secs_f64().max(seconds.len() as f64).max(1.0);
+    let seconds = &run.history.seconds;
+    let length = run.elapsed.as_secs_f64().max(seconds.len() as f64).max(1.0);
     let x = |second: f64| LEFT + WIDTH * second / length;
-    let rows = outcomes.kinds.len() as f64 * ROW;
+    let rows = run.kinds.len() as f64 * ROW;
     let (rates, latencies) = (rows + 20.0 + CHART, rows + 60.0 + 2.0 * CHART);
     let mut drawing = format!("<svg viewBox=\"0 0 {} {}\">", LEFT + WIDTH + 10.0, latencies + 20.0);
-    for (row, kind) in outcomes.kinds.iter().enumerate() {
+    for (row, kind) in run.kinds.iter().enumerate() {
         let y = row as f64 * ROW;
         let _ = write!(drawing, "<text x=0 y={}>{kind}</text>", y + 12.0);
-        for fault in outcomes.events.faults.iter().filter(|fault| fault.kind == kind.name()) {
+        for fault in run.history.faults.iter().filter(|fault| fault.kind == kind.name()) {
             let (from, to) = (x(fault.from.as_secs_f64()), x(fault.to.as_secs_f64()));
             let (width, what) = ((to - from).max(1.5), escape(&fault.what));
             let _ = write!(
@@ -218,7 +109,7 @@ fn timeline(outcomes: &Outcomes) -> String {
             second.unknown
         );
     }
-    // From a tenth of a millisecond to ten seconds.
+    // A logarithmic axis from 0.1 ms to 10 s.
     let y = |milliseconds: f64| latencies - CHART * ((milliseconds.clamp(0.1, 10_000.0).log10() + 1.0) / 5.0);
     for decade in [1.0, 10.0, 100.0, 1000.0] {
         let at = y(decade);
@@ -234,7 +125,7 @@ fn timeline(outcomes: &Outcomes) -> String {
         let points = points.map(|(at, Second { latencies, .. })| {
             let mut sorted = latencies.clone();
             sorted.sort_unstable();
-            format!("{:.1},{:.1}", x(at as f64 + 0.5), y(percentile(&sorted, permille)))
+            format!("{:.1},{:.1}", x(at as f64 + 0.5), y(percentile_ms(&sorted, permille)))
         });
         let points = points.collect::<Vec<_>>().join(" ");
         let _ = write!(drawing, "<polyline class={class} points=\"{points}\" />");
@@ -247,16 +138,16 @@ fn timeline(outcomes: &Outcomes) -> String {
     drawing + "</svg>"
 }
 
-/// The operations that prove something, and others on their keys meanwhile, each client's in a row.
+/// Draws the operations in `proof` and the concurrent ones on their keys, with a row for each client.
 fn lanes(entries: &[Entry], proof: &[usize]) -> String {
     const ROW: f64 = 18.0;
-    /// More would hide what is to be seen.
+    /// More operations would hide the proof.
     const SHOWN_MAX: usize = 80;
     if proof.is_empty() {
         return String::new();
     }
     let end = |entry: &Entry| entry.invoked + entry.took;
-    // What never returned, or was answered long after, is shown as far as the others go.
+    // The drawing spans the proof. Other operations are clipped to it.
     let from = proof.iter().map(|at| entries[*at].invoked).min().unwrap_or_default();
     let to = proof.iter().map(|at| end(&entries[*at])).max().unwrap_or_default();
     let keys: BTreeSet<_> = proof.iter().flat_map(|at| entries[*at].operation.call.keys()).collect();
@@ -272,7 +163,7 @@ fn lanes(entries: &[Entry], proof: &[usize]) -> String {
         format!("<svg viewBox=\"0 0 {} {}\">", LEFT + WIDTH + 10.0, (clients.len() as f64 + 1.0) * ROW);
     for (row, client) in clients.iter().enumerate() {
         let y = row as f64 * ROW;
-        let name = if *client == LAST_CLIENT { "last reads".to_owned() } else { format!("client {client}") };
+        let name = if *client == FINAL_CLIENT { "last reads".to_owned() } else { format!("client {client}") };
         let _ = write!(drawing, "<text x=0 y={}>{name}</text>", y + 12.0);
         for at in shown.iter().filter(|at| entries[**at].client == *client) {
             let entry = &entries[*at];
@@ -295,22 +186,4 @@ fn lanes(entries: &[Entry], proof: &[usize]) -> String {
         LEFT + WIDTH - 50.0
     );
     drawing + "</svg>"
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn little_is_no_proof_of_anything() {
-        let says = |answered, faults: &[(&'static str, u64)]| {
-            let faults = faults.iter().copied().collect();
-            Summary { answered, refused: 0, unknown: 0, faults, latencies: Vec::new() }.praise()
-        };
-        assert_eq!(says(ANSWERED_MIN, &[("kill", 1)]), "every promise held");
-        assert!(says(ANSWERED_MIN, &[]).contains("and 0 faults, too few to say"));
-        assert!(
-            says(3, &[("kill", 2)]).starts_with("nothing was wrong with 3 operations and 2 faults, too few")
-        );
-    }
 }

@@ -1,7 +1,7 @@
-//! Operations as requests of etcd's API, and its answers back.
+//! Translates history operations into etcd requests, and their responses back.
 //!
-//! What has a request of its own is asked by that: a put, a delete, each with what was there before, and a read. The rest
-//! are transactions. Every answer tells the revision of the store, so that the order of all changes is known.
+//! A single read, put or delete uses its own RPC, and everything else is a transaction. Every response carries the store's
+//! revision, which orders all writes.
 
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
@@ -15,7 +15,7 @@ use crate::client::{call, stream};
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Doing, Found, Return, Step};
 
-/// What is answered to a request that has no effect and never will (`docs/operations.md`).
+/// The errors of requests that have no effect (`docs/operations.md`). etcd's API identifies errors by these exact messages.
 const REFUSALS: [&str; 4] = [
     "etcdserver: too many requests",
     "etcdserver: mvcc: database space exceeded",
@@ -26,12 +26,12 @@ const REFUSALS: [&str; 4] = [
 /// A SHA-256.
 const HASH_BYTES: usize = 32;
 
-/// A member, by where it serves clients.
-pub(super) fn endpoint(place: &str) -> Endpoint {
-    Endpoint::from_shared(format!("http://{place}")).expect("it is an address of this machine")
+/// The endpoint of a member's client address.
+pub(super) fn endpoint(address: &str) -> Endpoint {
+    Endpoint::from_shared(format!("http://{address}")).expect("a loopback address is a valid URL")
 }
 
-/// Whether a request that failed like this has no effect. Of any other nobody knows.
+/// Whether a request that failed with this status has no effect. After any other failure the effect is unknown.
 pub(super) fn is_refusal(status: &Status) -> bool {
     REFUSALS.contains(&status.message())
 }
@@ -69,7 +69,7 @@ fn step(step: &Step) -> RequestOp {
     })
 }
 
-/// That a key has a value, or does not exist.
+/// A comparison that a key has this value, or does not exist.
 fn compare((key, value): &(Bytes, Option<Bytes>)) -> Compare {
     let (target, union) = match value {
         Some(value) => (CompareTarget::Value, TargetUnion::Value(value.to_vec())),
@@ -84,11 +84,7 @@ fn compare((key, value): &(Bytes, Option<Bytes>)) -> Compare {
     }
 }
 
-/// All keys, and the revision of the store. If it is `serializable`, they are as the member has them, which may be an earlier
-/// state.
-///
-/// # Errors
-/// The member does not answer.
+/// Reads the store's revision and all keys. A serializable read may return an earlier state.
 pub(super) async fn read_all(
     channel: Channel,
     serializable: bool,
@@ -100,8 +96,8 @@ pub(super) async fn read_all(
     Ok((revision(answer.header).unwrap_or_default(), keys.collect()))
 }
 
-/// The hash with which a backup of a member ends: it is of all that the member holds, and of the last entry that it has applied.
-pub(super) async fn hash_of_all(channel: Channel) -> Result<Vec<u8>, Status> {
+/// The hash at the end of a member's snapshot. It covers the member's whole state and its applied index.
+pub(super) async fn snapshot_hash(channel: Channel) -> Result<Vec<u8>, Status> {
     let (mut messages, mut end) = (stream(channel).await?, Vec::new());
     while let Some(message) = messages.message().await? {
         end.extend(message.blob);
@@ -110,13 +106,10 @@ pub(super) async fn hash_of_all(channel: Channel) -> Result<Vec<u8>, Status> {
     Ok(end)
 }
 
-/// Has a member do what is asked for.
-///
-/// # Errors
-/// It says that it did not, or says nothing.
-pub(super) async fn carry_out(channel: Channel, asked: &Call) -> Result<Return, Status> {
+/// Sends an operation to a member and returns its result.
+pub(super) async fn execute(channel: Channel, requested: &Call) -> Result<Return, Status> {
     let plain = |header, found| Return { succeeded: true, revision: revision(header), found };
-    let (compares, then, otherwise) = match asked {
+    let (compares, then, otherwise) = match requested {
         Call::Read(keys) => match &keys[..] {
             [key] => {
                 let answer: RangeResponse =
@@ -148,13 +141,14 @@ pub(super) async fn carry_out(channel: Channel, asked: &Call) -> Result<Return, 
     let compare = compares.iter().map(compare).collect();
     let txn = TxnRequest { compare, success: then, failure: otherwise };
     let answer: TxnResponse = call(channel, "/etcdserverpb.KV/Txn", txn).await?;
-    let gets = asked.steps(answer.succeeded).zip(&answer.responses).filter_map(|(step, response)| {
-        match (step, &response.response) {
-            (Doing::Get(key), Some(messages::Response::Range(range))) => {
-                Some((key.clone(), range.kvs.first().map(found)))
+    let gets =
+        requested.steps(answer.succeeded).zip(&answer.responses).filter_map(|(step, response)| {
+            match (step, &response.response) {
+                (Doing::Get(key), Some(messages::Response::Range(range))) => {
+                    Some((key.clone(), range.kvs.first().map(found)))
+                }
+                _ => None,
             }
-            _ => None,
-        }
-    });
+        });
     Ok(Return { succeeded: answer.succeeded, revision: revision(answer.header), found: gets.collect() })
 }

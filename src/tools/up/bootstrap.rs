@@ -1,160 +1,142 @@
-//! What makes the members of `dkv up` one cluster: how many they are, and a token of their own.
+//! `cluster.json`: the size, token and ports of a `dkv up` cluster, stored beside the members' directories.
 //!
-//! Both are drawn when it is founded and kept beside the members, in `cluster.json`, with the ports at which clients find them. So the
-//! same command goes on with the same cluster, and two clusters of this machine never take each other's members for their own.
+//! The file is written at bootstrap, so the same command restarts the same cluster. The token is random, so two clusters
+//! on one machine never accept each other's members.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
-use super::DEFAULT_TOKEN;
+use super::{Error, Notice};
 use crate::node::disk::{Directory, Disk, DiskFile};
 use crate::node::founding::is_unused;
 use crate::node::member::Record;
+use crate::tools::json;
 
 const FILE: &str = "cluster.json";
 
-/// The members of a new cluster, unless somebody says otherwise.
-const NODES: u16 = 3;
+/// The default of `--initial-cluster-token`. Clusters from before `cluster.json` existed have it.
+pub(crate) const DEFAULT_TOKEN: &str = "dkv";
 
-/// No more run on one machine.
-pub(super) const NODES_MAX: u16 = 9;
+/// The default size of a new cluster.
+const DEFAULT_NODES: u16 = 3;
 
-/// What is kept of a cluster besides its members.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Founding {
+/// The largest cluster that runs on one machine.
+pub(crate) const NODES_MAX: u16 = 9;
+
+/// The content of the file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Settings {
+    #[serde(deserialize_with = "cluster_size")]
     pub(super) nodes: u16,
     pub(super) token: String,
-    /// They speak TLS.
     pub(super) tls: bool,
-    /// The members' ports for clients. None in files of earlier versions.
+    /// The members' client ports. Files of earlier versions lack them.
+    #[serde(default)]
     pub(super) ports: Vec<u16>,
-    /// All members have run: who has no directory now has lost it.
-    is_complete: bool,
+    /// Every member has run, so a member without a directory has lost its data.
+    pub(super) complete: bool,
 }
 
-impl Founding {
-    /// What is kept here, or what a new cluster begins with.
+fn cluster_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u16, D::Error> {
+    match u16::deserialize(deserializer)? {
+        nodes @ 1..=NODES_MAX => Ok(nodes),
+        nodes => Err(D::Error::custom(format_args!("nodes is {nodes}, but must be from 1 to {NODES_MAX}"))),
+    }
+}
+
+impl Settings {
+    /// The `--initial-cluster-state` of the member with this directory. A member that has lost its data must join.
+    pub(super) fn initial_cluster_state(&self, directory: &Path) -> &'static str {
+        if self.complete && self.nodes > 1 && !holds_member(directory) { "existing" } else { "new" }
+    }
+}
+
+/// The settings and the locked directory that stores them.
+pub(super) struct ClusterFile<'a> {
+    directory: &'a Directory,
+    path: PathBuf,
+    settings: Settings,
+}
+
+impl<'a> ClusterFile<'a> {
+    /// Reads the settings of the cluster in `data`, or bootstraps a new cluster if no member has data there.
     ///
     /// # Errors
-    /// Another number of members is wanted than there is, or the file cannot be read, understood or written.
-    pub(super) fn read_or_begin(
-        data: &Directory,
-        path: &Path,
-        wanted: Option<u16>,
-    ) -> Result<Founding, String> {
-        let last = (1..=NODES_MAX).rev().find(|number| is_member(&path.join(format!("n{number}"))));
+    /// The cluster's size differs from `nodes`, or the file cannot be read, parsed or written.
+    pub(super) fn open(
+        directory: &'a Directory,
+        data: &Path,
+        nodes: Option<u16>,
+        notify: &dyn Fn(Notice<'_>),
+    ) -> Result<ClusterFile<'a>, Error> {
+        let path = data.join(FILE);
+        let plain =
+            |nodes, token, complete| Settings { nodes, token, tls: false, ports: Vec::new(), complete };
+        let stored = read(&path);
+        let last = (1..=NODES_MAX).rev().find(|number| holds_member(&data.join(format!("n{number}"))));
         let Some(last) = last else {
-            if fs::read(path.join(FILE))
-                .is_ok_and(|bytes| Founding::of(&bytes).is_some_and(|gone| gone.is_complete))
-            {
-                eprintln!("dkv: the cluster in {} has lost everything; a new one begins", path.display());
+            if matches!(stored, Ok(Some(Settings { complete: true, .. }))) {
+                notify(Notice::ClusterReplaced { data });
             }
-            let token = getrandom::u64().map_err(|error| error.to_string())?;
-            let nodes = wanted.unwrap_or(NODES);
-            let founding = Founding {
-                nodes,
-                token: format!("{token:016x}"),
-                tls: false,
-                ports: Vec::new(),
-                is_complete: false,
+            let token = format!("{:016x}", getrandom::u64().map_err(Error::Random)?);
+            let file = ClusterFile {
+                directory,
+                path,
+                settings: plain(nodes.unwrap_or(DEFAULT_NODES), token, false),
             };
-            founding.write(data).map_err(|error| format!("{}: {error}", path.join(FILE).display()))?;
-            return Ok(founding);
+            file.write().map_err(Error::io(&file.path))?;
+            return Ok(file);
         };
-        let found = match fs::read(path.join(FILE)) {
-            Ok(bytes) => {
-                let not_one = || format!("{}: it does not describe a cluster", path.join(FILE).display());
-                Founding::of(&bytes).ok_or_else(not_one)?
-            }
-            // From before there was such a file.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Founding {
-                nodes: last,
-                token: DEFAULT_TOKEN.to_owned(),
-                tls: false,
-                ports: Vec::new(),
-                is_complete: true,
-            },
-            Err(error) => return Err(format!("{}: {error}", path.join(FILE).display())),
-        };
-        let nodes = found.nodes;
-        if wanted.is_some_and(|wanted| wanted != nodes) {
-            let (place, plural) = (path.display(), if nodes == 1 { "" } else { "s" });
-            return Err(format!(
-                "{place} holds a cluster of {nodes} member{plural}: leave out --nodes to go on with it, or begin another one with \
-                 another --data. `dkv member add` prints how to run one more beside these"
-            ));
+        let settings = stored?.unwrap_or_else(|| plain(last, DEFAULT_TOKEN.to_owned(), true));
+        if nodes.is_some_and(|nodes| nodes != settings.nodes) {
+            return Err(Error::WrongSize { path: data.to_owned(), nodes: settings.nodes });
         }
-        Ok(found)
+        Ok(ClusterFile { directory, path, settings })
     }
 
-    fn of(bytes: &[u8]) -> Option<Founding> {
-        let object: Value = serde_json::from_slice(bytes).ok()?;
-        let nodes =
-            u16::try_from(object["nodes"].as_u64()?).ok().filter(|nodes| (1..=NODES_MAX).contains(nodes))?;
-        let token = object["token"].as_str()?.to_owned();
-        let (tls, is_complete) = (object["tls"].as_bool()?, object["complete"].as_bool()?);
-        let ports = object["ports"].as_array().map_or(&[][..], Vec::as_slice).iter();
-        let ports = ports.map(|port| u16::try_from(port.as_u64()?).ok()).collect::<Option<_>>()?;
-        Some(Founding { nodes, token, tls, ports, is_complete })
+    pub(super) fn settings(&self) -> &Settings {
+        &self.settings
     }
 
-    /// Notes that all members have run.
-    ///
-    /// # Errors
-    /// The file cannot be written, and is as it was.
-    pub(super) fn is_complete(&mut self, data: &Directory) -> io::Result<()> {
-        if std::mem::replace(&mut self.is_complete, true) { Ok(()) } else { self.write(data) }
+    /// Changes the settings, and replaces the file atomically if they differ.
+    pub(super) fn update(&mut self, change: impl FnOnce(&mut Settings)) -> Result<(), Error> {
+        let before = self.settings.clone();
+        change(&mut self.settings);
+        if self.settings == before { Ok(()) } else { self.write().map_err(Error::io(&self.path)) }
     }
 
-    /// Has the members speak TLS from now on.
-    ///
-    /// # Errors
-    /// The file cannot be written, and is as it was.
-    pub(super) fn speak_tls(&mut self, data: &Directory) -> io::Result<()> {
-        if std::mem::replace(&mut self.tls, true) { Ok(()) } else { self.write(data) }
-    }
-
-    /// Keeps where the members are.
-    ///
-    /// # Errors
-    /// The file cannot be written, and is as it was.
-    pub(super) fn keep_ports(&mut self, data: &Directory, ports: Vec<u16>) -> io::Result<()> {
-        if self.ports == ports {
-            return Ok(());
-        }
-        self.ports = ports;
-        self.write(data)
-    }
-
-    fn write(&self, data: &Directory) -> io::Result<()> {
-        let Founding { nodes, token, tls, ports, is_complete } = self;
-        let object =
-            json!({ "nodes": nodes, "token": token, "tls": tls, "ports": ports, "complete": is_complete });
-        let writing = format!("{FILE}-writing");
-        let mut file = data.create(&writing)?;
-        file.write_at(0, format!("{object}\n").as_bytes())?;
+    fn write(&self) -> io::Result<()> {
+        let temporary = format!("{FILE}-writing");
+        let mut file = self.directory.create(&temporary)?;
+        file.write_at(0, json::line(&self.settings).as_bytes())?;
         file.sync()?;
-        data.rename(&writing, FILE)?;
-        data.sync_names()
-    }
-
-    /// As what a member with this directory begins: as a founder, or as one that joins those that are there.
-    pub(super) fn state_of(&self, directory: &Path) -> &'static str {
-        if self.is_complete && self.nodes > 1 && !is_member(directory) { "existing" } else { "new" }
+        self.directory.rename(&temporary, FILE)?;
+        self.directory.sync_names()
     }
 }
 
-/// The directories of the members that are kept here, if any are.
+/// Reads the file, if it exists.
+fn read(path: &Path) -> Result<Option<Settings>, Error> {
+    match fs::read(path) {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .map(Some)
+            .map_err(|source| Error::InvalidClusterFile { path: path.to_owned(), source }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::io(path)(error)),
+    }
+}
+
+/// The member directories that exist in the data directory of a `dkv up` cluster.
 pub(crate) fn kept_in(data: &Path) -> Vec<PathBuf> {
-    let places = (1..=NODES_MAX).map(|number| data.join(format!("n{number}")));
-    places.filter(|place| place.is_dir()).collect()
+    (1..=NODES_MAX).map(|number| data.join(format!("n{number}"))).filter(|path| path.is_dir()).collect()
 }
 
-/// Whether somebody has taken part with this directory, or could tell why not.
-fn is_member(directory: &Path) -> bool {
+/// Whether a member has used this directory. A corrupt directory counts, so that its member can report the corruption.
+fn holds_member(directory: &Path) -> bool {
     let Ok(disk) = Directory::look_at(directory) else { return false };
     match Record::read(&disk) {
         Ok(None) => false,
@@ -171,26 +153,38 @@ mod tests {
 
     #[test]
     fn a_cluster_keeps_its_size_and_its_token() {
-        let path = std::env::temp_dir().join(format!("dkv-founding-{}", std::process::id()));
-        let data = Directory::take(&path).expect("there is room");
-        let read = |wanted| Founding::read_or_begin(&data, &path, wanted);
-        let first = read(Some(1)).expect("it can be written");
-        assert_ne!(read(Some(1)).expect("it can be written").token, first.token, "nobody has taken part");
+        let path = std::env::temp_dir().join(format!("dkv-bootstrap-{}", std::process::id()));
+        let data = Directory::take(&path).expect("the directory is writable");
+        let open = |nodes| ClusterFile::open(&data, &path, nodes, &|_| ());
+        let settings = |nodes| open(nodes).expect("the file is valid").settings;
+        assert_ne!(settings(Some(1)).token, settings(Some(1)).token, "no member has run yet");
 
-        let mut begun = read(Some(1)).expect("it can be written");
+        let mut file = open(Some(1)).expect("the directory is writable");
         let (identity, member) = (Identity { cluster: 1, member: NodeId(1) }, path.join("n1"));
         let start = Start { directory: 1, generation: 1, token: 1 };
         let record = Record { identity, start, others: [].into() };
-        record.write(&Directory::take(&member).expect("there is room")).expect("there is room");
-        assert_eq!(read(None), Ok(begun.clone()));
-        let refused = read(Some(3)).expect_err("it has one member");
+        record.write(&Directory::take(&member).expect("it is writable")).expect("it is writable");
+        assert_eq!(settings(None), file.settings);
+        let refused = open(Some(3)).err().expect("the cluster has one member").to_string();
         assert!(refused.contains("holds a cluster of 1 member:"), "{refused}");
-        begun.is_complete(&data).expect("it can be written");
-        assert_eq!(read(Some(1)), Ok(begun));
-        fs::write(path.join(FILE), "{}").expect("there is room");
-        assert!(read(None).is_err(), "nobody knows which cluster it is");
-        fs::remove_file(path.join(FILE)).expect("it is there");
-        assert_eq!(read(None).map(|found| (found.nodes, found.token)), Ok((1, DEFAULT_TOKEN.to_owned())));
-        fs::remove_dir_all(&path).expect("it is there");
+        file.update(|settings| settings.complete = true).expect("the directory is writable");
+        assert_eq!(settings(Some(1)), file.settings);
+        for invalid in ["{}", r#"{"complete":true,"nodes":0,"tls":false,"token":"t"}"#] {
+            fs::write(path.join(FILE), invalid).expect("the directory is writable");
+            assert!(matches!(open(None), Err(Error::InvalidClusterFile { .. })), "{invalid}");
+        }
+        fs::remove_file(path.join(FILE)).expect("the file exists");
+        assert_eq!((settings(None).nodes, settings(None).token), (1, DEFAULT_TOKEN.to_owned()));
+        fs::remove_dir_all(&path).expect("the directory exists");
+    }
+
+    #[test]
+    fn the_file_has_the_keys_of_release_0_1_0() {
+        let text = r#"{"complete":true,"nodes":3,"ports":[2379,2389,2399],"tls":false,"token":"00ff"}"#;
+        let settings: Settings = serde_json::from_str(text).expect("the file is valid");
+        assert_eq!(json::line(&settings).trim_end(), text);
+        let older: Settings = serde_json::from_str(&text.replace(r#""ports":[2379,2389,2399],"#, ""))
+            .expect("ports are optional");
+        assert!(older.ports.is_empty());
     }
 }

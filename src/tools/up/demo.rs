@@ -1,19 +1,18 @@
-//! `dkv up --demo`: the status page with buttons that break the cluster.
+//! The page of `dkv up --demo`: the status page with buttons that inject faults.
 //!
-//! The processes are killed with SIGKILL and started again; between them are [links] that are cut and slowed down. The page
-//! says what it wants to be broken, and that is made so:
+//! The page sends the faults that it wants. The supervisor kills and restarts processes, and a [`Proxy`] cuts and slows
+//! links.
 //!
 //! ```text
 //! PUT /faults   {"apart": ["n1"], "down": [], "slow": ["n3"]}     apart: on the other side of a partition
-//! POST /write/n2                                                  has n2 write; answers with what it said
+//! POST /write/n2                                                  sends a put to n2 and returns its result
 //! ```
 //!
-//! Whoever may do this knows a secret that stands in the page's address, behind `#`, where browsers send it to nobody. Only
-//! this machine is listened to, and no page of another server: not even one whose name has been made to lead here.
+//! Both requests need a secret from the fragment of the page's URL, which browsers do not send to servers. The page listens
+//! on loopback only. It checks `Host` and `Origin`, so another site cannot reach it, even by DNS rebinding.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,104 +24,105 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::body::Body;
 
-use super::{Life, Place};
+use super::Error;
 use crate::api::messages::{PutRequest, PutResponse};
 use crate::api::page::events::{self, Viewers};
 use crate::api::page::{PAGE, file, files};
 use crate::client::{Endpoints, ask};
 use crate::node::disk::Directory;
 use crate::node::member::Record;
-use crate::tools::proxy::{Links, Weather};
+use crate::tools::proxy::{LinkFaults, Proxy};
+use crate::tools::supervisor::ports::MemberPorts;
+use crate::tools::supervisor::restart::Desired;
 
-/// More than any list of faults.
+/// The limit on the body of `PUT /faults`.
 const FAULTS_BYTES_MAX: usize = 4096;
 
-/// What the links of a slow member add at most, each way.
-const SLOWNESS: Duration = Duration::from_millis(250);
+/// The longest delay of a slow member's packets, in each direction.
+const SLOW_LINK_DELAY: Duration = Duration::from_millis(250);
 
-/// What the page writes to.
+/// The key that the page writes.
 const KEY: &str = "demo";
 
-/// What the status page has here in addition.
-const ADDITION: &str = r#"<link rel="stylesheet" href="/demo.css">
+/// The tags that the demo adds to the status page.
+const DEMO_TAGS: &str = r#"<link rel="stylesheet" href="/demo.css">
 <script type="module" src="/demo.js"></script>
 "#;
 
-/// What is broken on purpose: members, by their place among all.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The injected faults, as sets of member names.
+#[derive(Default, Serialize, Deserialize)]
 struct Faults {
     /// On the other side of a partition.
-    apart: BTreeSet<usize>,
+    apart: BTreeSet<String>,
     /// Killed.
-    down: BTreeSet<usize>,
+    down: BTreeSet<String>,
     /// With slow links.
-    slow: BTreeSet<usize>,
+    slow: BTreeSet<String>,
 }
 
-/// The cluster on its stage.
+/// The server of the page.
 pub(super) struct Demo {
     names: Vec<String>,
-    /// Where clients find the members.
+    /// The members' client addresses.
     endpoints: Vec<String>,
-    links: Arc<Links>,
-    lives: Vec<watch::Sender<Life>>,
+    proxy: Arc<Proxy>,
+    desired: Vec<watch::Sender<Desired>>,
     faults: watch::Sender<Faults>,
     writes: AtomicU64,
     viewers: Viewers,
-    /// Where the page is served.
+    /// The port of the page.
     port: u16,
     secret: String,
 }
 
-fn text(status: StatusCode, said: impl Into<String>) -> Response<Body> {
-    let mut response = file("text/plain; charset=utf-8", said);
+fn text(status: StatusCode, body: impl Into<String>) -> Response<Body> {
+    let mut response = file("text/plain; charset=utf-8", body);
     *response.status_mut() = status;
     response
 }
 
-async fn listen(port: u16) -> Result<TcpListener, String> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
-    listener.map_err(|error| format!("cannot listen on 127.0.0.1:{port}: {error}"))
+/// Listens on `address` and returns the bound port.
+async fn listen(address: String) -> Result<(TcpListener, u16), Error> {
+    let bound =
+        TcpListener::bind(&address).await.and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
+    bound.map(|(port, listener)| (listener, port)).map_err(|source| Error::Listen { address, source })
 }
 
-/// The id of the member whose directory this is. Founders have those from 1 on, also before they have started.
+/// The id of the member that uses this directory, if it has started.
 fn id(directory: &Path) -> Option<u64> {
     let record = Record::read(&Directory::look_at(directory).ok()?).ok()?;
     record.map(|record| record.identity.member.0)
 }
 
 impl Demo {
-    /// Serves the page for these members, whose directories are in `data`, at this port, or at any if it is 0, and returns its address.
-    ///
-    /// # Errors
-    /// A port is in use, or there is no randomness.
-    pub(super) async fn begin(
-        places: &[Place],
+    /// Starts the proxy and the page, and returns the page's URL. Port 0 means any free port.
+    pub(super) async fn start(
+        members: &[MemberPorts],
         data: &Path,
         port: u16,
-        lives: Vec<watch::Sender<Life>>,
-    ) -> Result<String, String> {
-        let word = || getrandom::u64().map_err(|error| error.to_string());
-        let links = Links::new(places.len(), word()?, true);
-        for (at, place) in places.iter().enumerate() {
-            links.know(id(&data.join(&place.name)).unwrap_or(at as u64 + 1), at);
-            let (before, behind) = (place.peers, format!("127.0.0.1:{}", place.behind_links()));
-            tokio::spawn(Arc::clone(&links).serve(listen(before).await?, at, behind));
+        desired: Vec<watch::Sender<Desired>>,
+    ) -> Result<String, Error> {
+        let random = || getrandom::u64().map_err(Error::Random);
+        let proxy = Proxy::new(members.len(), random()?, true);
+        for (slot, member) in members.iter().enumerate() {
+            // The initial members get the ids from 1 on.
+            proxy.assign(id(&data.join(&member.name)).unwrap_or(slot as u64 + 1), slot);
+            let (listener, _) = listen(member.peer_address()).await?;
+            tokio::spawn(Arc::clone(&proxy).serve(listener, slot, member.proxied_address()));
         }
-        let listener = listen(port).await?;
-        let port = listener.local_addr().map_err(|error| error.to_string())?.port();
-        let secret = format!("{:016x}{:016x}", word()?, word()?);
+        let (listener, port) = listen(format!("127.0.0.1:{port}")).await?;
+        let secret = format!("{:016x}{:016x}", random()?, random()?);
         let address = format!("http://127.0.0.1:{port}/#{secret}");
         let demo = Arc::new(Demo {
-            names: places.iter().map(|place| place.name.clone()).collect(),
-            endpoints: places.iter().map(|place| format!("127.0.0.1:{}", place.clients)).collect(),
-            links,
-            lives,
+            names: members.iter().map(|member| member.name.clone()).collect(),
+            endpoints: members.iter().map(MemberPorts::client_address).collect(),
+            proxy,
+            desired,
             faults: watch::Sender::default(),
             writes: AtomicU64::new(0),
             viewers: Viewers::default(),
@@ -153,32 +153,33 @@ impl Demo {
     async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path().to_owned();
         if !self.is_local(request.headers()) {
-            return text(StatusCode::FORBIDDEN, "this is for this machine alone\n");
+            return text(
+                StatusCode::FORBIDDEN,
+                "this page accepts only local requests from its own origin\n",
+            );
         }
         match (request.method(), path.as_str()) {
             (&Method::GET, "/") => {
-                file("text/html; charset=utf-8", PAGE.replace("</head>", &format!("{ADDITION}</head>")))
+                file("text/html; charset=utf-8", PAGE.replace("</head>", &format!("{DEMO_TAGS}</head>")))
             }
             (&Method::GET, "/demo.css") => file("text/css; charset=utf-8", include_str!("demo.css")),
             (&Method::GET, "/demo.js") => file("text/javascript; charset=utf-8", include_str!("demo.js")),
             (&Method::GET, "/events") => self.viewers.tell(self.places()),
-            (&Method::GET, "/faults") => file("application/json", self.faults().to_string()),
-            (&Method::GET, path) => {
-                files(path).unwrap_or_else(|| text(StatusCode::NOT_FOUND, "there is nothing here\n"))
-            }
+            (&Method::GET, "/faults") => self.faults(),
+            (&Method::GET, path) => files(path).unwrap_or_else(|| text(StatusCode::NOT_FOUND, "not found\n")),
             _ if !self.is_allowed(request.headers()) => {
                 text(StatusCode::FORBIDDEN, "open the page with the address that `dkv up` printed\n")
             }
-            (&Method::PUT, "/faults") => self.break_as(request.into_body()).await,
+            (&Method::PUT, "/faults") => self.set_faults(request.into_body()).await,
             (&Method::POST, path) => match path.strip_prefix("/write/").and_then(|name| self.member(name)) {
                 Some(member) => self.write(member).await,
                 None => text(StatusCode::NOT_FOUND, "there is no such member\n"),
             },
-            _ => text(StatusCode::METHOD_NOT_ALLOWED, "this cannot be done\n"),
+            _ => text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed\n"),
         }
     }
 
-    /// Whether a request is meant for this machine, and comes from no page of another server.
+    /// Whether a request is addressed to this server and comes from no other origin.
     fn is_local(&self, headers: &HeaderMap) -> bool {
         let hosts = ["127.0.0.1", "localhost"].map(|name| format!("{name}:{}", self.port));
         let is_here = |host: &str| hosts.iter().any(|known| known == host);
@@ -187,7 +188,7 @@ impl Demo {
             && field(header::ORIGIN).is_none_or(|origin| origin.strip_prefix("http://").is_some_and(is_here))
     }
 
-    /// Whether whoever asks knows the secret.
+    /// Whether a request carries the secret.
     fn is_allowed(&self, headers: &HeaderMap) -> bool {
         let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         given.and_then(|given| given.strip_prefix("Bearer ")) == Some(&self.secret)
@@ -208,46 +209,48 @@ impl Demo {
         self.names.iter().position(|known| known == name)
     }
 
-    fn faults(&self) -> Value {
-        let faults = self.faults.borrow();
-        let names = |members: &BTreeSet<usize>| -> Vec<&String> {
-            members.iter().map(|member| &self.names[*member]).collect()
-        };
-        json!({ "apart": names(&faults.apart), "down": names(&faults.down), "slow": names(&faults.slow) })
+    fn faults(&self) -> Response<Body> {
+        file(
+            "application/json",
+            serde_json::to_string(&*self.faults.borrow()).expect("faults are plain data"),
+        )
     }
 
-    /// The faults that a page wants; nothing if it makes no sense.
-    fn wanted(&self, bytes: &[u8]) -> Option<Faults> {
-        let wanted: Value = serde_json::from_slice(bytes).ok()?;
-        let members = |kind: &str| -> Option<BTreeSet<usize>> {
-            wanted.get(kind)?.as_array()?.iter().map(|name| self.member(name.as_str()?)).collect()
-        };
-        Some(Faults { apart: members("apart")?, down: members("down")?, slow: members("slow")? })
+    /// Parses the body of `PUT /faults`. Returns `None` if it is malformed or names an unknown member.
+    fn parse_faults(&self, body: &[u8]) -> Option<Faults> {
+        let faults: Faults = serde_json::from_slice(body).ok()?;
+        let mut names = faults.apart.iter().chain(&faults.down).chain(&faults.slow);
+        names.all(|name| self.names.contains(name)).then_some(faults)
     }
 
-    /// Breaks what should be broken, and mends the rest.
-    async fn break_as(&self, body: Incoming) -> Response<Body> {
+    /// Applies the requested faults and removes all others.
+    async fn set_faults(&self, body: Incoming) -> Response<Body> {
         let body = Limited::new(body, FAULTS_BYTES_MAX).collect().await;
-        let Some(faults) = body.ok().and_then(|body| self.wanted(&body.to_bytes())) else {
-            return text(StatusCode::BAD_REQUEST, "these are no lists of members\n");
+        let Some(faults) = body.ok().and_then(|body| self.parse_faults(&body.to_bytes())) else {
+            return text(
+                StatusCode::BAD_REQUEST,
+                "the body must be a JSON object whose keys apart, down and slow list member names\n",
+            );
         };
-        self.links.set(|from, to| {
-            let is_slow = faults.slow.contains(&from) || faults.slow.contains(&to);
-            Some(Weather {
-                is_cut: faults.apart.contains(&from) != faults.apart.contains(&to),
-                delay_max: if is_slow { SLOWNESS } else { Duration::ZERO },
-                ..Weather::default()
+        self.proxy.set(|from, to| {
+            let (from, to) = (&self.names[from], &self.names[to]);
+            let is_slow = faults.slow.contains(from) || faults.slow.contains(to);
+            Some(LinkFaults {
+                is_cut: faults.apart.contains(from) != faults.apart.contains(to),
+                delay_max: if is_slow { SLOW_LINK_DELAY } else { Duration::ZERO },
+                ..LinkFaults::default()
             })
         });
-        for (member, life) in self.lives.iter().enumerate() {
-            let wanted = if faults.down.contains(&member) { Life::Killed } else { Life::Running };
-            life.send_if_modified(|now| *now != Life::Over && std::mem::replace(now, wanted) != wanted);
+        for (name, desired) in self.names.iter().zip(&self.desired) {
+            let wanted = if faults.down.contains(name) { Desired::Killed } else { Desired::Running };
+            desired
+                .send_if_modified(|now| *now != Desired::Stopped && std::mem::replace(now, wanted) != wanted);
         }
         self.faults.send_replace(faults);
-        file("application/json", self.faults().to_string())
+        self.faults()
     }
 
-    /// Has a member write a number, as any client could.
+    /// Sends a put to a member, as a client would.
     async fn write(&self, member: usize) -> Response<Body> {
         let value = self.writes.fetch_add(1, Ordering::Relaxed).to_string().into_bytes();
         let request = PutRequest { key: KEY.into(), value, ..PutRequest::default() };

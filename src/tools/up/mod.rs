@@ -1,432 +1,359 @@
-//! `dkv up`: a whole cluster on this machine, each member a process of its own.
+//! Runs a whole cluster on this machine for `dkv up`, with one process for each member.
 //!
-//! A member that stops is started again, unless it no longer gets as far as serving clients. All stop when this process does,
-//! however it ends: their standard input ends with it. With `--demo` they can be killed, cut off and slowed down from a page
-//! ([`demo`]). What makes the members one cluster is kept beside them ([`Founding`]).
+//! The [supervisor](super::supervisor) restarts a member that exits, and all members stop with this process.
+//! [`bootstrap`] keeps the cluster's size, token and ports between runs. [`demo`] serves a page that injects faults.
 
 mod bootstrap;
 mod demo;
 
-use std::fs;
-use std::io::{self, Write};
-use std::net::{Ipv4Addr, TcpListener};
-use std::ops::RangeInclusive;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::{env, fs, io, thread};
 
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::{ChildStdout, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
-pub(super) use self::bootstrap::kept_in;
-use self::bootstrap::{Founding, NODES_MAX};
+use self::bootstrap::ClusterFile;
+pub(crate) use self::bootstrap::{DEFAULT_TOKEN, NODES_MAX, kept_in};
 use self::demo::Demo;
-use super::certificates as cert;
+use super::certificates;
+use super::supervisor::ports::{self, MemberPorts};
+pub(crate) use super::supervisor::restart::Change;
+use super::supervisor::restart::{Desired, keep_running};
+use super::supervisor::{self, MemberFlags, Process};
 use crate::node::disk::Directory;
 use crate::node::quota;
 
-/// The token of clusters that nobody gave another one.
-pub(crate) const DEFAULT_TOKEN: &str = "dkv";
+/// etcd's default client port.
+const DEFAULT_PORT: u16 = 2379;
 
-/// What a member says, after its name, as soon as it does.
-pub(crate) const SERVES: &str = "serves clients on";
+/// How long the members of the previous run may take to release their ports, and how often that is polled.
+const PORTS_TIMEOUT: Duration = Duration::from_secs(2);
+const PORTS_POLL: Duration = Duration::from_millis(20);
 
-/// Where clients of etcd look first.
-const PORT: u16 = 2379;
+/// If no further member starts within this time, the members that serve are announced without it.
+const ANNOUNCE_DELAY: Duration = Duration::from_secs(5);
 
-/// How long members that had the ports may take to give them back, and how often that is looked at.
-const PORTS_PATIENCE: Duration = Duration::from_secs(2);
-const PORTS_PAUSE: Duration = Duration::from_millis(20);
-
-/// How far the ports of two members are apart.
-const PORTS_APART: u16 = 10;
-
-/// Before a member that stopped is started again.
-const PAUSE: Duration = Duration::from_secs(1);
-
-/// If no further member serves for so long, clients are told of those that do.
-const WELCOME: Duration = Duration::from_secs(5);
-
-/// A member that ends so often in a row before it serves anybody is given up.
-const STARTS_MAX: u32 = 3;
-
-#[derive(clap::Args, Debug)]
-pub(crate) struct Arguments {
-    /// How many members a new cluster has [default: 3]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
-    nodes: Option<u16>,
-    /// Where they keep everything, a directory for each [default: dkv below the user's data directory]
-    #[arg(long, value_name = "DIRECTORY")]
-    data: Option<PathBuf>,
-    /// The first member's port for clients; others are taken if it is in use [default: 2379, and then the same ones again]
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=60_000))]
-    ports: Option<u16>,
-    /// Members and clients speak TLS from now on, with certificates below the data
-    #[arg(long)]
-    tls: bool,
-    /// Members record in this directory what happens to their consensus, for `dkv replay`
-    #[arg(long, value_name = "DIRECTORY")]
-    record: Option<PathBuf>,
-    /// Serve a page that breaks the cluster and shows how it copes
-    #[arg(long, conflicts_with = "tls")]
-    demo: bool,
-    /// The port of that page [default: any that is free]
-    #[arg(long, value_name = "PORT", requires = "demo", value_parser = clap::value_parser!(u16).range(1024..))]
-    demo_port: Option<u16>,
-}
-
-/// A member's name and its two ports.
-pub(super) struct Place {
-    pub(super) name: String,
-    pub(super) clients: u16,
-    pub(super) peers: u16,
-}
-
-impl Place {
-    /// Where clients find the member.
-    fn endpoint(&self) -> String {
-        format!("127.0.0.1:{}", self.clients)
-    }
-
-    /// All ports that the member may need.
-    fn ports(&self) -> RangeInclusive<u16> {
-        self.clients..=self.behind_links()
-    }
-
-    /// Where the member listens for others if there are links at the port where they look for it.
-    fn behind_links(&self) -> u16 {
-        self.peers + 1
-    }
-}
-
-/// What a member's process is to be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
-    /// Running; it is started again if it ends.
-    Running,
-    /// Killed, until further notice.
-    Killed,
-    /// Stopped for good.
-    Over,
-}
-
-/// The settings of `dkv serve` for how much memory keys may take, and for how much it tells, as the environment has them.
+/// The environment variables of two `dkv serve` settings. The user's own values take precedence.
 const QUOTA: &str = "DKV_QUOTA_BACKEND_BYTES";
 const LOG_LEVEL: &str = "DKV_LOG_LEVEL";
 
-/// What all members have in common.
-struct Common<'a> {
-    taken: &'a Directory,
+/// The settings of a run.
+pub(crate) struct Options {
+    /// The size of a new cluster. An existing cluster must have this size.
+    pub(crate) nodes: Option<u16>,
+    pub(crate) data: Option<PathBuf>,
+    /// The first member's client port.
+    pub(crate) first_port: Option<u16>,
+    pub(crate) tls: bool,
+    /// The directory for the members' recordings.
+    pub(crate) record: Option<PathBuf>,
+    /// The port of the demo page, if there is one. 0 means any free port.
+    pub(crate) demo_port: Option<u16>,
+}
+
+/// Why the cluster cannot start or continue.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    NoHome(#[from] NoHome),
+    #[error("{}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error("{} does not describe a cluster: {source}", path.display())]
+    InvalidClusterFile { path: PathBuf, source: serde_json::Error },
+    #[error(
+        "{} holds a cluster of {nodes} member{}: omit --nodes to restart it, or use another --data for a new cluster. \
+         `dkv member add` prints how to run one more member",
+        path.display(),
+        if *nodes == 1 { "" } else { "s" }
+    )]
+    WrongSize { path: PathBuf, nodes: u16 },
+    #[error("the cluster in {} uses TLS, which --demo does not support: use another --data", path.display())]
+    DemoWithTls { path: PathBuf },
+    #[error("member {name} needs port {port}: use another --demo-port")]
+    DemoPortTaken { name: String, port: u16 },
+    #[error("cannot listen on {address}: {source}")]
+    Listen { address: String, source: io::Error },
+    #[error("cannot get random numbers from the operating system: {0}")]
+    Random(getrandom::Error),
+    #[error("cannot start the async runtime: {0}")]
+    Runtime(#[source] io::Error),
+    #[error(transparent)]
+    Certificates(#[from] certificates::Error),
+    #[error(transparent)]
+    Supervisor(#[from] supervisor::Error),
+    #[error("no member is left running")]
+    NoMemberLeft,
+}
+
+impl Error {
+    fn io(path: &Path) -> impl FnOnce(io::Error) -> Error + '_ {
+        |source| Error::Io { path: path.to_owned(), source }
+    }
+}
+
+/// There is no default data directory.
+#[derive(Debug, thiserror::Error)]
+#[error("there is no home directory: choose a data directory with --data")]
+pub(crate) struct NoHome;
+
+/// What the user should be told while the cluster runs.
+pub(crate) enum Notice<'a> {
+    /// The directory held a cluster, but all its members' data is gone. A new cluster replaces it.
+    ClusterReplaced { data: &'a Path },
+    /// The member's usual client port, or one of the two after it, is in use. It uses `port` for this run.
+    PortChanged { name: &'a str, usual: u16, port: u16 },
+    /// Something happened to a member's process.
+    Member { name: &'a str, change: Change },
+    /// Members serve clients. Sent again if a late member joins them.
+    Ready(Ready<'a>),
+    /// All members have run, but `cluster.json` could not be updated to say so.
+    NotSaved(Error),
+}
+
+/// How clients reach the cluster.
+pub(crate) struct Ready<'a> {
+    pub(crate) data: &'a Path,
+    /// The size of the cluster.
+    pub(crate) nodes: usize,
+    /// The client addresses of the members that serve.
+    pub(crate) endpoints: Vec<String>,
+    /// The URL of the status page or of the demo page.
+    pub(crate) page: String,
+    /// The directory of the certificates, if the cluster uses TLS.
+    pub(crate) certificates: Option<&'a Path>,
+}
+
+/// Returns `given`, or else `dkv` in the user's XDG data directory.
+pub(super) fn data_directory(given: Option<&Path>) -> Result<PathBuf, NoHome> {
+    let xdg = env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let default = || Some(xdg.or_else(|| Some(env::home_dir()?.join(".local/share")))?.join("dkv"));
+    given.map(Path::to_owned).or_else(default).ok_or(NoHome)
+}
+
+/// Runs the cluster until SIGINT or SIGTERM.
+pub(crate) fn run(options: &Options, notify: &dyn Fn(Notice<'_>)) -> Result<(), Error> {
+    let data = data_directory(options.data.as_deref())?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::Runtime)?;
+    // The lock on the directory keeps a second `dkv up` from supervising the same members.
+    let directory = Directory::take(&data).map_err(Error::io(&data))?;
+    let file = ClusterFile::open(&directory, &data, options.nodes, notify)?;
+    runtime.block_on(Cluster::prepare(options, &data, file, notify)?.supervise(notify))
+}
+
+/// A cluster whose ports and certificates are ready.
+struct Cluster<'a> {
+    options: &'a Options,
     data: &'a Path,
-    founding: Founding,
+    file: ClusterFile<'a>,
+    members: Vec<MemberPorts>,
     certificates: Option<PathBuf>,
-    recordings: Option<&'a Path>,
-    /// How much memory the keys of each may take, unless the environment says it.
-    quota_bytes: u64,
-    /// The port of the page that can break the links between them, if there is to be one: 0 is any.
-    demo: Option<u16>,
 }
 
-/// Where programs keep data of this user.
-pub(super) fn default_data() -> Option<PathBuf> {
-    let given = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    given.or_else(|| Some(std::env::home_dir()?.join(".local/share"))).map(|data| data.join("dkv"))
-}
-
-/// Whether a member whose port for clients this is can have the ports that it needs.
-fn is_free(port: u16) -> bool {
-    (port..port + 3).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
-}
-
-/// Ports for so many members: those that they had, as far as these are free, and else the first free ones from `base` on.
-///
-/// # Errors
-/// There are none.
-pub(super) fn places(nodes: u16, had: &[u16], base: u16) -> Result<Vec<Place>, String> {
-    let is_nobodys = |port: &u16| had.iter().all(|had| had.abs_diff(*port) > 2) && is_free(*port);
-    let mut others = (base..u16::MAX - 2).step_by(usize::from(PORTS_APART)).filter(is_nobodys);
-    let place = |number: u16| {
-        let same = had.get(usize::from(number) - 1).copied().filter(|port| is_free(*port));
-        let port = same.or_else(|| others.next()).ok_or_else(|| format!("no free ports from {base} on"))?;
-        Ok(Place { name: format!("n{number}"), clients: port, peers: port + 1 })
-    };
-    (1..=nodes).map(place).collect()
-}
-
-/// The members' ports: the same ones each time, so that clients find them, unless somebody wants others. Whose port is taken has
-/// another one until the next start.
-fn settle(founding: &mut Founding, data: &Directory, wanted: Option<u16>) -> Result<Vec<Place>, String> {
-    let are_wanted = wanted.is_none_or(|port| founding.ports.first() == Some(&port));
-    let had = if are_wanted { founding.ports.clone() } else { Vec::new() };
-    // Members that have just been killed may still be at it.
-    let end = Instant::now() + PORTS_PATIENCE;
-    while !had.iter().all(|port| is_free(*port)) && Instant::now() < end {
-        thread::sleep(PORTS_PAUSE);
+impl<'a> Cluster<'a> {
+    fn prepare(
+        options: &'a Options,
+        data: &'a Path,
+        mut file: ClusterFile<'a>,
+        notify: &dyn Fn(Notice<'_>),
+    ) -> Result<Cluster<'a>, Error> {
+        if options.tls {
+            file.update(|settings| settings.tls = true)?;
+        }
+        if file.settings().tls && options.demo_port.is_some() {
+            return Err(Error::DemoWithTls { path: data.to_owned() });
+        }
+        let members = assign_ports(&mut file, options.first_port, notify)?;
+        if let Some(port) = options.demo_port
+            && let Some(member) = members.iter().find(|member| ports::range(member.client).contains(&port))
+        {
+            return Err(Error::DemoPortTaken { name: member.name.clone(), port });
+        }
+        let certificates = file.settings().tls.then(|| issue_certificates(&members, data)).transpose()?;
+        if let Some(directory) = &options.record {
+            fs::create_dir_all(directory).map_err(Error::io(directory))?;
+        }
+        Ok(Cluster { options, data, file, members, certificates })
     }
-    let places = places(founding.nodes, &had, wanted.unwrap_or(PORT))?;
-    for (Place { name, clients, .. }, had) in
-        places.iter().zip(&had).filter(|(place, had)| place.clients != **had)
-    {
-        eprintln!(
-            "dkv: {name} is at port {clients} this time, since somebody else uses one of {had} to {}",
-            had + 2
-        );
+
+    fn process(&self, program: &Path, member: &MemberPorts) -> Process {
+        let peers = self.members.iter().map(|peer| format!("{}={}", peer.name, peer.peer_address()));
+        let flags = MemberFlags {
+            name: &member.name,
+            client_url: &member.client_address(),
+            initial_cluster: &peers.collect::<Vec<_>>().join(","),
+            data_dir: &self.data.join(&member.name),
+        };
+        let mut process = Process::dkv(program, &flags);
+        let (command, settings) = (process.command(), self.file.settings());
+        command.args(["--initial-cluster-token", &settings.token]);
+        command.args(["--initial-cluster-state", settings.initial_cluster_state(flags.data_dir)]);
+        if let Some(directory) = &self.certificates {
+            command.args(certificates::settings(directory, &member.name));
+        }
+        if let Some(directory) = &self.options.record {
+            command.arg("--record").arg(directory);
+        }
+        if self.options.demo_port.is_some() {
+            command.args(["--listen-peer-urls", &member.proxied_address()]);
+        }
+        // The members share this machine's memory and this terminal.
+        let quota_bytes = quota::default_bytes() / self.members.len() as u64;
+        for (variable, value) in [(QUOTA, quota_bytes.to_string()), (LOG_LEVEL, "warn".to_owned())] {
+            if env::var_os(variable).is_none() {
+                command.env(variable, value);
+            }
+        }
+        process
     }
-    if had.is_empty() {
-        let ports = places.iter().map(|place| place.clients).collect();
-        let kept = founding.keep_ports(data, ports);
-        kept.map_err(|error| format!("the ports cannot be written down: {error}"))?;
+
+    async fn supervise(mut self, notify: &dyn Fn(Notice<'_>)) -> Result<(), Error> {
+        let program = supervisor::current_exe()?;
+        let mut terminate = signal(SignalKind::terminate()).map_err(Error::Runtime)?;
+        let desired: Vec<_> = self.members.iter().map(|_| watch::Sender::new(Desired::Running)).collect();
+        let page = match self.options.demo_port {
+            Some(port) => Some(Demo::start(&self.members, self.data, port, desired.clone()).await?),
+            None => None,
+        };
+        let ((sender, changes), mut tasks) = (mpsc::unbounded_channel(), JoinSet::new());
+        for (member, desired) in self.members.iter().zip(&desired) {
+            tasks.spawn(keep_running(self.process(&program, member), desired.subscribe(), sender.clone()));
+        }
+        drop(sender);
+        tokio::select! {
+            // Ctrl-C reaches the members too, and their exits need no report.
+            biased;
+            _ = tokio::signal::ctrl_c() => {}
+            _ = terminate.recv() => {}
+            () = self.report(changes, page, notify) => return Err(Error::NoMemberLeft),
+        }
+        for desired in &desired {
+            desired.send_replace(Desired::Stopped);
+        }
+        tasks.join_all().await;
+        Ok(())
     }
-    Ok(places)
+
+    /// Passes on the members' changes until no member is left. Announces the cluster when every member serves or is
+    /// given up, or when the rest take longer than [`ANNOUNCE_DELAY`].
+    async fn report(
+        &mut self,
+        mut changes: mpsc::UnboundedReceiver<(String, Change)>,
+        demo_page: Option<String>,
+        notify: &dyn Fn(Notice<'_>),
+    ) {
+        let mut starting: BTreeSet<_> = self.members.iter().map(|member| member.name.clone()).collect();
+        let (mut serving, mut announced) = (BTreeSet::new(), 0);
+        let mut deadline = Instant::now() + ANNOUNCE_DELAY;
+        loop {
+            let is_due = match timeout_at(deadline, changes.recv()).await {
+                Ok(None) => return,
+                Ok(Some((name, change))) => {
+                    let is_first = !matches!(change, Change::Restarting(_)) && starting.remove(&name);
+                    if matches!(change, Change::Serving { .. }) {
+                        serving.insert(name.clone());
+                    }
+                    notify(Notice::Member { name: &name, change });
+                    if !is_first {
+                        continue;
+                    }
+                    starting.is_empty()
+                }
+                Err(_) => true,
+            };
+            deadline = Instant::now() + ANNOUNCE_DELAY;
+            if is_due && serving.len() > announced {
+                announced = serving.len();
+                self.announce(&serving, demo_page.clone(), notify);
+            }
+        }
+    }
+
+    fn announce(
+        &mut self,
+        serving: &BTreeSet<String>,
+        demo_page: Option<String>,
+        notify: &dyn Fn(Notice<'_>),
+    ) {
+        let nodes = self.members.len();
+        if serving.len() == nodes
+            && let Err(error) = self.file.update(|settings| settings.complete = true)
+        {
+            notify(Notice::NotSaved(error));
+        }
+        let members = self.members.iter().filter(|member| serving.contains(&member.name));
+        let mut endpoints: Vec<_> = members.map(MemberPorts::client_address).collect();
+        endpoints.sort();
+        let certificates = self.certificates.as_deref();
+        let scheme = if certificates.is_some() { "https" } else { "http" };
+        let page = demo_page.unwrap_or_else(|| format!("{scheme}://{}/", endpoints[0]));
+        notify(Notice::Ready(Ready { data: self.data, nodes, endpoints, page, certificates }));
+    }
 }
 
-/// Runs the cluster until it is interrupted.
-pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
-    let data = arguments.data.clone().or_else(default_data);
-    let data = data.ok_or("there is no home directory; say where with --data")?;
-    // Held as long as this process runs: two that keep the same members running would only be in each other's way.
-    let taken = Directory::take(&data).map_err(|error| format!("{}: {error}", data.display()));
-    taken.and_then(|taken| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| error.to_string())?;
-        let (places, common) = prepare(arguments, &taken, &data)?;
-        runtime.block_on(supervise(&places, common))
-    })
+/// Gives the members the ports of the previous run, unless the user asks for others. If a member's port is in use, the
+/// member gets a free one for this run.
+fn assign_ports(
+    file: &mut ClusterFile<'_>,
+    first_port: Option<u16>,
+    notify: &dyn Fn(Notice<'_>),
+) -> Result<Vec<MemberPorts>, Error> {
+    let saved = &file.settings().ports;
+    let is_unchanged = first_port.is_none_or(|port| saved.first() == Some(&port));
+    let previous = if is_unchanged { saved.clone() } else { Vec::new() };
+    // Members that were just killed may still hold their ports.
+    let deadline = Instant::now() + PORTS_TIMEOUT;
+    while !previous.iter().all(|port| ports::are_free(*port)) && Instant::now() < deadline {
+        thread::sleep(PORTS_POLL);
+    }
+    let members = ports::assign(file.settings().nodes, &previous, first_port.unwrap_or(DEFAULT_PORT))?;
+    for (member, usual) in members.iter().zip(&previous).filter(|(member, usual)| member.client != **usual) {
+        notify(Notice::PortChanged { name: &member.name, usual: *usual, port: member.client });
+    }
+    if previous.is_empty() {
+        file.update(|settings| settings.ports = members.iter().map(|member| member.client).collect())?;
+    }
+    Ok(members)
 }
 
-fn print(text: &str) -> io::Result<()> {
-    io::stdout().write_all(text.as_bytes())
-}
-
-fn prepare<'a>(
-    arguments: &'a Arguments,
-    taken: &'a Directory,
-    data: &'a Path,
-) -> Result<(Vec<Place>, Common<'a>), String> {
-    let mut founding = Founding::read_or_begin(taken, data, arguments.nodes)?;
-    if arguments.tls {
-        founding.speak_tls(taken).map_err(|error| format!("{}: {error}", data.display()))?;
-    }
-    if founding.tls && arguments.demo {
-        return Err("its members speak TLS, and the page of --demo does not: name another --data".to_owned());
-    }
-    let places = settle(&mut founding, taken, arguments.ports)?;
-    let demo = arguments.demo.then(|| arguments.demo_port.unwrap_or_default());
-    if let Some(place) = places.iter().find(|place| demo.is_some_and(|port| place.ports().contains(&port))) {
-        return Err(format!("--demo-port is one of those that {} needs: name another one", place.name));
-    }
-    let certificates = founding.tls.then(|| certificates(&places, data)).transpose()?;
-    let recordings = arguments.record.as_deref();
-    if let Some(directory) = recordings {
-        fs::create_dir_all(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-    }
-    // They share this machine's memory.
-    let quota_bytes = quota::default_bytes() / places.len() as u64;
-    Ok((places, Common { taken, data, founding, certificates, recordings, quota_bytes, demo }))
-}
-
-/// Makes the certificates that are not there yet. Returns where they are.
-fn certificates(places: &[Place], data: &Path) -> Result<PathBuf, String> {
+/// Issues the certificates that do not exist yet, and returns their directory.
+fn issue_certificates(members: &[MemberPorts], data: &Path) -> Result<PathBuf, Error> {
     let directory = data.join("certs");
     let hosts = ["127.0.0.1", "localhost"].map(str::to_owned);
-    let missing = places.iter().filter(|place| !cert::exists(&directory, &place.name));
-    let missing: Vec<_> = missing.map(|place| (place.name.clone(), hosts.to_vec())).collect();
-    cert::make(&directory, &missing, cert::DAYS)?;
+    let missing = members.iter().filter(|member| !certificates::exists(&directory, &member.name));
+    let missing: Vec<_> = missing.map(|member| (member.name.clone(), hosts.to_vec())).collect();
+    certificates::make(&directory, &missing, certificates::DAYS)?;
     Ok(directory)
-}
-
-/// The process of a member.
-fn command(program: &Path, place: &Place, cluster: &str, common: &Common<'_>) -> Command {
-    let Common { data, founding, certificates, recordings, demo, .. } = common;
-    let directory = data.join(&place.name);
-    let mut command = Command::new(program);
-    command.args(["serve", "--until-input-ends", "--name", &place.name]);
-    command.arg("--listen-client-urls").arg(place.endpoint());
-    command.args(["--initial-cluster", cluster, "--initial-cluster-token", &founding.token]);
-    command.args(["--initial-cluster-state", founding.state_of(&directory)]).arg("--data-dir").arg(directory);
-    if let Some(certificates) = certificates {
-        command.args(cert::settings(certificates, &place.name));
-    }
-    if let Some(recordings) = recordings {
-        command.arg("--record").arg(recordings);
-    }
-    if demo.is_some() {
-        command.arg("--listen-peer-urls").arg(format!("127.0.0.1:{}", place.behind_links()));
-    }
-    // Who leads is shown on the page, and everybody would say it here.
-    for (setting, value) in [(QUOTA, common.quota_bytes.to_string()), (LOG_LEVEL, "warn".to_owned())] {
-        if std::env::var_os(setting).is_none() {
-            command.env(setting, value);
-        }
-    }
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-    command
-}
-
-async fn supervise(places: &[Place], mut common: Common<'_>) -> Result<(), String> {
-    let program = std::env::current_exe().map_err(|error| error.to_string())?;
-    let cluster: Vec<_> =
-        places.iter().map(|place| format!("{}=127.0.0.1:{}", place.name, place.peers)).collect();
-    let (serve, mut serving) = mpsc::channel(places.len());
-    let (mut lives, mut members) = (Vec::new(), JoinSet::new());
-    for place in places {
-        let command = command(&program, place, &cluster.join(","), &common);
-        let (life, wanted) = watch::channel(Life::Running);
-        lives.push(life);
-        members.spawn(keep_running(place.name.clone(), command, wanted, serve.clone()));
-    }
-    drop(serve);
-    let page = match common.demo {
-        Some(port) => Some(Demo::begin(places, common.data, port, lives.clone()).await?),
-        None => None,
-    };
-    let running = async {
-        // Each of them serves, or is given up; others are not to wait for that as long as it may take.
-        let (mut serve, mut told) = (Vec::new(), 0);
-        loop {
-            let name = timeout(WELCOME, serving.recv()).await;
-            if let Ok(Some(name)) = &name {
-                serve.extend(places.iter().filter(|place| place.name == *name).map(Place::endpoint));
-                continue;
-            }
-            serve.sort();
-            if let [first, ..] = &serve[..]
-                && serve.len() > told
-            {
-                told = serve.len();
-                let scheme = if common.certificates.is_some() { "https" } else { "http" };
-                let page = page.clone().unwrap_or_else(|| format!("{scheme}://{first}/"));
-                print(&welcome(&serve, places.len(), &page, &common)).ok();
-            }
-            if name.is_ok() {
-                break;
-            }
-        }
-        if serve.len() == places.len() {
-            let noted = common.founding.is_complete(common.taken);
-            noted.unwrap_or_else(|error| eprintln!("dkv: it cannot be noted that all have run: {error}"));
-        }
-        while members.join_next().await.is_some() {}
-        Err("no member is left".to_owned())
-    };
-    let mut terminated = signal(SignalKind::terminate()).expect("every system has this signal");
-    tokio::select! {
-        _ = tokio::signal::ctrl_c() => {}
-        _ = terminated.recv() => {}
-        ended = running => return ended,
-    }
-    for life in &lives {
-        life.send_replace(Life::Over);
-    }
-    while members.join_next().await.is_some() {}
-    Ok(())
-}
-
-/// What to do with the cluster, of whose members these serve clients.
-fn welcome(serve: &[String], all: usize, page: &str, common: &Common<'_>) -> String {
-    let credentials =
-        common.certificates.as_deref().map(|directory| format!(" {}", cert::of_clients(directory)));
-    let (credentials, data) = (credentials.unwrap_or_default(), common.data.display());
-    let endpoints = serve.join(",");
-    let members = match (serve.len(), all) {
-        (1, 1) => "1 member".to_owned(),
-        (serve, _) if serve == all => format!("{all} members"),
-        (serve, _) => format!("{serve} of {all} members"),
-    };
-    format!(
-        "{members}, everything in {data}\n\n  {page}\n  etcdctl --endpoints {endpoints}{credentials} put hello world\n  dkv get \
-         hello --endpoints {endpoints}{credentials}\n\nCtrl-C stops them; the same command goes on where they stopped.\n"
-    )
-}
-
-/// Has a member's process be what is wanted, until that is over. Returns early if it cannot be started, or does not get as far
-/// as serving clients. `serve` goes when it does for the first time, with its name, or without it when it never will.
-async fn keep_running(
-    name: String,
-    mut command: Command,
-    mut wanted: watch::Receiver<Life>,
-    serve: mpsc::Sender<String>,
-) {
-    let (mut serve, mut in_vain) = (Some(serve), 0);
-    while no_longer(Life::Killed, &mut wanted).await == Life::Running {
-        let mut child = match command.spawn() {
-            Ok(child) => child,
-            Err(error) => return eprintln!("dkv: {name} cannot be started: {error}"),
-        };
-        let (input, mut serves) = (child.stdin.take(), false);
-        let said = child.stdout.take().expect("it is piped");
-        let ended = async {
-            pass_on(said, || {
-                serves = true;
-                serve.take().map(|serve| serve.try_send(name.clone()));
-            })
-            .await;
-            child.wait().await
-        };
-        let life = tokio::select! {
-            status = ended => {
-                in_vain = if serves { 0 } else { in_vain + 1 };
-                let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-                if in_vain == STARTS_MAX {
-                    return eprintln!("dkv: {name} ended ({status}) and is left alone: it does not get as far as serving anybody");
-                }
-                eprintln!("dkv: {name} ended ({status}) and is started again");
-                tokio::time::sleep(PAUSE).await;
-                continue;
-            }
-            life = no_longer(Life::Running, &mut wanted) => life,
-        };
-        if life == Life::Killed {
-            drop(child.start_kill());
-        }
-        drop(input);
-        drop(child.wait().await);
-    }
-}
-
-/// Prints what a member says, line by line, and tells when it serves clients.
-async fn pass_on(said: ChildStdout, mut serves: impl FnMut()) {
-    let mut lines = BufReader::new(said).lines();
-    while let Ok(Some(line)) = lines.next_line().await {
-        print(&format!("{line}\n")).ok();
-        if line.contains(SERVES) {
-            serves();
-        }
-    }
-}
-
-/// What is wanted as soon as it is not `life`. Nothing more once nobody can want anything.
-async fn no_longer(life: Life, wanted: &mut watch::Receiver<Life>) -> Life {
-    wanted.wait_for(|wanted| *wanted != life).await.map_or(Life::Over, |wanted| *wanted)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, TcpListener};
+
     use super::*;
 
     #[test]
-    fn members_wait_for_the_ports_that_they_had() {
-        let path = std::env::temp_dir().join(format!("dkv-ports-{}", std::process::id()));
-        let data = Directory::take(&path).expect("there is room");
-        let mut founding = Founding::read_or_begin(&data, &path, Some(1)).expect("it can be written");
-        // The system gives such ports to nobody who asks for any.
-        let port = (10_000..11_000).step_by(10).find(|port| is_free(*port)).expect("some are free");
-        founding.keep_ports(&data, vec![port]).expect("there is room");
-        for wanted in [None, Some(port)] {
-            let last = TcpListener::bind((Ipv4Addr::LOCALHOST, port + 1)).expect("it is free");
-            let ended = thread::spawn(move || {
-                thread::sleep(PORTS_PAUSE * 3);
-                drop(last);
+    fn members_wait_for_their_previous_ports() {
+        let path = env::temp_dir().join(format!("dkv-ports-{}", std::process::id()));
+        let data = Directory::take(&path).expect("the directory is writable");
+        let mut file = ClusterFile::open(&data, &path, Some(1), &|_| ()).expect("the directory is writable");
+        // These ports are below the ephemeral range.
+        let port = (10_000..11_000).step_by(10).find(|port| ports::are_free(*port)).expect("some are free");
+        file.update(|settings| settings.ports = vec![port]).expect("the directory is writable");
+        for first_port in [None, Some(port)] {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port + 1)).expect("the port is free");
+            let release = thread::spawn(move || {
+                thread::sleep(PORTS_POLL * 3);
+                drop(listener);
             });
-            let places = settle(&mut founding, &data, wanted).expect("there are free ports");
-            assert_eq!(places[0].clients, port, "{wanted:?}");
-            ended.join().expect("it only sleeps");
+            let members = assign_ports(&mut file, first_port, &|_| ()).expect("there are free ports");
+            assert_eq!(members[0].client, port, "{first_port:?}");
+            release.join().expect("the thread only sleeps");
         }
-        fs::remove_dir_all(&path).expect("it is there");
+        fs::remove_dir_all(&path).expect("the directory exists");
     }
 }

@@ -104,5 +104,5 @@ fn a_harness_that_fails_says_so() {
     fs::remove_dir_all(scratch.0.join("out")).expect("it was made");
     fs::create_dir_all(scratch.0.join("out/mine")).expect("there is room");
     let (status, said) = run(&[]);
-    assert!(status == Some(2) && said.contains("has something else in it"), "{said}");
+    assert!(status == Some(2) && said.contains("is not empty and holds no earlier run"), "{said}");
 }

@@ -1,0 +1,257 @@
+//! A closed loop of clients: each sends a request, waits for the response and sends the next.
+//!
+//! Latencies are those of the requests that succeeded after the warm-up. They are not corrected for coordinated omission.
+
+use std::collections::BTreeSet;
+use std::io::IsTerminal;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::Error;
+use crate::api::messages::{
+    Compare, CompareResult, CompareTarget, PutRequest, PutResponse, RangeRequest, RangeResponse, Request,
+    RequestOp, TargetUnion, TxnRequest, TxnResponse,
+};
+use crate::client::{Endpoints, call};
+use crate::cluster::random::Random;
+
+const WARM_UP: Duration = Duration::from_secs(1);
+
+/// The streams of an HTTP/2 connection share a lock, so more clients would contend for it.
+const CLIENTS_PER_CONNECTION: usize = 8;
+
+/// A client's pause after a failed request.
+const FAILURE_PAUSE: Duration = Duration::from_millis(10);
+
+/// The requests that clients send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Put,
+    Get,
+    SerializableGet,
+    Txn,
+    /// One put in ten requests; the rest are linearizable reads.
+    Mixed,
+}
+
+/// What the clients do.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Load {
+    pub(crate) operation: Operation,
+    pub(crate) clients: u16,
+    pub(crate) value_bytes: u32,
+    pub(crate) keys: u64,
+}
+
+/// The result of a load.
+#[derive(Debug, Serialize)]
+pub(crate) struct Measurement {
+    pub(crate) seconds: f64,
+    answered: usize,
+    failed: usize,
+    pub(crate) per_second: f64,
+    pub(crate) p50_ms: f64,
+    pub(crate) p99_ms: f64,
+    pub(crate) p999_ms: f64,
+    pub(crate) max_ms: f64,
+    #[serde(skip)]
+    a_failure: Option<Status>,
+}
+
+/// Requests failed, so the measurement is not valid.
+#[derive(Debug, thiserror::Error)]
+#[error("{count} requests failed, one with: {}", example.message())]
+pub(crate) struct Failures {
+    count: usize,
+    #[source]
+    example: Status,
+}
+
+impl Measurement {
+    fn new(seconds: f64, Samples { mut latencies, failures }: Samples) -> Measurement {
+        latencies.sort_unstable();
+        let percentile_ms = |permille| percentile_ms(&latencies, permille);
+        Measurement {
+            seconds,
+            answered: latencies.len(),
+            failed: failures.len(),
+            per_second: latencies.len() as f64 / seconds,
+            p50_ms: percentile_ms(500),
+            p99_ms: percentile_ms(990),
+            p999_ms: percentile_ms(999),
+            max_ms: percentile_ms(1000),
+            a_failure: failures.into_iter().next(),
+        }
+    }
+
+    /// Fails if any request failed.
+    pub(crate) fn check(&self) -> Result<(), Failures> {
+        self.a_failure.clone().map_or(Ok(()), |example| Err(Failures { count: self.failed, example }))
+    }
+}
+
+/// A percentile, in milliseconds, of sorted latencies in microseconds. 0 if there are none.
+pub(in crate::tools) fn percentile_ms(sorted: &[u32], permille: usize) -> f64 {
+    let at = (sorted.len() * permille / 1000).min(sorted.len().saturating_sub(1));
+    sorted.get(at).map_or(0.0, |micros| f64::from(*micros) / 1e3)
+}
+
+/// What clients observed after the warm-up.
+#[derive(Default)]
+struct Samples {
+    /// In microseconds.
+    latencies: Vec<u32>,
+    failures: Vec<Status>,
+}
+
+/// The state that all clients share.
+struct Shared {
+    /// The end of the warm-up.
+    begin: Instant,
+    stop: AtomicBool,
+    completed: AtomicU64,
+}
+
+struct Client {
+    channel: Channel,
+    load: Load,
+    value: Vec<u8>,
+    random: Random,
+}
+
+impl Client {
+    async fn request(&mut self) -> Result<(), Status> {
+        let Load { operation, keys, .. } = self.load;
+        let (key, channel) =
+            (format!("bench/{:012}", self.random.below(keys)).into_bytes(), self.channel.clone());
+        let is_put =
+            operation == Operation::Put || operation == Operation::Mixed && self.random.below(10) == 0;
+        let put = PutRequest { key: key.clone(), value: self.value.clone(), ..PutRequest::default() };
+        if is_put {
+            call::<_, PutResponse>(channel, "/etcdserverpb.KV/Put", put).await.map(drop)
+        } else if operation == Operation::Txn {
+            let exists = Compare {
+                result: CompareResult::Greater.into(),
+                target: CompareTarget::Version.into(),
+                key,
+                target_union: Some(TargetUnion::Version(0)),
+                range_end: Vec::new(),
+            };
+            let put = vec![RequestOp { request: Some(Request::Put(put)) }];
+            let txn = TxnRequest { compare: vec![exists], success: put.clone(), failure: put };
+            call::<_, TxnResponse>(channel, "/etcdserverpb.KV/Txn", txn).await.map(drop)
+        } else {
+            let serializable = operation == Operation::SerializableGet;
+            let get = RangeRequest { key, serializable, ..RangeRequest::default() };
+            call::<_, RangeResponse>(channel, "/etcdserverpb.KV/Range", get).await.map(drop)
+        }
+    }
+
+    async fn run(mut self, shared: Arc<Shared>) -> Samples {
+        let mut samples = Samples::default();
+        while !shared.stop.load(Ordering::Relaxed) {
+            let sent = Instant::now();
+            let result = self.request().await;
+            if sent < shared.begin {
+                continue;
+            }
+            match result {
+                Ok(()) => {
+                    samples.latencies.push(u32::try_from(sent.elapsed().as_micros()).unwrap_or(u32::MAX))
+                }
+                Err(status) => {
+                    samples.failures.push(status);
+                    sleep(FAILURE_PAUSE).await;
+                }
+            }
+            shared.completed.fetch_add(1, Ordering::Relaxed);
+        }
+        samples
+    }
+}
+
+/// Clients that send requests until they are stopped.
+pub(super) struct Clients {
+    shared: Arc<Shared>,
+    tasks: JoinSet<Samples>,
+}
+
+impl Clients {
+    /// Connects the clients and starts them. Skips unreachable members with a warning.
+    pub(super) async fn start(load: Load, members: &Endpoints, warm_up: Duration) -> Result<Clients, Error> {
+        let (clients, addresses) = (usize::from(load.clients), &members.endpoints);
+        let connections = clients.div_ceil(CLIENTS_PER_CONNECTION).max(addresses.len().min(clients));
+        let (mut channels, mut unreachable) = (Vec::new(), BTreeSet::new());
+        for address in addresses.iter().cycle().take(connections) {
+            let endpoint = members.endpoint(address)?;
+            match endpoint.tcp_nodelay(true).connect().await {
+                Ok(channel) => channels.push(channel),
+                Err(_) => drop(unreachable.insert(address.clone())),
+            }
+        }
+        if !unreachable.is_empty() {
+            let error = Error::Unreachable { addresses: unreachable.into_iter().collect() };
+            if channels.is_empty() {
+                return Err(error);
+            }
+            eprintln!("dkv: {error}; using the other endpoints");
+        }
+        let begin = Instant::now() + warm_up;
+        let shared = Arc::new(Shared { begin, stop: AtomicBool::new(false), completed: AtomicU64::new(0) });
+        let mut tasks = JoinSet::new();
+        for (seed, channel) in (0..).zip(channels.iter().cycle().take(clients)) {
+            let value = vec![b'v'; load.value_bytes as usize];
+            let client = Client { channel: channel.clone(), load, value, random: Random::new(seed) };
+            tasks.spawn(client.run(Arc::clone(&shared)));
+        }
+        Ok(Clients { shared, tasks })
+    }
+
+    /// The number of requests that have completed since the warm-up.
+    pub(super) fn completed(&self) -> u64 {
+        self.shared.completed.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn stop(self) -> Measurement {
+        let seconds = self.shared.begin.elapsed().as_secs_f64();
+        self.shared.stop.store(true, Ordering::Relaxed);
+        let mut all = Samples::default();
+        for samples in self.tasks.join_all().await {
+            all.latencies.extend(samples.latencies);
+            all.failures.extend(samples.failures);
+        }
+        Measurement::new(seconds, all)
+    }
+}
+
+/// Runs a load for `duration` after a warm-up, or until Ctrl-C. Shows progress if standard error is a terminal.
+pub(crate) async fn measure(
+    load: Load,
+    members: &Endpoints,
+    duration: Duration,
+) -> Result<Measurement, Error> {
+    let clients = Clients::start(load, members, WARM_UP).await?;
+    let end = clients.shared.begin + duration;
+    let shows_progress = std::io::stderr().is_terminal();
+    while Instant::now() < end {
+        tokio::select! {
+            () = sleep(Duration::from_secs(1).min(end.saturating_duration_since(Instant::now()))) => {}
+            _ = tokio::signal::ctrl_c() => break,
+        }
+        if shows_progress {
+            eprint!("\r{} answered ", clients.completed());
+        }
+    }
+    let measurement = clients.stop().await;
+    if shows_progress {
+        eprint!("\r");
+    }
+    Ok(measurement)
+}

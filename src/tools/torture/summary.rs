@@ -1,0 +1,118 @@
+//! The result of a run in figures. Its serialization is the output of `dkv torture --json`.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::{HISTORY, Options, REPORT, Run};
+use crate::tools::bench::load::percentile_ms;
+
+/// A run with fewer answered operations is too short to support a claim.
+const ANSWERED_MIN: usize = 1000;
+
+/// The result of a run.
+#[derive(Default, Serialize)]
+pub(crate) struct Summary {
+    pub(crate) seed: u64,
+    pub(super) members: usize,
+    pub(super) seconds: f64,
+    pub(crate) interrupted: bool,
+    pub(crate) answered: usize,
+    pub(crate) refused: u64,
+    pub(crate) unknown: u64,
+    pub(crate) per_second: f64,
+    pub(crate) latency_ms: Latencies,
+    /// How often each kind of fault was injected.
+    pub(crate) faults: BTreeMap<&'static str, u64>,
+    skipped: Option<&'static str>,
+    pub(crate) findings: Vec<FindingSummary>,
+    /// Whether the run had enough operations and faults for a bug to show.
+    pub(super) enough: bool,
+    /// The paths of the two files.
+    history: String,
+    pub(crate) report: String,
+}
+
+#[derive(Default, Serialize)]
+pub(crate) struct Latencies {
+    pub(crate) p50: f64,
+    pub(crate) p99: f64,
+    #[serde(skip)]
+    pub(crate) max: f64,
+}
+
+#[derive(Serialize)]
+pub(crate) struct FindingSummary {
+    pub(crate) what: String,
+    pub(crate) detail: String,
+    /// The operations that prove the finding, by their `invoked` numbers in the history file.
+    operations: Vec<u64>,
+}
+
+fn is_enough(answered: usize, faults: &BTreeMap<&'static str, u64>) -> bool {
+    answered >= ANSWERED_MIN && !faults.is_empty()
+}
+
+impl Summary {
+    pub(super) fn new(options: &Options, run: &Run) -> Summary {
+        let seconds = &run.history.seconds;
+        let mut latencies: Vec<_> = seconds.iter().flat_map(|second| &second.latencies).copied().collect();
+        latencies.sort_unstable();
+        let [p50, p99, max] = [500, 990, 1000].map(|permille| percentile_ms(&latencies, permille));
+        let mut faults = BTreeMap::new();
+        run.history.faults.iter().for_each(|fault| *faults.entry(fault.kind).or_default() += 1);
+        let findings = run.findings.iter().map(|finding| FindingSummary {
+            what: finding.what.clone(),
+            detail: finding.detail.clone(),
+            operations: finding.entries.iter().map(|at| run.history.entries[*at].operation.invoked).collect(),
+        });
+        Summary {
+            seed: options.seed,
+            members: options.nodes,
+            seconds: run.elapsed.as_secs_f64(),
+            interrupted: run.is_interrupted,
+            answered: latencies.len(),
+            refused: seconds.iter().map(|second| u64::from(second.refused)).sum(),
+            unknown: seconds.iter().map(|second| u64::from(second.unknown)).sum(),
+            per_second: latencies.len() as f64 / run.elapsed.as_secs_f64().max(0.001),
+            latency_ms: Latencies { p50, p99, max },
+            enough: is_enough(latencies.len(), &faults),
+            faults,
+            skipped: run.skipped,
+            findings: findings.collect(),
+            history: options.out.join(HISTORY).display().to_string(),
+            report: options.out.join(REPORT).display().to_string(),
+        }
+    }
+
+    /// What a run without findings shows.
+    pub(crate) fn clean_verdict(&self) -> String {
+        if self.enough {
+            return "every promise held".to_owned();
+        }
+        let (answered, faults) = (self.answered, self.faults.values().sum::<u64>());
+        format!(
+            "nothing was wrong with {answered} operations and {faults} faults, too few to say that every promise held"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_run_claims_nothing() {
+        let verdict = |answered, faults: &[(&'static str, u64)]| {
+            let faults = faults.iter().copied().collect();
+            Summary { answered, enough: is_enough(answered, &faults), faults, ..Summary::default() }
+                .clean_verdict()
+        };
+        assert_eq!(verdict(ANSWERED_MIN, &[("kill", 1)]), "every promise held");
+        assert!(verdict(ANSWERED_MIN, &[]).contains("and 0 faults, too few to say"));
+        assert!(
+            verdict(3, &[("kill", 2)])
+                .starts_with("nothing was wrong with 3 operations and 2 faults, too few")
+        );
+    }
+}
