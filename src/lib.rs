@@ -40,6 +40,7 @@ pub mod kv;
 #[cfg(feature = "std")]
 pub mod node;
 pub mod raft;
+mod random;
 pub mod recording;
 pub mod replica;
 pub mod sim;

@@ -40,11 +40,15 @@ mod given;
 pub mod invariants;
 pub mod links;
 mod member;
-pub mod random;
 mod run;
 pub mod scenario;
 pub mod trace;
 pub mod workload;
+
+/// The seeded random number generator.
+pub mod random {
+    pub use crate::random::Random;
+}
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -59,13 +63,13 @@ pub use self::given::Given;
 use self::invariants::Ledger;
 use self::links::{FaithfulLinks, LinkRules, Links};
 pub use self::member::{Member, MemberError, ReplicaOf};
-use self::random::Random;
 use self::trace::Trace;
 use crate::raft::Violation;
 use crate::raft::invariants::{Invariant, ensure};
 use crate::raft::{
     Configuration, Durable, EntryId, Index, Limits, MemberChange, NodeId, Raft, Refusal, RequestId,
 };
+use crate::random::Random;
 use crate::replica::{self, Failure, Input, Packet as ReplicaPacket, Request, SnapshotPolicy, StateMachine};
 
 /// The packets of a cluster of `M`.

@@ -2,7 +2,7 @@
 //!
 //! Notes are replicated as keys are and part of every snapshot, so whoever has the log, or a snapshot and what follows it,
 //! knows them. They are no keys: no client sees them, and a change of them takes no revision. What a note says is for the
-//! server to know (`node/notes.rs`); who takes part is in the configuration of [consensus](crate::raft) and not here.
+//! server to know (`node/membership/metadata.rs`); who takes part is in the configuration of [consensus](crate::raft) and not here.
 //!
 //! A note is never removed: it also says that a member is gone for good, and keeps its id from being given again.
 

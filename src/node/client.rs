@@ -12,12 +12,12 @@ use crate::kv::{Command, Response, Revision, View};
 use crate::raft::{Bytes, Configuration, EntryId, Index, Node, NodeId, Refusal, Rules, Term};
 use crate::replica::Failure;
 
-use super::consensus::Asked;
-use super::engine::SharedEngine;
-use super::metrics::Metrics;
-use super::notes::{Note, Roster};
-use super::quota::Filling;
-use super::status::Status;
+use crate::node::group::driver::Asked;
+use crate::node::membership::metadata::{Note, Roster};
+use crate::node::monitor::metrics::Metrics;
+use crate::node::monitor::quota::Filling;
+use crate::node::monitor::status::Status;
+use crate::node::storage::engine::SharedEngine;
 
 /// What became of a command: its entry and the store's response, or why there is none.
 pub type Proposed = Result<(EntryId, Response), Failure>;

@@ -43,40 +43,26 @@
 //!
 //! Left out: who a member is beyond what it says of itself, where members speak without certificates ([`tls`](crate::tls)).
 
-mod addresses;
-mod apply;
-pub mod backup;
 pub mod client;
-pub mod committed;
-mod consensus;
-pub mod damage;
-pub mod digest;
-pub mod disk;
-mod engine;
-mod files;
-pub mod founding;
-mod greeting;
-pub mod links;
-pub mod member;
+pub(crate) mod group;
 pub mod membership;
-pub mod metrics;
-pub mod notes;
-mod observer;
-mod peers;
-mod persist;
-pub mod questions;
-pub mod quota;
-pub mod recorder;
-mod register;
-pub mod roll;
+pub(crate) mod monitor;
 pub mod server;
-pub mod snapshots;
-mod spare;
-pub mod status;
-pub mod tcp;
+pub(crate) mod storage;
 pub mod transport;
-pub mod wal;
 
-pub use consensus::Pace;
-pub use engine::SharedEngine;
-pub use greeting::OTHER_CLUSTER;
+pub use self::group::driver::Pace;
+pub use self::group::recorder;
+pub use self::membership::{member_file as member, metadata as notes};
+pub use self::monitor::{metrics, quota, status};
+pub use self::storage::engine::SharedEngine;
+pub use self::storage::{backup, disk};
+pub use self::transport::{links, tcp};
+// Public in release 0.1.0 by accident. They keep working, but are not part of the supported library.
+#[doc(hidden)]
+pub use self::{
+    membership::admission as roll,
+    monitor::digest,
+    storage::{applied_hint as committed, bootstrap as founding, corruption as damage, snapshots, wal},
+    transport::{handshake::OTHER_CLUSTER, rpc as questions},
+};

@@ -11,24 +11,29 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::Level;
 
-use super::apply;
-use super::client::{Client, Standing};
-use super::committed::{self, Mark};
-use super::consensus::{Consensus, Ends, Pace};
-use super::damage::REPLACE;
-use super::disk::{Directory, Disk};
-use super::member::{self, Identity};
-use super::metrics::Metrics;
-use super::notes::{Note, Roster};
-use super::peers::Peers;
-use super::recorder::{self, Recorder, now_us};
-use super::roll::{self, Arrival, Duty, Held, Roll};
-use super::snapshots::Snapshots;
-use super::transport::{Newcomer, Transport};
-use super::wal::{OpenError, Wal};
-use super::{files, founding, observer, persist, quota, spare};
 use crate::codec::kv::note;
 use crate::handoff::{Receiver, Sender, Watch, answer, queue, watch};
+use crate::node::client::{Client, Standing};
+use crate::node::group::apply;
+use crate::node::group::driver::{Consensus, Ends, Pace};
+use crate::node::group::log_writer;
+use crate::node::group::recorder::{self, Recorder, now_us};
+use crate::node::group::snapshot_worker;
+use crate::node::membership::admission::{self, Arrival, Duty, Held, Roll};
+use crate::node::membership::member_file::{self, Identity};
+use crate::node::membership::metadata::{Note, Roster};
+use crate::node::monitor::event_log;
+use crate::node::monitor::metrics::Metrics;
+use crate::node::monitor::quota;
+use crate::node::storage::applied_hint::{self, Mark};
+use crate::node::storage::bootstrap;
+use crate::node::storage::corruption::REPLACE;
+use crate::node::storage::disk::{Directory, Disk};
+use crate::node::storage::preallocator;
+use crate::node::storage::snapshots::Snapshots;
+use crate::node::storage::wal::{OpenError, Wal};
+use crate::node::transport::peers::Peers;
+use crate::node::transport::{Newcomer, Transport};
 use crate::raft::{Bytes, Configuration, Durable, Limits, Node, NodeId, Payload, Raft, SnapshotMeta};
 use crate::recording::format::Start;
 use crate::replica::{Replica, Rules, SnapshotPolicy};
@@ -85,7 +90,7 @@ pub struct Server<R = Raft> {
 }
 
 /// What a server has to say while it runs.
-pub(super) enum News {
+pub(crate) enum News {
     /// Something that its operator should know.
     Notice(String),
     /// Something that it must not survive.
@@ -125,8 +130,8 @@ impl<R: Rules> Server<R> {
     {
         let id = settings.identity.member;
         let directory = Arc::new(disk);
-        founding::finish(&directory)?;
-        let found = member::open(&directory)?;
+        bootstrap::finish(&directory)?;
+        let found = member_file::open(&directory)?;
         found.as_ref().map_or(Ok(()), |(_, record)| settings.identity.owns(record))?;
         let (wal, durable) = open_log(&directory, settings, found.is_none())?;
         let roll = Roll::begin(&directory, settings.identity, found, || getrandom::u64().map_err(refuse))?;
@@ -184,14 +189,15 @@ impl<R: Rules> Server<R> {
         spawn(
             "log",
             Box::new(move || {
-                persist::run(wal, to_log, &to_reports_of, &spares, &syncs).map_err(|error| error.to_string())
+                log_writer::run(wal, to_log, &to_reports_of, &spares, &syncs)
+                    .map_err(|error| error.to_string())
             }),
         )?;
         let (for_spares, segment_bytes) = (Arc::clone(&directory), settings.segment_bytes);
         spawn(
             "spare",
             Box::new(move || {
-                spare::run(&for_spares, segment_bytes, wanted, room);
+                preallocator::run(&for_spares, segment_bytes, wanted, room);
                 Ok(())
             }),
         )?;
@@ -205,7 +211,9 @@ impl<R: Rules> Server<R> {
         )?;
         spawn(
             "snapshots",
-            Box::new(move || files::run(snapshots, to_files, &reports).map_err(|error| error.to_string())),
+            Box::new(move || {
+                snapshot_worker::run(snapshots, to_files, &reports).map_err(|error| error.to_string())
+            }),
         )?;
 
         let client = Client {
@@ -224,7 +232,8 @@ impl<R: Rules> Server<R> {
         spawn(
             "members",
             Box::new(move || {
-                roll::run(roll, arrived, &to_roster, &to_tell, refusals).map_err(|error| error.to_string())
+                admission::run(roll, arrived, &to_roster, &to_tell, refusals)
+                    .map_err(|error| error.to_string())
             }),
         )?;
         let newcomer = Newcomer {
@@ -287,7 +296,7 @@ impl<R: Rules> Server<R> {
             failure = listen(&mut news, &tell, farewell, &roll) => Some(failure),
             never = watch_room(room, &tell) => never,
             never = quota::watch(&client, &tell) => never,
-            never = observer::watch(&client, &tell) => never,
+            never = event_log::watch(&client, &tell) => never,
             never = client.lead_only_with_room() => never,
             never = keep_roll(&roll) => never,
             reason = client.take_part(&note) => {
@@ -401,9 +410,9 @@ fn open_log<D: Disk>(
 ) -> io::Result<(Wal<Arc<D>>, Durable<Bytes>)> {
     match Wal::open(Arc::clone(disk), settings.segment_bytes) {
         Ok((wal, durable)) => {
-            let committed = committed::Found::read(disk).in_log(wal.id());
+            let committed = applied_hint::Found::read(disk).in_log(wal.id());
             let (file, offset_bytes) = wal.end();
-            committed::is_reached(committed, &durable, file, offset_bytes)?;
+            applied_hint::is_reached(committed, &durable, file, offset_bytes)?;
             Ok((wal, durable))
         }
         Err(OpenError::Missing) if is_new => {

@@ -69,10 +69,10 @@ use self::plan::Plan;
 pub use self::schedule::{CALM_MS_MAX, CALM_STEPS_MAX};
 use self::schedule::{Phase, Schedule};
 use self::world::{Failure, StoreOf, Work, World};
-use crate::cluster::random::Random;
 use crate::cluster::{Given, Options, Policies, Shipped};
 use crate::kv;
 use crate::raft::{Index, NodeId};
+use crate::random::Random;
 
 /// For how many entries an unused session stays open in a simulated cluster: few enough that some expire
 /// while their clients still want them.

@@ -5,8 +5,8 @@
 //! a run in which nothing is ever lost finds other bugs than one in which half of everything is.
 
 use crate::cluster::Options;
-use crate::cluster::random::Random;
 use crate::raft::Limits;
+use crate::random::Random;
 use crate::replica::SnapshotPolicy;
 
 /// T, the minimum election timeout.

@@ -16,10 +16,10 @@ use super::coverage::Fault;
 use super::plan::{ELECTION_TIMEOUT_MS, Load, Round, Span, Troubles, Weather};
 use super::world::{StoreOf, World};
 use crate::cluster::links::Link;
-use crate::cluster::random::Random;
 use crate::cluster::{Policies, Worker};
 use crate::kv;
 use crate::raft::{NodeId, Timer};
+use crate::random::Random;
 use crate::replica::Replica;
 
 /// Within so much virtual time after the last fault a majority elects, commits and converges, and nothing

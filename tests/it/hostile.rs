@@ -121,7 +121,7 @@ fn call(stream: u8, method: &str, length: u32, message: &[u8]) -> Vec<u8> {
     frame(1, 4, stream, &fields).into_iter().chain(data).collect()
 }
 
-/// How member 2 greets member 1, as `src/node/greeting.rs` has it, and that it is found nowhere.
+/// How member 2 greets member 1, as `src/node/transport/handshake.rs` has it, and that it is found nowhere.
 fn greeting(cluster: u64) -> Vec<u8> {
     let words = [cluster, 2, 1, 4, 1, 6, 0, 0, 0].map(u64::to_le_bytes).concat();
     [&b"DKVPEERS\x02\0\x02\0\x48\0\0\0"[..], &words, &[0, 0]].concat()

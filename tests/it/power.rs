@@ -1,6 +1,6 @@
 //! A whole server, with all its threads, whose power goes at one operation after the other of its disk.
 //!
-//! What the log alone keeps is shown by many more crashes beside it (`src/node/wal`). Here are also its beginning, snapshots, what is
+//! What the log alone keeps is shown by many more crashes beside it (`src/node/storage/wal`). Here are also its beginning, snapshots, what is
 //! purged, and everything that a member remembers of itself. Left out: other members, from which one could learn what it has lost.
 
 use std::future::pending;

@@ -15,7 +15,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("cluster", &["raft", "kv", "codec", "replica"]),
     ("sim", &["raft", "kv", "codec", "replica", "cluster"]),
     ("recording", &["raft", "kv", "codec", "replica", "cluster"]),
-    ("node", &["raft", "kv", "codec", "replica", "cluster", "recording", "handoff", "tls"]),
+    ("node", &["raft", "kv", "codec", "replica", "recording", "handoff", "tls"]),
     ("api", &["raft", "kv", "codec", "replica", "node", "tls"]),
     ("client", &["api", "tls"]),
     ("tools", &["raft", "kv", "codec", "replica", "cluster", "sim", "node", "api", "tls", "client"]),

@@ -28,6 +28,8 @@ pub mod codec;
 pub mod kv;
 #[path = "../../src/raft/mod.rs"]
 pub mod raft;
+#[path = "../../src/random.rs"]
+mod random;
 #[path = "../../src/replica/mod.rs"]
 pub mod replica;
 #[cfg(feature = "thorough")]

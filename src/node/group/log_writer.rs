@@ -1,0 +1,84 @@
+//! The thread that writes the log: everything that waits becomes one batch, with one sync.
+
+use std::cell::RefCell;
+use std::io;
+use std::thread;
+
+use crate::handoff::{Receiver, Sender, commit_in_groups};
+use crate::node::group::driver::Report;
+use crate::node::monitor::metrics::Metrics;
+use crate::node::storage::disk::Disk;
+use crate::node::storage::preallocator::FULL_DISK_PAUSE;
+use crate::node::storage::wal::{AppendError, Wal};
+use crate::raft::{Bytes, Write};
+
+/// Runs until the server stops. Asks for a spare segment whenever it has taken one. What has no room on the disk when the
+/// server stops is given up: nobody was told that it is durable.
+///
+/// # Errors
+/// The disk failed. Nothing more may be promised.
+pub(crate) fn run<D: Disk>(
+    wal: Wal<D>,
+    mut writes: Receiver<Write<Bytes>>,
+    reports: &Sender<Report>,
+    spares: &Sender<()>,
+    metrics: &Metrics,
+) -> io::Result<()> {
+    let wal = RefCell::new(wal);
+    let sync = |batch: &mut Vec<Write<Bytes>>| {
+        let mut wal = wal.borrow_mut();
+        let segment = wal.segment();
+        loop {
+            match wal.append(batch) {
+                Ok(()) => break,
+                Err(AppendError::Full) if reports.is_abandoned() => return Err(None),
+                // What waits is not lost, and what is committed can be read meanwhile.
+                Err(AppendError::Full) => thread::sleep(FULL_DISK_PAUSE),
+                Err(AppendError::Failed(error)) => return Err(Some(error)),
+            }
+        }
+        metrics.log_syncs.add(wal.last_sync());
+        if wal.segment() != segment {
+            // One that is asked for already is enough.
+            spares.push(()).ok();
+        }
+        Ok(())
+    };
+    // If nobody is there to be told, the server ends, and nobody writes any more either.
+    let announce = |count| {
+        drop(reports.push(Report::Persisted(u32::try_from(count).expect("fewer writes are outstanding"))));
+        // Nobody waits for this. If it fails, the log takes no further batch, and says so then.
+        drop(wal.borrow_mut().mark_end());
+    };
+    // Without an error it is the end of the server that ended it.
+    commit_in_groups(&mut writes, sync, announce).or_else(|error| error.map_or(Ok(()), Err))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handoff::queue;
+    use crate::node::storage::disk::simulated::{Fault, SimulatedDisk};
+    use crate::raft::{Configuration, Durable, Entry, EntryId, Index, NodeId, Payload, Term};
+
+    #[test]
+    fn a_full_disk_does_not_outlive_its_server() {
+        let disk = SimulatedDisk::new();
+        let genesis = Durable::genesis(NodeId(0), Configuration::of_voters([NodeId(0)]));
+        let wal = Wal::create(disk.clone(), 1, &genesis, 2048).expect("the disk works");
+        disk.fail_at(disk.operations() + 1, Fault::Full);
+        let ((to_log, writes), (reports, to_server)) = (queue(1), queue(1));
+        let (spares, _wanted) = queue(1);
+        let id = EntryId::new(Term(1), Index(1));
+        let entry = Entry { id, payload: Payload::Command(Bytes::from(vec![7; 4096])) };
+        to_log.push(Write { entries: vec![entry], ..Write::default() }).expect("it is taken");
+        thread::scope(|scope| {
+            let log = scope.spawn(|| run(wal, writes, &reports, &spares, &Metrics::default()));
+            // The server goes, whether the log has met the full disk by now or not.
+            drop((to_log, to_server));
+            assert!(log.join().expect("it does not panic").is_ok(), "nothing failed");
+        });
+        let (_, found) = Wal::open(disk, 2048).expect("the log is as it was");
+        assert_eq!(found, genesis, "what had no room is not there");
+    }
+}

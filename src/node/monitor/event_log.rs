@@ -1,0 +1,199 @@
+//! What a member tells of its cluster while it runs: who leads, who takes part, and whom a leader does not hear. So the logs of the
+//! members say afterwards what happened when.
+//!
+//! Left out: what passes before it is looked at again. The terms show that there was something.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tracing::Level;
+
+use crate::node::client::{Client, Standing};
+use crate::node::membership::metadata::Listed;
+use crate::node::monitor::status::Follower;
+use crate::raft::{NodeId, Term};
+
+/// Between two looks.
+const LOOKS_EVERY: Duration = Duration::from_millis(200);
+
+/// Who is not heard for so long, or does not lead for so long, is missed.
+const SILENCE: Duration = Duration::from_secs(3);
+
+/// How another member is, as a leader sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Link {
+    Sound,
+    Silent,
+    TakesSnapshot,
+}
+
+/// A cluster at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Seen {
+    own: NodeId,
+    term: Term,
+    leader: Option<NodeId>,
+    /// Nobody has led for a while.
+    lacks_leader: bool,
+    /// The names of all who take part, and whether they vote.
+    members: BTreeMap<NodeId, (String, bool)>,
+    /// Of all others, while this one leads.
+    links: BTreeMap<NodeId, Link>,
+}
+
+/// When everybody, and a leader, was last there, and when that was last looked at.
+struct Heard {
+    members: BTreeMap<NodeId, Instant>,
+    leader: Instant,
+    looked: Instant,
+}
+
+/// Tells what changes in the cluster of this server.
+pub(crate) async fn watch<N>(client: &Client, tell: &impl Fn(Level, &str)) -> N {
+    let now = Instant::now();
+    let mut heard = Heard { members: BTreeMap::new(), leader: now, looked: now };
+    let mut before = Seen::default();
+    loop {
+        let now = look(client, &mut heard).await;
+        now.changes_since(&before).into_iter().for_each(|(level, line)| tell(level, &line));
+        before = now;
+        sleep(LOOKS_EVERY).await;
+    }
+}
+
+async fn look(client: &Client, heard: &mut Heard) -> Seen {
+    let (Standing { id: own, term, leader, .. }, now) = (client.standing(), Instant::now());
+    // Whoever was paused himself has missed everybody, and nobody is to blame.
+    let was_paused = now - heard.looked > SILENCE / 2;
+    heard.looked = now;
+    if leader.is_some() || was_paused {
+        heard.leader = now;
+    }
+    let name = |Listed { id, note, is_learner }| {
+        let name = if note.name.is_empty() { format!("member {id:x}") } else { note.name };
+        (id, (name, !is_learner))
+    };
+    let status = if leader == Some(own) { client.status().await } else { None };
+    let followers = status.map(|status| status.followers).unwrap_or_default();
+    // Whoever begins to lead gives everybody time to answer.
+    heard.members.retain(|member, _| followers.contains_key(member) && !was_paused);
+    let links = followers.into_iter().map(|(member, Follower { heard: is_heard, takes_snapshot, .. })| {
+        let last = heard.members.entry(member).or_insert(now);
+        if is_heard {
+            *last = now;
+        }
+        let is_silent = last.elapsed() >= SILENCE;
+        client.metrics().traffic_with(member).is_silent.store(is_silent, Ordering::Relaxed);
+        let link = match (is_silent, takes_snapshot) {
+            (true, _) => Link::Silent,
+            (false, true) => Link::TakesSnapshot,
+            (false, false) => Link::Sound,
+        };
+        (member, link)
+    });
+    Seen {
+        own,
+        term,
+        leader,
+        lacks_leader: heard.leader.elapsed() >= SILENCE,
+        links: links.collect(),
+        members: client.members().into_iter().map(name).collect(),
+    }
+}
+
+impl Seen {
+    /// What to tell of this, a line each, if the cluster was as `before` when it was last told of.
+    fn changes_since(&self, before: &Seen) -> Vec<(Level, String)> {
+        let name = |id: &NodeId| match self.members.get(id).or_else(|| before.members.get(id)) {
+            Some((name, _)) => name.clone(),
+            None => format!("member {id:x}"),
+        };
+        let (mut lines, term) = (Vec::new(), self.term);
+        match &self.leader {
+            Some(_) if (self.leader, term) == (before.leader, before.term) => {}
+            Some(leader) if *leader == self.own => lines.push((Level::INFO, format!("leads in term {term}"))),
+            Some(leader) => lines.push((Level::INFO, format!("follows {} in term {term}", name(leader)))),
+            None if before.leader.is_some() => {
+                lines.push((Level::INFO, format!("knows no leader in term {term}")));
+            }
+            None => {}
+        }
+        if self.lacks_leader && !before.lacks_leader {
+            let line = "nobody leads: writes fail, and so do reads that are not serializable".to_owned();
+            lines.push((Level::WARN, line));
+        }
+        for (id, (_, votes)) in &self.members {
+            let change = match before.members.get(id) {
+                // What there is in the beginning is no change.
+                None if before.members.is_empty() => continue,
+                None if *votes => "takes part, and votes",
+                None => "takes part as a learner",
+                Some((_, voted)) if votes == voted => continue,
+                Some(_) if *votes => "votes from now on",
+                Some(_) => "votes no more",
+            };
+            lines.push((Level::INFO, format!("{} {change}", name(id))));
+        }
+        let gone = before.members.keys().filter(|id| !self.members.contains_key(id));
+        lines.extend(gone.map(|id| (Level::INFO, format!("{} takes part no more", name(id)))));
+        for (id, link) in &self.links {
+            let (level, change) = match (before.links.get(id).unwrap_or(&Link::Sound), link) {
+                (before, link) if before == link => continue,
+                (_, Link::Silent) => (Level::WARN, "does not answer"),
+                (_, Link::TakesSnapshot) => {
+                    (Level::INFO, "needs entries that are gone, and is sent a snapshot")
+                }
+                (Link::TakesSnapshot, Link::Sound) => (Level::INFO, "has the snapshot"),
+                (_, Link::Sound) => (Level::WARN, "answers again"),
+            };
+            lines.push((level, format!("{} {change}", name(id))));
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seen(leader: Option<u64>, term: u64, members: &[(u64, bool)]) -> Seen {
+        let members = members.iter().map(|(id, votes)| (NodeId(*id), (format!("n{id}"), *votes)));
+        let (own, leader) = (NodeId(1), leader.map(NodeId));
+        Seen { own, term: Term(term), leader, members: members.collect(), ..Seen::default() }
+    }
+
+    #[test]
+    fn changes_are_told_once() {
+        let with = |seen: Seen, link| Seen { links: [(NodeId(2), link)].into(), ..seen };
+        let both = [(1, true), (2, true)];
+        let story = [
+            (seen(None, 0, &both), vec![]),
+            (seen(Some(2), 1, &both), vec!["follows n2 in term 1"]),
+            (seen(Some(2), 1, &both), vec![]),
+            (seen(None, 2, &both), vec!["knows no leader in term 2"]),
+            (
+                Seen { lacks_leader: true, ..seen(None, 9, &both) },
+                vec!["nobody leads: writes fail, and so do reads that are not serializable"],
+            ),
+            (with(seen(Some(1), 10, &both), Link::Sound), vec!["leads in term 10"]),
+            (with(seen(Some(1), 10, &both), Link::Silent), vec!["n2 does not answer"]),
+            (
+                with(seen(Some(1), 10, &[(1, true), (2, true), (3, false)]), Link::TakesSnapshot),
+                vec!["n3 takes part as a learner", "n2 needs entries that are gone, and is sent a snapshot"],
+            ),
+            (
+                with(seen(Some(1), 10, &[(1, true), (3, true)]), Link::Sound),
+                vec!["n3 votes from now on", "n2 takes part no more", "n2 has the snapshot"],
+            ),
+            (seen(Some(1), 12, &[(1, true), (3, true)]), vec!["leads in term 12"]),
+        ];
+        let mut before = Seen::default();
+        for (now, lines) in story {
+            let told: Vec<_> = now.changes_since(&before).into_iter().map(|(_, line)| line).collect();
+            assert_eq!(told, lines);
+            before = now;
+        }
+    }
+}

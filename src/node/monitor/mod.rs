@@ -1,0 +1,7 @@
+//! What a server reports about itself: metrics, status, log events and quota usage.
+
+pub mod digest;
+pub(crate) mod event_log;
+pub mod metrics;
+pub mod quota;
+pub mod status;

@@ -1,0 +1,111 @@
+//! How much memory a member's keys may take.
+//!
+//! All of them are in memory. Where nothing bounds them they grow until the system ends the member, and then the next one, since all
+//! hold the same keys. So a member refuses puts before that, as etcd does when its database is as large as it may be. Whoever deletes
+//! something makes room, and deletes and reads go on.
+//!
+//! Each member refuses what its own clients ask for, by its own quota, so that nothing here is decided by consensus: what is in the log
+//! is applied. Left out: the log itself, and what is under way, which other bounds hold.
+
+use std::fs;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::Level;
+
+use crate::node::client::Client;
+
+/// The part of the memory that keys may take unless somebody says otherwise. A snapshot that comes in is beside what there was for
+/// a moment, and the system wants something too.
+const SHARE: u64 = 3;
+/// Where nobody knows how much memory there is, as much as in etcd.
+const UNKNOWN_BYTES: u64 = 2 << 30;
+/// How often it is looked how full a store is, to tell its operator.
+const LOOKS_EVERY: Duration = Duration::from_secs(1);
+
+/// How much a store holds of what it may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Filling {
+    /// Less than nine tenths.
+    Low,
+    /// More, and not all.
+    High,
+    /// All: puts are refused.
+    Full,
+}
+
+impl Filling {
+    pub(crate) fn of(size_bytes: u64, quota_bytes: u64) -> Filling {
+        if size_bytes >= quota_bytes {
+            Filling::Full
+        } else if size_bytes >= quota_bytes - quota_bytes / 10 {
+            Filling::High
+        } else {
+            Filling::Low
+        }
+    }
+}
+
+/// How much the keys of a member may take if nobody says so, in bytes: a third of the memory of this machine, or of what the
+/// process may have of it.
+#[must_use]
+pub fn default_bytes() -> u64 {
+    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    let groups = read("/proc/self/cgroup");
+    let group = groups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
+    memory_bytes(&read("/proc/meminfo"), &read(&format!("/sys/fs/cgroup{group}/memory.max")))
+        .map_or(UNKNOWN_BYTES, |bytes| bytes / SHARE)
+}
+
+/// The less of what the machine has and what a group of processes may have.
+fn memory_bytes(of_machine: &str, of_group: &str) -> Option<u64> {
+    let total = of_machine.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    let total = total.and_then(|total| total.split_whitespace().next()?.parse::<u64>().ok());
+    let allowed = of_group.trim().parse::<u64>().ok();
+    total.map(|kibibytes| kibibytes << 10).into_iter().chain(allowed).min()
+}
+
+/// Tells when a store is nearly full, when it is, and when it no longer is.
+pub(crate) async fn watch<N>(client: &Client, tell: &impl Fn(Level, &str)) -> N {
+    let mut told = Filling::Low;
+    loop {
+        let filling = client.filling();
+        // One that goes up and down at a bound is told of once.
+        if filling > told || filling == Filling::Low && told != Filling::Low {
+            let warn = |line| tell(Level::WARN, line);
+            match (filling, told) {
+                (Filling::Low, Filling::Full) => warn("there is room for more keys again"),
+                (Filling::Low, _) => {}
+                (Filling::High, _) => warn(
+                    "keys and values take nine tenths of --quota-backend-bytes: beyond that, puts are refused",
+                ),
+                (Filling::Full, _) => warn(
+                    "keys and values take as much as --quota-backend-bytes lets them: puts are refused, and deletes and reads go on",
+                ),
+            }
+            told = filling;
+        }
+        sleep(LOOKS_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_has_what_the_machine_has_unless_its_group_may_have_less() {
+        let machine = "MemTotal:       24000 kB\nMemFree:        12 kB\n";
+        assert_eq!(memory_bytes(machine, "max\n"), Some(24000 << 10));
+        assert_eq!(memory_bytes(machine, "1048576\n"), Some(1 << 20));
+        assert_eq!(memory_bytes(machine, ""), Some(24000 << 10));
+        assert_eq!(memory_bytes("", ""), None);
+    }
+
+    #[test]
+    fn a_store_is_nearly_full_at_nine_tenths() {
+        let fillings = [0, 89, 90, 99, 100, 101].map(|size| Filling::of(size, 100));
+        let [low, high, full] = [Filling::Low, Filling::High, Filling::Full];
+        assert_eq!(fillings, [low, low, high, high, full, full]);
+    }
+}

@@ -1,0 +1,225 @@
+//! A backup: the store at one moment, in a file that shows by itself whether it is whole.
+//!
+//! ```text
+//! snapshot file, as in a member's directory
+//! zeros, so that the next field ends at a multiple of 512
+//! "DKVSAVE1"  cluster u64  length of the snapshot file u64
+//! SHA-256 of all before it
+//! ```
+//!
+//! Clients of etcd save it as it comes, and take it for whole if 32 bytes follow a multiple of 512. What it is of stands at its
+//! end, since it is written while the store is read, and nobody knows its length before.
+//!
+//! Left out: compression, and backups of what changed since the last one.
+
+use std::io;
+
+use sha2::{Digest, Sha256};
+
+use crate::codec::kv::{read_snapshot, write_snapshot};
+use crate::codec::packet::snapshot_file;
+use crate::codec::{Crc32c, Reader, Wire, Writer};
+use crate::kv::{Engine, EngineError, KeyRange, SESSION_TTL_ENTRIES, Shipped, View};
+use crate::node::storage::disk::DiskFile;
+use crate::node::storage::engine::SharedEngine;
+use crate::node::storage::snapshots::{PIECE_BYTES, head, state};
+use crate::raft::Configuration;
+
+const MAGIC: &[u8; 8] = b"DKVSAVE1";
+
+/// What stands between the zeros and the hash, in bytes.
+const TRAILER_BYTES: u64 = 24;
+const HASH_BYTES: u64 = 32;
+
+/// All but the hash is a multiple of this.
+const BLOCK_BYTES: u64 = 512;
+
+/// How etcd's databases say what they are, and at which byte: bbolt's first page has it behind its header, as written on the
+/// machines that etcd runs on.
+const ETCDS_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
+const ETCDS_MAGIC_AT: u64 = 16;
+
+/// What a backup holds.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    /// The cluster that it is of.
+    pub cluster: u64,
+    /// Who took part there.
+    pub configuration: Configuration,
+    /// The store.
+    pub state: SharedEngine,
+}
+
+/// Hands out the bytes of a backup, piece by piece.
+///
+/// # Errors
+/// The engine failed, or whoever takes the pieces.
+pub fn write<E: From<EngineError>>(
+    view: &SharedEngine,
+    cluster: u64,
+    configuration: &Configuration,
+    mut take: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    let (mut length_bytes, mut hash) = (0, Sha256::new());
+    let mut put = |piece: &[u8]| {
+        length_bytes += piece.len() as u64;
+        hash.update(piece);
+        take(piece)
+    };
+    put(&snapshot_file(view.position().applied, configuration, &[]))?;
+    write_snapshot::<Shipped, E>(view, PIECE_BYTES, &mut put)?;
+    let used = (length_bytes + TRAILER_BYTES) % BLOCK_BYTES;
+    let mut end = vec![0; ((BLOCK_BYTES - used) % BLOCK_BYTES) as usize];
+    end.extend_from_slice(MAGIC);
+    end.put_u64(cluster);
+    end.put_u64(length_bytes);
+    hash.update(&end);
+    take(&end)?;
+    take(&hash.finalize())
+}
+
+fn wrong(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
+}
+
+/// Reads a backup, every byte of it.
+///
+/// # Errors
+/// It is not whole, damaged, or none of dkv, or it cannot be read.
+pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
+    let length_bytes = file.length_bytes()?;
+    if length_bytes < BLOCK_BYTES || length_bytes % BLOCK_BYTES != HASH_BYTES {
+        return Err(wrong(format!("its {length_bytes} bytes are no whole backup")));
+    }
+    let hashed_bytes = length_bytes - HASH_BYTES;
+    let mut expected = [0; HASH_BYTES as usize];
+    file.read_at(hashed_bytes, &mut expected)?;
+    let (mut hash, mut at, mut piece) = (Sha256::new(), 0, vec![0; PIECE_BYTES]);
+    while at < hashed_bytes {
+        let count = (hashed_bytes - at).min(PIECE_BYTES as u64);
+        let piece = &mut piece[..count as usize];
+        file.read_at(at, piece)?;
+        hash.update(piece);
+        at += count;
+    }
+    if hash.finalize()[..] != expected {
+        return Err(wrong("its SHA-256 is another one than it says: it is damaged"));
+    }
+    let mut trailer = [0; TRAILER_BYTES as usize];
+    file.read_at(hashed_bytes - TRAILER_BYTES, &mut trailer)?;
+    let words = trailer.strip_prefix(MAGIC).and_then(|words| {
+        let mut reader = Reader::new(words);
+        reader.u64().ok().zip(reader.u64().ok())
+    });
+    let Some((cluster, snapshot_bytes)) =
+        words.filter(|(_, snapshot_bytes)| *snapshot_bytes <= hashed_bytes - TRAILER_BYTES)
+    else {
+        let mut magic = [0; ETCDS_MAGIC.len()];
+        file.read_at(ETCDS_MAGIC_AT, &mut magic)?;
+        return Err(wrong(if magic == ETCDS_MAGIC {
+            "it is a database of etcd, which only etcd reads: `etcdctl make-mirror` copies the keys of a cluster that runs"
+        } else {
+            "it is whole, but no backup of this version of dkv"
+        }));
+    };
+    let (last, configuration, from) = head(file, snapshot_bytes)?;
+    let snapshot = state(file, from, snapshot_bytes, |more| read_snapshot(more))?;
+    if snapshot.position.applied != last {
+        return Err(wrong("it ends at two entries"));
+    }
+    let mut state = SharedEngine::new(SESSION_TTL_ENTRIES);
+    state.replace(snapshot)?;
+    Ok(Backup { cluster, configuration, state })
+}
+
+/// A number that is the same for all stores with the same keys, whatever else they remember.
+///
+/// # Errors
+/// The engine failed.
+pub fn hash(view: &impl View) -> Result<u32, EngineError> {
+    let (mut hash, mut bytes) = (Crc32c::new(), Vec::new());
+    for kv in view.range(&KeyRange::all()) {
+        bytes.clear();
+        kv?.encode(&mut bytes);
+        hash = hash.update(&bytes);
+    }
+    Ok(hash.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::kv::apply;
+    use crate::codec::to_bytes;
+    use crate::kv::{Command, Op, Put, Snapshot, Store};
+    use crate::node::storage::disk::Disk;
+    use crate::node::storage::disk::simulated::{SimulatedDisk, SimulatedFile};
+    use crate::raft::{Bytes, EntryId, Index, NodeId, Term};
+
+    /// A store of some keys.
+    fn store(keys: u64, value_bytes: usize) -> SharedEngine {
+        let mut store: Store<SharedEngine> = Store::open(SharedEngine::new(SESSION_TTL_ENTRIES));
+        for index in 1..=keys {
+            let mut put = Put::new(format!("{index}").as_str(), "");
+            put.value = Bytes::from(vec![b'v'; value_bytes]);
+            let command = Bytes::from(to_bytes(&Command::new(Op::Put(put))));
+            apply(&mut store, EntryId::new(Term(1), Index(index)), &command).expect("it is in memory");
+        }
+        store.engine().view()
+    }
+
+    fn backup(view: &SharedEngine) -> (SimulatedDisk, SimulatedFile) {
+        let disk = SimulatedDisk::new();
+        let (mut file, mut at) = (disk.create("it").expect("the disk works"), 0);
+        let members = Configuration::of_voters([1, 2].map(NodeId));
+        write::<io::Error>(view, 7, &members, |piece| {
+            file.write_at(at, piece)?;
+            at += piece.len() as u64;
+            Ok(())
+        })
+        .expect("the disk works");
+        file.sync().expect("the disk works");
+        (disk, file)
+    }
+
+    #[test]
+    fn a_backup_holds_the_store_and_is_as_long_as_clients_of_etcd_expect() {
+        // One of them is longer than a piece.
+        for (keys, value_bytes) in [(0, 0), (1, 0), (3, 100), (3, 171), (9, 300_000)] {
+            let view = store(keys, value_bytes);
+            let (_, file) = backup(&view);
+            assert_eq!(file.length_bytes().expect("it is there") % 512, 32);
+            let found = read(&file).expect("it is whole");
+            assert_eq!((found.cluster, found.configuration.voters.len()), (7, 2));
+            let content = |view| Snapshot::of::<Shipped>(view).expect("it is in memory");
+            assert_eq!(content(&found.state), content(&view));
+        }
+    }
+
+    #[test]
+    fn whatever_happens_to_a_backup_is_noticed() {
+        let (disk, file) = backup(&store(3, 100));
+        let length = file.length_bytes().expect("it is there") as usize;
+        for at in (0..length).step_by(7) {
+            disk.damage("it", |bytes| bytes[at] ^= 4);
+            let refused = read(&file).expect_err("it is damaged").to_string();
+            assert!(refused.contains("it is damaged"), "{refused}");
+            disk.damage("it", |bytes| bytes[at] ^= 4);
+        }
+        read(&file).expect("it is whole again");
+        disk.damage("it", |bytes| bytes.truncate(length - 512));
+        assert!(read(&file).expect_err("it is shorter").to_string().contains("it is damaged"));
+        disk.damage("it", |bytes| bytes.truncate(100));
+        assert!(read(&file).expect_err("it is short").to_string().contains("no whole backup"));
+    }
+
+    #[test]
+    fn the_hash_is_of_keys_and_of_nothing_else() {
+        let (few, more) = (store(3, 10), store(4, 10));
+        assert_eq!(hash(&few), hash(&store(3, 10)));
+        assert_ne!(hash(&few), hash(&more));
+        let mut later: Store<SharedEngine> = Store::open(few.clone());
+        later.advance(EntryId::new(Term(2), Index(4))).expect("it is in memory");
+        assert_eq!(hash(&few), hash(later.engine()), "a no-op changes no key");
+    }
+}

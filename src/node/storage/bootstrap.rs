@@ -1,0 +1,358 @@
+//! Members of a new cluster that begins with what an earlier one held.
+//!
+//! Such a member has a snapshot and a log without entries, as one to which a leader has just sent it. All of them begin after
+//! the same entry, in its term, in which nobody votes any more. Their cluster has another id, so that nobody of the earlier
+//! one talks to them.
+//!
+//! [`found`] fills an empty directory. [`replace`] does it where another member's files are. What it makes stands beside those
+//! under names that mean nothing to anybody, and the last of them, the log, decides: without it a crash has left a few useless
+//! files, and with it [`finish`] carries on whenever the directory is used next.
+//!
+//! ```text
+//! member log-5 snapshot-…      recovered-member recovered-snapshot-…
+//! member log-5 snapshot-…      recovered-member recovered-snapshot-… recovered-log-1     decided
+//! before-recovery/…            recovered-member recovered-snapshot-… recovered           what was there has gone
+//! before-recovery/…            member snapshot-… log-1
+//! ```
+//!
+//! Left out: a damaged log, of which nobody knows what it held.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::sync::Arc;
+
+use crate::codec::kv::write_snapshot;
+use crate::kv::{Shipped, View};
+use crate::node::group::apply;
+use crate::node::membership::member_file::{Identity, Record, Start};
+use crate::node::storage::applied_hint;
+use crate::node::storage::disk::Disk;
+use crate::node::storage::engine::SharedEngine;
+use crate::node::storage::snapshots::{PIECE_BYTES, Put, Snapshots};
+use crate::node::storage::wal::{Wal, inspect, segment_name};
+use crate::raft::{Configuration, Durable, EntryId, HardState, NodeId, Payload, SnapshotMeta};
+
+/// Below this lies what was in a directory before.
+pub const BEFORE: &str = "before-recovery";
+
+/// The names of what is to take its place begin with this.
+const BESIDE: &str = "recovered-";
+
+/// The log of the new member, while its other files get their names.
+const DECIDED: &str = "recovered";
+
+/// How the names of a member's files begin. Whatever else is in its directory stays there.
+const OWN: [&str; 8] = ["arriving", "committed", "log-", "member", "next", "snapshot-", "spare", "told"];
+
+/// What a new cluster begins with.
+#[derive(Debug)]
+pub struct Founding<'a> {
+    /// The member.
+    pub identity: Identity,
+    /// All who take part, itself included.
+    pub members: BTreeSet<NodeId>,
+    /// What the store holds.
+    pub state: &'a SharedEngine,
+    /// Numbers [drawn](draw) for the directory and the log.
+    pub drawn: [u64; 2],
+    /// The size of the log's segments.
+    pub segment_bytes: usize,
+}
+
+/// Numbers for a [`Founding`].
+///
+/// # Errors
+/// The system has none.
+pub fn draw() -> io::Result<[u64; 2]> {
+    let number = || getrandom::u64().map_err(|error| io::Error::other(error.to_string()));
+    Ok([number()?, number()?])
+}
+
+/// Makes a member in a directory that holds nothing.
+///
+/// # Errors
+/// The disk failed or is full. What there is then is no member, and none can start with it.
+pub fn found<D: Disk>(disk: &D, founding: &Founding<'_>) -> io::Result<()> {
+    let Founding { identity, members, state, drawn: [directory, log], segment_bytes } = founding;
+    // First whose it is: with that and without a log nobody starts, and without both a new member would.
+    let start = Start { directory: *directory, generation: 0, token: 0 };
+    Record { identity: *identity, start, others: [].into() }.write(disk)?;
+    let (last, voters) = (state.position().applied, Configuration::of_voters(members.iter().copied()));
+    let (size_bytes, checksum) = if last == EntryId::ZERO {
+        (0, 0)
+    } else {
+        let content = |put: Put<'_>| write_snapshot::<Shipped, _>(&state.among_others(), PIECE_BYTES, put);
+        Snapshots::new(disk).write(last, &voters, content)?
+    };
+    let base = Durable {
+        hard_state: HardState { term: last.term, voted_for: None },
+        snapshot: SnapshotMeta { last, configuration: Arc::new(voters), size_bytes, checksum },
+        purged: last,
+        entries: VecDeque::new(),
+    };
+    Wal::create(disk, *log, &base, *segment_bytes).map(drop)
+}
+
+/// Makes a member in place of the one whose directory it is, as a whole or not at all. What was there lies below [`BEFORE`]
+/// afterwards, which must be there and empty.
+///
+/// # Errors
+/// The disk failed or is full. The directory is as it was; or, if all but a few renames were done, the next use of it does
+/// those.
+pub fn replace<D: Disk>(disk: &D, founding: &Founding<'_>) -> io::Result<()> {
+    let beside = Beside(disk);
+    // Of an attempt that was interrupted.
+    beside.clear()?;
+    if let Err(error) = found(&beside, founding) {
+        drop(beside.clear());
+        return Err(error);
+    }
+    finish(disk)
+}
+
+/// Leaves a directory as whoever uses it next should find it. Does what is left to do of a [`replace`] that was interrupted, if it
+/// was decided; and removes what a member made that [never took part](is_unused), so that a founder that was refused, or a new
+/// member that came too early, begins anew with what it is told now.
+///
+/// # Errors
+/// The disk failed. It can be tried again.
+pub fn finish(disk: &impl Disk) -> io::Result<()> {
+    let (log, names) = (segment_name(1), disk.names()?);
+    let decisive = format!("{BESIDE}{log}");
+    if names.contains(&decisive) {
+        for name in names.iter().filter(|name| OWN.iter().any(|own| name.starts_with(own))) {
+            disk.rename(name, &format!("{BEFORE}/{name}"))?;
+        }
+        disk.sync_names()?;
+        disk.rename(&decisive, DECIDED)?;
+        disk.sync_names()?;
+    }
+    if disk.names()?.iter().any(|name| name == DECIDED) {
+        for name in Beside(disk).names()? {
+            disk.rename(&format!("{BESIDE}{name}"), &name)?;
+        }
+        disk.sync_names()?;
+        disk.rename(DECIDED, &log)?;
+        disk.sync_names()?;
+    }
+    if is_unused(disk)? {
+        // Whose it is goes first: with that and without a log nobody starts.
+        let mut names = disk.names()?;
+        names.retain(|name| OWN.iter().any(|own| name.starts_with(own)));
+        names.sort_by_key(|name| !name.starts_with("member"));
+        names.iter().try_for_each(|name| disk.remove(name))?;
+        disk.sync_names()?;
+    }
+    Ok(())
+}
+
+/// The first name in a directory of something that is not there for a member, where no member has been. Whoever founds one among
+/// such things has named the wrong directory.
+///
+/// # Errors
+/// It cannot be read.
+pub fn stranger(disk: &impl Disk) -> io::Result<Option<String>> {
+    let mut names = disk.names()?;
+    let is_members = |name: &String| OWN.iter().any(|own| name.starts_with(own)) || name.starts_with(DECIDED);
+    // A file system of its own begins with a directory for what was lost, and hidden names are for tools.
+    let is_systems = |name: &String| name == "lost+found" || name.starts_with('.');
+    if Record::read(disk)?.is_some() {
+        return Ok(None);
+    }
+    names.retain(|name| !is_members(name) && !is_systems(name) && name != "lock" && name != BEFORE);
+    Ok(names.into_iter().next())
+}
+
+/// Whether a directory holds nothing, and nobody has ever taken part with it. So nothing was promised either.
+///
+/// # Errors
+/// It cannot be read.
+pub fn is_unused(disk: &impl Disk) -> io::Result<bool> {
+    if Record::read(disk)?.is_some_and(|record| record.start.generation > 0) {
+        return Ok(false);
+    }
+    // What is damaged, or gone, is for whoever starts with it to complain of.
+    Ok(inspect(disk, |_| ()).is_ok_and(|(_, durable)| {
+        durable.hard_state == HardState::default() && durable.last() == EntryId::ZERO
+    }))
+}
+
+/// A directory within a directory, whose files have names that begin alike.
+struct Beside<'a, D>(&'a D);
+
+impl<D: Disk> Beside<'_, D> {
+    fn clear(&self) -> io::Result<()> {
+        self.names()?.iter().try_for_each(|name| self.remove(name))
+    }
+}
+
+impl<D: Disk> Disk for Beside<'_, D> {
+    type File = D::File;
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        let names = self.0.names()?;
+        Ok(names.iter().filter_map(|name| name.strip_prefix(BESIDE)).map(str::to_owned).collect())
+    }
+
+    fn open(&self, name: &str) -> io::Result<D::File> {
+        self.0.open(&format!("{BESIDE}{name}"))
+    }
+
+    fn create(&self, name: &str) -> io::Result<D::File> {
+        self.0.create(&format!("{BESIDE}{name}"))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.0.rename(&format!("{BESIDE}{from}"), &format!("{BESIDE}{to}"))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.remove(&format!("{BESIDE}{name}"))
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        self.0.sync_names()
+    }
+}
+
+/// What the directory of one member holds of a cluster that is gone.
+#[derive(Debug)]
+pub struct Remains {
+    /// Whose directory it is.
+    pub identity: Identity,
+    /// Who took part, as far as the member knew.
+    pub configuration: Configuration,
+    /// The last entry that was certainly committed. Of later ones nobody knows whether they were.
+    pub committed: EntryId,
+    /// The last entry of its log.
+    pub last: EntryId,
+    /// The last entry that the member had applied, if its log has lost it.
+    pub lost: Option<EntryId>,
+    /// The store with all of them.
+    pub state: SharedEngine,
+}
+
+/// Reads what a member's directory holds, and applies every entry of its log.
+///
+/// # Errors
+/// It is no member's, or damaged, or cannot be read.
+pub fn remains<D: Disk>(disk: &D) -> io::Result<Remains> {
+    let nobodys = || io::Error::new(io::ErrorKind::NotFound, "it is no member's directory");
+    let Record { identity, .. } = Record::read(disk)?.ok_or_else(nobodys)?;
+    let known = applied_hint::Found::read(disk);
+    let (summary, durable) = inspect(disk, |_| ()).map_err(io::Error::other)?;
+    let known = known.in_log(summary.log);
+    let (mut store, mut configuration) =
+        apply::begin(&Snapshots::new(disk), &durable, known).map_err(io::Error::other)?;
+    let committed = store.applied();
+    for entry in durable.entries.iter().filter(|entry| entry.id.index > committed.index) {
+        if let Payload::Configuration(later) = &entry.payload {
+            configuration.clone_from(later);
+        }
+        apply::take(&mut store, entry).map_err(io::Error::other)?;
+    }
+    Ok(Remains {
+        identity,
+        configuration,
+        committed,
+        last: durable.last(),
+        lost: Some(known).filter(|known| !durable.covers(*known)),
+        state: store.engine().clone(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::to_bytes;
+    use crate::kv::{Command, Op};
+    use crate::node::storage::disk::simulated::{Fault, SimulatedDisk};
+    use crate::raft::{Bytes, Entry, Index, Term, Write};
+    use crate::random::Random;
+
+    const SEGMENT_BYTES: usize = 512;
+
+    const OLD: Identity = Identity { cluster: 1, member: NodeId(3) };
+    const NEW: Identity = Identity { cluster: 2, member: NodeId(1) };
+
+    /// The disk of one member of three, with a few puts in several segments.
+    fn survivor() -> SimulatedDisk {
+        let disk = SimulatedDisk::new();
+        let start = Start { directory: 5, generation: 2, token: 9 };
+        Record { identity: OLD, start, others: [].into() }.write(&&disk).expect("the disk works");
+        let genesis = Durable::genesis(NodeId(1), Configuration::of_voters([1, 2, 3].map(NodeId)));
+        let mut wal = Wal::create(&disk, 7, &genesis, SEGMENT_BYTES).expect("the disk works");
+        for index in 1..=20 {
+            let put = crate::kv::Put::new(format!("{index}").as_str(), "value");
+            let payload = Payload::Command(Bytes::from(to_bytes(&Command::new(Op::Put(put)))));
+            let entries = vec![Entry { id: EntryId::new(Term(1), Index(index)), payload }];
+            wal.append(&[Write { entries, ..Write::default() }]).expect("the disk works");
+        }
+        disk
+    }
+
+    fn found_again(disk: &SimulatedDisk) -> (Identity, usize, u64, Index) {
+        let Remains { identity, configuration, state, last, .. } = remains(&disk).expect("it is sound");
+        (identity, configuration.members().count(), state.position().revision.0, last.index)
+    }
+
+    /// Whatever a crash interrupts, the member is the old one with all it had, or the new one.
+    #[test]
+    fn a_member_is_replaced_as_a_whole_or_not_at_all() {
+        let (old, new) = ((OLD, 3, 21, Index(20)), (NEW, 1, 21, Index(20)));
+        let replace = |disk: &SimulatedDisk| {
+            let Remains { state, .. } = remains(&disk).expect("it is sound");
+            let members = [NodeId(1)].into();
+            let founding = Founding {
+                identity: NEW,
+                members,
+                state: &state,
+                drawn: [3, 4],
+                segment_bytes: SEGMENT_BYTES,
+            };
+            super::replace(&disk, &founding)
+        };
+        let (mut olds, mut news) = (0, 0);
+        for crash_at in 1.. {
+            let disk = survivor();
+            disk.fail_at(disk.operations() + crash_at, Fault::PowerLoss);
+            let outcome = replace(&disk);
+            if outcome.is_ok() {
+                break;
+            }
+            disk.crash(&mut Random::new(crash_at));
+            finish(&disk).expect("the power is back");
+            let found = found_again(&disk);
+            assert!(found == old || found == new, "crash at {crash_at}: {found:?}");
+            if found == old {
+                olds += 1;
+                // It can be tried again.
+                replace(&disk).expect("the disk works");
+            } else {
+                news += 1;
+            }
+            assert_eq!(found_again(&disk), new);
+            let kept = disk.names().expect("it has names");
+            let kept = kept.iter().filter(|name| name.starts_with(&format!("{BEFORE}/log-")));
+            assert!(kept.count() > 2, "what was there is kept");
+        }
+        assert!(olds > 10 && news > 10, "{olds} and {news}");
+    }
+
+    #[test]
+    fn a_full_disk_leaves_a_member_as_it_was() {
+        let disk = survivor();
+        let names = disk.names().expect("it has names");
+        disk.fail_at(disk.operations() + 4, Fault::Full);
+        let Remains { state, .. } = remains(&disk).expect("it is sound");
+        let founding = Founding {
+            identity: NEW,
+            members: [NodeId(1)].into(),
+            state: &state,
+            drawn: [3, 4],
+            segment_bytes: SEGMENT_BYTES,
+        };
+        assert!(super::replace(&disk, &founding).is_err());
+        assert_eq!(disk.names().expect("it has names"), names);
+    }
+}

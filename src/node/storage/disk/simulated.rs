@@ -1,0 +1,307 @@
+//! A disk in memory that loses what was not synced, and breaks when told to.
+//!
+//! A crash keeps what was synced, and of each later write any of its sectors: nothing, all, a torn one, later writes
+//! without earlier ones. Of the names it keeps those of the last [`sync_names`](super::Disk::sync_names) and a prefix of the
+//! changes since, in their order, as journaling file systems do.
+//!
+//! Everything that changes the disk is an operation and has a number, so that a test can first count those of a
+//! workload and then break each of them in turn: [`SimulatedDisk::fail_at`].
+//!
+//! Left out: time. A disk that is slow or stuck is one whose thread waits, and that belongs to whoever runs it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use super::{Disk, DiskFile};
+use crate::random::Random;
+
+/// What a disk writes as a whole.
+const SECTOR_BYTES: usize = 512;
+
+/// How an operation fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// It and all later ones fail, until [`SimulatedDisk::crash`]. A write is carried out, as far as a crash keeps it.
+    PowerLoss,
+    /// It alone fails, and does nothing. What a sync should have made durable is forgotten instead, as Linux does.
+    Broken,
+    /// From here on nothing grows, until [`SimulatedDisk::free`].
+    Full,
+    /// From here on a sync says that it has synced, and has not. No promise survives that: it is here to show what
+    /// breaks.
+    Lie,
+}
+
+/// A disk; clones of it are the same disk.
+#[derive(Clone, Debug, Default)]
+pub struct SimulatedDisk(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// By number, which is what names name.
+    files: Vec<Content>,
+    names: BTreeMap<String, usize>,
+    durable_names: BTreeMap<String, usize>,
+    /// What was made of the names since they were synced.
+    unsynced_names: Vec<NameChange>,
+    operations: u64,
+    fault: Option<(u64, Fault)>,
+    is_off: bool,
+    is_full: bool,
+    is_lying: bool,
+}
+
+#[derive(Clone, Debug)]
+enum NameChange {
+    Add(String, usize),
+    Rename(String, String),
+    Remove(String),
+}
+
+#[derive(Debug, Default)]
+struct Content {
+    bytes: Vec<u8>,
+    durable: Vec<u8>,
+    unsynced: Vec<(usize, Vec<u8>)>,
+}
+
+/// An open file of a [`SimulatedDisk`].
+#[derive(Debug)]
+pub struct SimulatedFile {
+    disk: SimulatedDisk,
+    number: usize,
+}
+
+impl SimulatedDisk {
+    /// An empty disk.
+    #[must_use]
+    pub fn new() -> SimulatedDisk {
+        SimulatedDisk::default()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("nothing panics while it holds a disk")
+    }
+
+    /// How many operations there were.
+    #[must_use]
+    pub fn operations(&self) -> u64 {
+        self.state().operations
+    }
+
+    /// Breaks the operation of this number; the first is 1.
+    pub fn fail_at(&self, operation: u64, fault: Fault) {
+        self.state().fault = Some((operation, fault));
+    }
+
+    /// There is room again.
+    pub fn free(&self) {
+        self.state().is_full = false;
+    }
+
+    /// The power comes back, and finds what a crash has left. Files that were open are not to be used any more.
+    pub fn crash(&self, random: &mut Random) {
+        let mut state = self.state();
+        for content in &mut state.files {
+            for (offset, bytes) in std::mem::take(&mut content.unsynced) {
+                // All, nothing, or some of its sectors.
+                let (kept, sectors) = (random.below(3), bytes.chunks(SECTOR_BYTES).enumerate());
+                for (number, sector) in sectors {
+                    if kept == 0 || kept == 1 && random.chance(500) {
+                        write(&mut content.durable, offset + number * SECTOR_BYTES, sector);
+                    }
+                }
+            }
+            content.bytes.clone_from(&content.durable);
+        }
+        let changes = std::mem::take(&mut state.unsynced_names);
+        let kept = random.below(changes.len() as u64 + 1) as usize;
+        let mut names = state.durable_names.clone();
+        changes.into_iter().take(kept).for_each(|change| change.apply(&mut names));
+        state.durable_names.clone_from(&names);
+        state.names = names;
+        (state.is_off, state.is_lying) = (false, false);
+        state.fault = None;
+    }
+
+    /// Changes what is durable behind everybody's back: a bit that flips, a write that went elsewhere.
+    ///
+    /// # Panics
+    /// There is no such file.
+    pub fn damage(&self, name: &str, damage: impl FnOnce(&mut Vec<u8>)) {
+        let mut state = self.state();
+        let number = state.names[name];
+        let content = &mut state.files[number];
+        damage(&mut content.durable);
+        content.bytes.clone_from(&content.durable);
+    }
+}
+
+impl NameChange {
+    fn apply(self, names: &mut BTreeMap<String, usize>) {
+        match self {
+            NameChange::Add(name, number) => {
+                names.insert(name, number);
+            }
+            NameChange::Rename(from, to) => {
+                let number = names.remove(&from).expect("a file is renamed after it was made");
+                names.insert(to, number);
+            }
+            NameChange::Remove(name) => {
+                names.remove(&name);
+            }
+        }
+    }
+}
+
+fn write(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    let end = offset + bytes.len();
+    if content.len() < end {
+        content.resize(end, 0);
+    }
+    content[offset..end].copy_from_slice(bytes);
+}
+
+fn broken(what: &str) -> io::Error {
+    io::Error::other(format!("simulated: {what}"))
+}
+
+impl State {
+    /// An operation begins. Returns how it fails, if it does but is to do something all the same.
+    fn begin(&mut self) -> io::Result<Option<Fault>> {
+        if self.is_off {
+            return Err(broken("no power"));
+        }
+        self.operations += 1;
+        match self.fault {
+            Some((at, fault)) if at == self.operations => {
+                match fault {
+                    Fault::PowerLoss => self.is_off = true,
+                    Fault::Full => self.is_full = true,
+                    Fault::Lie => self.is_lying = true,
+                    Fault::Broken => {}
+                }
+                Ok(Some(fault))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn change_names(&mut self, change: NameChange) -> io::Result<()> {
+        match self.begin()? {
+            Some(Fault::Broken) => return Err(broken("the directory cannot be changed")),
+            fault => {
+                self.unsynced_names.push(change.clone());
+                change.apply(&mut self.names);
+                if fault == Some(Fault::PowerLoss) {
+                    return Err(broken("the power went"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn number(&self, name: &str) -> io::Result<usize> {
+        let missing = || io::Error::new(io::ErrorKind::NotFound, format!("simulated: no file {name}"));
+        self.names.get(name).copied().ok_or_else(missing)
+    }
+}
+
+impl Disk for SimulatedDisk {
+    type File = SimulatedFile;
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        Ok(self.state().names.keys().cloned().collect())
+    }
+
+    fn open(&self, name: &str) -> io::Result<SimulatedFile> {
+        let number = self.state().number(name)?;
+        Ok(SimulatedFile { disk: self.clone(), number })
+    }
+
+    fn create(&self, name: &str) -> io::Result<SimulatedFile> {
+        let mut state = self.state();
+        let number = state.files.len();
+        state.files.push(Content::default());
+        state.change_names(NameChange::Add(name.to_owned(), number))?;
+        Ok(SimulatedFile { disk: self.clone(), number })
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut state = self.state();
+        state.number(from)?;
+        state.change_names(NameChange::Rename(from.to_owned(), to.to_owned()))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let mut state = self.state();
+        state.number(name)?;
+        state.change_names(NameChange::Remove(name.to_owned()))
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        let mut state = self.state();
+        if let Some(Fault::PowerLoss | Fault::Broken) = state.begin()? {
+            return Err(broken("the directory is not synced"));
+        }
+        if state.is_lying {
+            return Ok(());
+        }
+        state.unsynced_names.clear();
+        state.durable_names = state.names.clone();
+        Ok(())
+    }
+}
+
+impl DiskFile for SimulatedFile {
+    fn length_bytes(&self) -> io::Result<u64> {
+        Ok(self.disk.state().files[self.number].bytes.len() as u64)
+    }
+
+    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let state = self.disk.state();
+        let content = &state.files[self.number].bytes;
+        let found = usize::try_from(offset).ok().and_then(|from| content.get(from..from + bytes.len()));
+        bytes.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
+        Ok(())
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut state = self.disk.state();
+        let fault = state.begin()?;
+        let is_full = state.is_full;
+        let content = &mut state.files[self.number];
+        let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge)?;
+        if is_full && offset + bytes.len() > content.bytes.len() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        if fault == Some(Fault::Broken) {
+            return Err(broken("a write failed"));
+        }
+        write(&mut content.bytes, offset, bytes);
+        content.unsynced.push((offset, bytes.to_vec()));
+        if fault == Some(Fault::PowerLoss) { Err(broken("the power went")) } else { Ok(()) }
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let mut state = self.disk.state();
+        let fault = state.begin()?;
+        if state.is_lying {
+            return Ok(());
+        }
+        let content = &mut state.files[self.number];
+        match fault {
+            Some(Fault::PowerLoss) => return Err(broken("the power went")),
+            Some(Fault::Broken) => {
+                content.unsynced.clear();
+                return Err(broken("a sync failed"));
+            }
+            _ => {}
+        }
+        for (offset, bytes) in std::mem::take(&mut content.unsynced) {
+            write(&mut content.durable, offset, &bytes);
+        }
+        Ok(())
+    }
+}

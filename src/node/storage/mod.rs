@@ -1,0 +1,12 @@
+//! The files in a data directory, and the in-memory engine that they restore. `docs/storage.md` has the formats.
+
+pub mod applied_hint;
+pub mod backup;
+pub mod bootstrap;
+pub mod corruption;
+pub mod disk;
+pub(crate) mod engine;
+pub(crate) mod preallocator;
+pub mod snapshots;
+pub(crate) mod two_slot;
+pub mod wal;

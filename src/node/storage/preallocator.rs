@@ -1,0 +1,81 @@
+//! The thread that keeps a segment of the log ready, so that the log does not wait until one is written full.
+//!
+//! The next segment is made when the present one begins. So a full disk is noticed while there is still room for what is
+//! under way: from then on clients are [refused](crate::raft::Refusal::NoRoom), and nobody waits for an answer that does
+//! not come.
+
+use std::thread;
+use std::time::Duration;
+
+use crate::handoff::{Publisher, Receiver, block_on};
+use crate::node::storage::disk::{Disk, is_full};
+use crate::node::storage::wal::prepare_spare;
+
+/// How long a full disk is left alone.
+pub(crate) const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
+
+/// Makes a segment whenever one is wanted, until nobody can want one any more. `room` has the version 1 once the disk is
+/// full, 2 when it no longer is, and so on.
+pub(crate) fn run<D: Disk>(
+    disk: &D,
+    segment_bytes: usize,
+    mut wanted: Receiver<()>,
+    mut room: Publisher<u64, bool>,
+) {
+    let (mut batch, mut changes, mut has_room) = (Vec::new(), 0, true);
+    while block_on(wanted.take(&mut batch)).is_ok() {
+        batch.clear();
+        loop {
+            // Whatever else is wrong with the disk is for the log to find out.
+            let made = prepare_spare(disk, segment_bytes);
+            let is_full = made.is_err_and(|error| is_full(&error));
+            if has_room == is_full {
+                (has_room, changes) = (!is_full, changes + 1);
+                room.publish(changes, has_room);
+            }
+            if has_room || wanted.is_abandoned() {
+                break;
+            }
+            thread::sleep(FULL_DISK_PAUSE);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handoff::{queue, watch};
+    use crate::node::storage::disk::simulated::{Fault, SimulatedDisk};
+
+    #[test]
+    fn a_full_disk_does_not_outlive_its_log() {
+        let disk = SimulatedDisk::new();
+        disk.fail_at(1, Fault::Full);
+        let ((want, wanted), (room, has_room)) = (queue(1), watch(0, true));
+        thread::scope(|scope| {
+            scope.spawn(|| run(&disk, 4096, wanted, room));
+            want.push(()).expect("it is there");
+            assert!(!block_on(has_room.reached(1)).expect("it runs").value);
+            drop(want);
+            assert!(block_on(has_room.reached(2)).is_err(), "it ends, and the disk is as full as before");
+        });
+    }
+
+    #[test]
+    fn a_full_disk_is_noticed_before_its_log_needs_room() {
+        let disk = SimulatedDisk::new();
+        disk.fail_at(1, Fault::Full);
+        let ((want, wanted), (room, has_room)) = (queue(1), watch(0, true));
+        thread::scope(|scope| {
+            let kept = disk.clone();
+            scope.spawn(move || run(&&kept, 4096, wanted, room));
+            want.push(()).expect("it is there");
+            assert!(!block_on(has_room.reached(1)).expect("it runs").value);
+            assert!(disk.names().expect("it has names").is_empty(), "what was begun takes no room");
+            disk.free();
+            assert!(block_on(has_room.reached(2)).expect("it runs").value);
+            assert_eq!(disk.names().expect("it has names"), ["spare"]);
+            drop(want);
+        });
+    }
+}

@@ -1,0 +1,255 @@
+//! Snapshot files: what the state machine was after an entry.
+//!
+//! A file is written beside the others, synced, and gets its name only then; the mark in the [log](crate::node::storage::wal) that
+//! refers to it is written later still. So a mark never names a file that is not whole. What stands in one is
+//! [`codec::packet::snapshot_file`](crate::codec::packet::snapshot_file).
+//!
+//! A snapshot that a leader sends arrives in pieces in a file of its own. A piece that overlaps or is repeated is
+//! written again, which changes nothing; whether all is there and intact is asked once, at the end.
+//!
+//! Left out: parts of snapshots that do not change between two of them.
+
+use std::io;
+
+use crate::codec::packet::{open_snapshot_file, snapshot_file};
+use crate::codec::{Crc32c, DecodeError};
+use crate::node::storage::corruption::{Damage, Kind, PUT_BACK};
+use crate::node::storage::disk::{Disk, DiskFile};
+use crate::raft::ready::Stage;
+use crate::raft::{Configuration, EntryId, SnapshotMeta};
+
+/// A snapshot on its way to its name, our own or a leader's.
+const WRITING: &str = "snapshot-writing";
+const ARRIVING: &str = "arriving";
+
+/// Files are read and written in pieces of this size.
+pub(crate) const PIECE_BYTES: usize = 1 << 20;
+
+/// Takes the next piece of a file.
+pub type Put<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
+
+/// Adds the next piece of a file to what it is given, and says whether there was one.
+pub type More<'a> = &'a mut dyn FnMut(&mut Vec<u8>) -> io::Result<bool>;
+
+impl From<DecodeError> for io::Error {
+    fn from(error: DecodeError) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+/// The snapshots of one member.
+#[derive(Debug)]
+pub struct Snapshots<D: Disk> {
+    disk: D,
+    /// What a leader is sending.
+    arriving: Option<(SnapshotMeta, D::File)>,
+}
+
+fn name(last: EntryId) -> String {
+    format!("snapshot-{:020}-{:020}", last.term.0, last.index.0)
+}
+
+impl<D: Disk> Snapshots<D> {
+    /// The snapshots in a directory.
+    pub fn new(disk: D) -> Snapshots<D> {
+        Snapshots { disk, arriving: None }
+    }
+
+    /// Writes the snapshot that ends at `last`, durably; `state` hands out the state machine's bytes. Returns its size in
+    /// bytes and its CRC-32C.
+    ///
+    /// # Errors
+    /// The disk failed or is full. There is no such snapshot then, and the others are as they were.
+    pub fn write(
+        &self,
+        last: EntryId,
+        configuration: &Configuration,
+        state: impl FnOnce(Put<'_>) -> io::Result<()>,
+    ) -> io::Result<(u64, u32)> {
+        let mut file = self.disk.create(WRITING)?;
+        let (mut size_bytes, mut checksum) = (0, Crc32c::new());
+        let mut put = |piece: &[u8]| {
+            file.write_at(size_bytes, piece)?;
+            size_bytes += piece.len() as u64;
+            checksum = checksum.update(piece);
+            // Piece by piece, so that no other sync waits for the whole file.
+            file.sync()
+        };
+        if let Err(error) = put(&snapshot_file(last, configuration, &[])).and_then(|()| state(&mut put)) {
+            // The log may need the room that it takes.
+            drop(self.disk.remove(WRITING));
+            return Err(error);
+        }
+        self.disk.rename(WRITING, &name(last))?;
+        self.disk.sync_names()?;
+        Ok((size_bytes, checksum.finish()))
+    }
+
+    /// A piece of a snapshot, to be sent. Nothing if the file is gone, replaced by a later one.
+    ///
+    /// # Errors
+    /// The disk failed, or the file is shorter.
+    pub fn piece(&self, last: EntryId, offset: u64, length: u32) -> io::Result<Option<Vec<u8>>> {
+        let file = match self.disk.open(&name(last)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        let mut bytes = vec![0; length as usize];
+        file.read_at(offset, &mut bytes)?;
+        Ok(Some(bytes))
+    }
+
+    /// Keeps a piece that a leader sent. One of another snapshot than the last starts anew.
+    ///
+    /// # Errors
+    /// The disk failed or is full.
+    pub fn stage(&mut self, stage: &Stage, bytes: &[u8]) -> io::Result<()> {
+        let file = match &mut self.arriving {
+            Some((snapshot, file)) if *snapshot == stage.snapshot => file,
+            arriving => &mut arriving.insert((stage.snapshot.clone(), self.disk.create(ARRIVING)?)).1,
+        };
+        file.write_at(stage.offset, bytes)
+    }
+
+    /// Makes durable what arrived, if it is that snapshot and intact. Returns whether it is.
+    ///
+    /// # Errors
+    /// The disk failed. What arrived is given up.
+    pub fn install(&mut self, snapshot: &SnapshotMeta) -> io::Result<bool> {
+        let Some((_, mut file)) = self.arriving.take().filter(|(arrived, _)| arrived == snapshot) else {
+            return Ok(false);
+        };
+        if file.length_bytes()? != snapshot.size_bytes
+            || sum(&file, snapshot.size_bytes)? != snapshot.checksum
+        {
+            return Ok(false);
+        }
+        file.sync()?;
+        self.disk.rename(ARRIVING, &name(snapshot.last))?;
+        self.disk.sync_names()?;
+        Ok(true)
+    }
+
+    /// Reads a snapshot that the log has marked: `read` asks for the state machine's bytes, piece by piece.
+    ///
+    /// # Errors
+    /// The file is missing or damaged (a [`Damage`]), or cannot be read; or that of `read`.
+    pub fn load<T>(
+        &self,
+        snapshot: &SnapshotMeta,
+        read: impl FnOnce(More<'_>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        self.verify(snapshot)?;
+        let (name, file) = (name(snapshot.last), self.open_marked(snapshot)?);
+        let (last, _, from) = head(&file, snapshot.size_bytes).map_err(|error| {
+            let wrong = |error: DecodeError| damaged(name.clone(), error.offset as u64, error.reason).into();
+            error.downcast().map_or_else(|error| error, wrong)
+        })?;
+        if last != snapshot.last {
+            return Err(damaged(name, 8, "it ends at another entry than its name says").into());
+        }
+        state(&file, from, snapshot.size_bytes, read)
+    }
+
+    /// Whether a snapshot that the log has marked is there and intact.
+    ///
+    /// # Errors
+    /// As for [`load`](Snapshots::load).
+    pub fn verify(&self, snapshot: &SnapshotMeta) -> io::Result<()> {
+        let file = self.open_marked(snapshot)?;
+        if sum(&file, snapshot.size_bytes)? == snapshot.checksum {
+            Ok(())
+        } else {
+            Err(damaged(name(snapshot.last), 0, WRONG_SUM).into())
+        }
+    }
+
+    /// Opens a snapshot that is as long as the log says.
+    fn open_marked(&self, snapshot: &SnapshotMeta) -> io::Result<D::File> {
+        let name = name(snapshot.last);
+        let file = match self.disk.open(&name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let gone = damaged(name, 0, "it is missing, and the log begins after it");
+                return Err(Damage { kind: Kind::Missing, ..gone }.into());
+            }
+            opened => opened?,
+        };
+        match file.length_bytes()? {
+            length if length == snapshot.size_bytes => Ok(file),
+            length => {
+                let reason = format!("it has {length} bytes, and {} in the log", snapshot.size_bytes);
+                Err(damaged(name, length.min(snapshot.size_bytes), reason).into())
+            }
+        }
+    }
+
+    /// Removes the snapshots before this one, which nobody needs once the log has marked it.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn remove_before(&self, last: EntryId) -> io::Result<()> {
+        // Their names are in the order of what they end at.
+        let marked = name(last);
+        let names = self.disk.names()?;
+        let mut earlier = names.iter().filter(|name| name.starts_with("snapshot-") && **name < marked);
+        earlier.try_for_each(|name| self.disk.remove(name))
+    }
+}
+
+/// What stands before the state machine's bytes in a snapshot file of this size, and where those begin.
+///
+/// # Errors
+/// It is none (a [`DecodeError`]), or cannot be read.
+pub(crate) fn head(file: &impl DiskFile, size_bytes: u64) -> io::Result<(EntryId, Configuration, u64)> {
+    let mut bytes = Vec::new();
+    piece(file, 0, size_bytes, &mut bytes)?;
+    let (last, configuration, state) = open_snapshot_file(&bytes)?;
+    Ok((last, configuration, (bytes.len() - state.len()) as u64))
+}
+
+/// Has the state machine's bytes read, piece by piece: those from `from` on to the end.
+///
+/// # Errors
+/// The file cannot be read; or that of `read`.
+pub(crate) fn state<T>(
+    file: &impl DiskFile,
+    from: u64,
+    size_bytes: u64,
+    read: impl FnOnce(More<'_>) -> io::Result<T>,
+) -> io::Result<T> {
+    let mut at = from;
+    read(&mut |bytes| {
+        let count = piece(file, at, size_bytes, bytes)?;
+        at += count;
+        Ok(count > 0)
+    })
+}
+
+/// Adds the piece at `at` of a file of this size, and returns how long it is.
+fn piece(file: &impl DiskFile, at: u64, size_bytes: u64, bytes: &mut Vec<u8>) -> io::Result<u64> {
+    let (start, count) = (bytes.len(), (size_bytes - at).min(PIECE_BYTES as u64));
+    bytes.resize(start + count as usize, 0);
+    file.read_at(at, &mut bytes[start..])?;
+    Ok(count)
+}
+
+const WRONG_SUM: &str = "its checksum is not the one in the log";
+
+fn damaged(file: String, offset_bytes: u64, reason: impl Into<String>) -> Damage {
+    Damage { kind: Kind::Altered, file, offset_bytes, reason: reason.into(), remedy: PUT_BACK }
+}
+
+/// The CRC-32C of a file.
+fn sum(file: &impl DiskFile, length_bytes: u64) -> io::Result<u32> {
+    let (mut checksum, mut offset) = (Crc32c::new(), 0);
+    let mut piece = vec![0; PIECE_BYTES];
+    while offset < length_bytes {
+        let count = (length_bytes - offset).min(PIECE_BYTES as u64);
+        #[allow(clippy::cast_possible_truncation)] // at most a piece
+        let piece = &mut piece[..count as usize];
+        file.read_at(offset, piece)?;
+        checksum = checksum.update(piece);
+        offset += count;
+    }
+    Ok(checksum.finish())
+}

@@ -1,0 +1,177 @@
+//! A few bytes that change as a whole, and need no new room on the disk for it.
+//!
+//! A file has two places, which are written in turn. A crash can spoil the one that is being written, and the other holds
+//! what was there before.
+//!
+//! ```text
+//! place   sequence u64  length u32  crc32c u32 of these two and the content  content  zeros up to 4096
+//! ```
+
+use std::io;
+
+use crate::codec::{Crc32c, Reader, Writer};
+use crate::node::storage::corruption::{Damage, Kind, PUT_BACK};
+use crate::node::storage::disk::{Disk, DiskFile};
+
+const PLACE_BYTES: usize = 4096;
+
+/// What stands before the content, in bytes.
+const HEADER_BYTES: usize = 16;
+
+/// The file, to be written.
+#[derive(Debug)]
+pub(crate) struct Register<F> {
+    file: F,
+    /// Of the latest content: it tells which place that is in.
+    sequence: u64,
+}
+
+impl<F: DiskFile> Register<F> {
+    /// Makes the file with this content, durably, in place of one that has the name already.
+    ///
+    /// # Errors
+    /// The disk failed or is full, or the content is too long. There is no such file then.
+    pub(crate) fn create(disk: &impl Disk<File = F>, name: &str, content: &[u8]) -> io::Result<Register<F>> {
+        let writing = format!("{name}-writing");
+        let mut file = disk.create(&writing)?;
+        file.write_at(0, &[0; 2 * PLACE_BYTES])?;
+        let mut register = Register { file, sequence: 0 };
+        register.set(content)?;
+        disk.rename(&writing, name)?;
+        disk.sync_names()?;
+        Ok(register)
+    }
+
+    /// Opens the file, and returns what was set last. Nothing if there is no such file.
+    ///
+    /// # Errors
+    /// It is damaged in both places, or cannot be read.
+    pub(crate) fn open(disk: &impl Disk<File = F>, name: &str) -> io::Result<Option<(Register<F>, Vec<u8>)>> {
+        let Some((file, bytes)) = read(disk, name)? else { return Ok(None) };
+        let latest = bytes.chunks(PLACE_BYTES).filter_map(content_of).max_by_key(|(sequence, _)| *sequence);
+        let Some((sequence, content)) = latest else {
+            let (file, reason) = (name.to_owned(), "neither of its two places is intact".to_owned());
+            return Err(
+                Damage { kind: Kind::Altered, file, offset_bytes: 0, reason, remedy: PUT_BACK }.into()
+            );
+        };
+        let content = content.to_vec();
+        Ok(Some((Register { file, sequence }, content)))
+    }
+
+    /// Changes the content, durably.
+    ///
+    /// # Errors
+    /// The content is too long, and nothing has changed; or the disk failed: it holds the old content or the new one, and
+    /// must not be written any more.
+    pub(crate) fn set(&mut self, content: &[u8]) -> io::Result<()> {
+        self.write(content)?;
+        self.file.sync()
+    }
+
+    /// Changes the content, which is durable whenever the system writes it back. Until then a power failure may leave
+    /// neither place intact.
+    ///
+    /// # Errors
+    /// As for [`set`](Register::set).
+    pub(crate) fn write(&mut self, content: &[u8]) -> io::Result<()> {
+        if content.len() > PLACE_BYTES - HEADER_BYTES {
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has no room for so many members"));
+        }
+        let sequence = self.sequence + 1;
+        let mut place = Vec::with_capacity(PLACE_BYTES);
+        place.put_u64(sequence);
+        place.put_count(content.len());
+        place.put_u32(checksum(sequence, content));
+        place.extend_from_slice(content);
+        place.resize(PLACE_BYTES, 0);
+        self.file.write_at(sequence % 2 * PLACE_BYTES as u64, &place)?;
+        self.sequence = sequence;
+        Ok(())
+    }
+}
+
+/// The file and what is in it. Nothing is in one that is not as long as it should be.
+fn read<D: Disk>(disk: &D, name: &str) -> io::Result<Option<(D::File, Vec<u8>)>> {
+    let file = match disk.open(name) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let mut bytes = vec![0; 2 * PLACE_BYTES];
+    if file.length_bytes()? == bytes.len() as u64 {
+        file.read_at(0, &mut bytes)?;
+    }
+    Ok(Some((file, bytes)))
+}
+
+/// Whether something was written to one of the two places that is not intact. What is read then is in the other one, and may be what
+/// was there before.
+///
+/// # Errors
+/// It cannot be read.
+pub(crate) fn is_half_damaged(disk: &impl Disk, name: &str) -> io::Result<bool> {
+    let Some((_, bytes)) = read(disk, name)? else { return Ok(false) };
+    let (intact, others): (Vec<_>, Vec<_>) =
+        bytes.chunks(PLACE_BYTES).partition(|place| content_of(place).is_some());
+    Ok(!intact.is_empty() && others.concat().iter().any(|byte| *byte != 0))
+}
+
+fn checksum(sequence: u64, content: &[u8]) -> u32 {
+    let mut salt = Vec::with_capacity(16);
+    [sequence, content.len() as u64].into_iter().for_each(|word| salt.put_u64(word));
+    Crc32c::new().update(&salt).update(content).finish()
+}
+
+/// What a place holds, with its sequence number, if it is intact.
+fn content_of(place: &[u8]) -> Option<(u64, &[u8])> {
+    let mut reader = Reader::new(place);
+    let (sequence, length, expected) = (reader.u64().ok()?, reader.u32().ok()?, reader.u32().ok()?);
+    let content = reader.take(length as usize).ok()?;
+    (sequence > 0 && checksum(sequence, content) == expected).then_some((sequence, content))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::storage::disk::simulated::{Fault, SimulatedDisk};
+    use crate::random::Random;
+
+    /// Whatever a crash interrupts, what was there last is there, or what was being set.
+    #[test]
+    fn a_crash_leaves_the_old_content_or_the_new_one() {
+        let content = |round: u8| vec![round; 700];
+        for crash_at in 1..=20 {
+            let disk = SimulatedDisk::new();
+            let mut register = Register::create(&&disk, "it", &content(0)).expect("the disk works");
+            disk.fail_at(disk.operations() + crash_at, Fault::PowerLoss);
+            let failed =
+                (1..=20).find(|round| register.set(&content(*round)).is_err()).expect("the power goes");
+            disk.crash(&mut Random::new(crash_at));
+            let (mut register, found) =
+                Register::open(&&disk, "it").expect("it is intact").expect("it is there");
+            assert!(found == content(failed) || found == content(failed - 1), "crash at {crash_at}");
+            register.set(&content(99)).expect("the disk works");
+            assert_eq!(
+                Register::open(&&disk, "it").expect("it is intact").expect("it is there").1,
+                content(99)
+            );
+        }
+    }
+
+    #[test]
+    fn a_damaged_place_is_passed_over_and_two_are_refused() {
+        let disk = SimulatedDisk::new();
+        assert!(Register::open(&&disk, "it").expect("the disk works").is_none());
+        let mut register = Register::create(&&disk, "it", b"old").expect("the disk works");
+        register.set(b"new").expect("the disk works");
+        assert!(register.set(&[0; PLACE_BYTES]).is_err());
+        // The sequence numbers are 1 and 2, so the later content is in the first place.
+        assert!(!is_half_damaged(&&disk, "it").expect("the disk works"));
+        disk.damage("it", |bytes| bytes[HEADER_BYTES] ^= 1);
+        assert!(is_half_damaged(&&disk, "it").expect("the disk works"));
+        assert_eq!(Register::open(&&disk, "it").expect("one is intact").expect("it is there").1, b"old");
+        disk.damage("it", |bytes| bytes[PLACE_BYTES + HEADER_BYTES] ^= 1);
+        let refused = Register::open(&&disk, "it").expect_err("none is intact").to_string();
+        assert!(refused.contains("neither of its two places is intact"), "{refused}");
+    }
+}

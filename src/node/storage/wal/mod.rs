@@ -1,0 +1,393 @@
+//! The write-ahead log: term, vote, entries and snapshot marks, in the order in which they were written.
+//!
+//! # Batches
+//!
+//! The log is a sequence of batches. A batch holds all [`Write`]s that waited when the one before it was durable (group
+//! commit), under one checksum, and is written and synced before the next one begins. So a batch is there as a whole or
+//! not at all, which is what [`Durable`] promises of a write, and two things can be told apart that look alike:
+//!
+//! - A bad batch with nothing behind it is one that a crash interrupted. Nobody was told that it is durable; it is
+//!   dropped, and the log goes on in its place.
+//! - A bad batch with an intact one behind it was durable once. Something synced is damaged; the log is
+//!   [refused](OpenError::Damaged), since whoever voted and acknowledged with it must not forget that.
+//!
+//! So that this can be said of the last batch too, an empty one follows it [as soon as it is durable](Wal::mark_end),
+//! whose place the next one takes. It is not synced, which leaves one window open: when the power fails before the system
+//! has written it back, damage of the last batch looks like an interrupted one.
+//!
+//! # Segments
+//!
+//! Batches lie in segments, files of a fixed size that are written full before they are used, so that a sync has no file
+//! system's business to do. Somebody else should do that ahead ([`prepare_spare`]); otherwise the log does when it comes to
+//! it. A segment begins with what all before it came to but the entries: term, vote, the latest
+//! snapshot's mark, the point up to which entries were purged. Hence the oldest segment can go once the last one
+//! begins with a purge beyond all that it holds. It becomes the next spare one; every checksum covers the segment's number, so
+//! that what is left of its old life is no batch of the new one.
+//!
+//! # Errors
+//!
+//! After a write or a sync that failed nobody knows what the disk holds, and a later success would say nothing about it:
+//! the log takes nothing any more, and only [`Wal::open`] finds out. A disk without room is different: it is noticed
+//! before anything is written, and the same batch may be tried again.
+//!
+//! Left out: reading entries back while the log is written (a node holds what it may need in memory), compression,
+//! encryption.
+
+mod recovery;
+mod segment;
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::io;
+use std::time::{Duration, Instant};
+
+pub use self::recovery::{Batch, OpenError, Summary, cut_torn, inspect};
+use self::segment::{FRAME_HEADER_BYTES, Header, frame_bytes, seal};
+use crate::codec::{Wire, Writer};
+use crate::node::storage::disk::{Disk, DiskFile, is_full};
+use crate::raft::{Bytes, Durable, EntryId, HardState, Index, SnapshotMeta, Write};
+
+/// The size of a segment, in bytes, unless somebody says otherwise. A batch that needs more gets a larger one.
+pub const SEGMENT_BYTES: usize = 16 << 20;
+
+/// The name of a segment that is not in use, and those on the way to a name: of the log's own next segment, and of a spare
+/// one that somebody else makes meanwhile.
+const SPARE: &str = "spare";
+const NEXT: &str = "next";
+const PREPARED: &str = "spare-writing";
+
+/// How much of a segment is written full between two syncs, so that no other sync waits for all of it.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// What all writes so far came to, but the entries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Base {
+    hard_state: HardState,
+    snapshot: SnapshotMeta,
+    purged: EntryId,
+}
+
+impl Base {
+    fn of(disk: &Durable<Bytes>) -> Base {
+        Base { hard_state: disk.hard_state, snapshot: disk.snapshot.clone(), purged: disk.purged }
+    }
+
+    fn take(&mut self, write: &Write<Bytes>) {
+        self.hard_state = write.hard_state.unwrap_or(self.hard_state);
+        if let Some(snapshot) = &write.snapshot {
+            self.snapshot.clone_from(snapshot);
+        }
+        self.purged = write.purge.map_or(self.purged, |purge| purge.to);
+    }
+}
+
+/// A segment of the log, as far as it matters when it may go.
+#[derive(Clone, Copy, Debug)]
+struct Segment {
+    number: u64,
+    /// What was purged when it began.
+    purged: Index,
+    /// The highest index of an entry in it.
+    highest: Index,
+}
+
+/// A log that is open to be written.
+#[derive(Debug)]
+pub struct Wal<D: Disk> {
+    disk: D,
+    /// Drawn when the log was made: tells its segments from those of any other.
+    id: u64,
+    segment_bytes: usize,
+    /// Oldest first; the last one is being written.
+    segments: VecDeque<Segment>,
+    file: D::File,
+    /// The size of the file, and where the next batch goes.
+    capacity: usize,
+    offset: usize,
+    next_batch: u64,
+    base: Base,
+    buffer: Vec<u8>,
+    has_failed: bool,
+    last_sync: Duration,
+}
+
+/// Why a batch was not taken.
+#[derive(Debug)]
+pub enum AppendError {
+    /// There is no room on the disk. Nothing was written; the same may be tried again.
+    Full,
+    /// The disk failed, now or before. What it holds is not known: the node must stop.
+    Failed(io::Error),
+}
+
+impl fmt::Display for AppendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            AppendError::Full => write!(f, "the disk has no room for another segment of the log"),
+            AppendError::Failed(error) => write!(f, "the log cannot be written any more: {error}"),
+        }
+    }
+}
+
+impl std::error::Error for AppendError {}
+
+pub(crate) fn segment_name(number: u64) -> String {
+    format!("log-{number:020}")
+}
+
+impl<D: Disk> Wal<D> {
+    /// Makes a log that begins with the content of `genesis`, which has no entries. `id` should be drawn at random.
+    ///
+    /// # Errors
+    /// There is a log already ([`io::ErrorKind::AlreadyExists`]), or the disk failed.
+    ///
+    /// # Panics
+    /// `genesis` has entries.
+    pub fn create(disk: D, id: u64, genesis: &Durable<Bytes>, segment_bytes: usize) -> io::Result<Wal<D>> {
+        assert!(genesis.entries.is_empty(), "a log begins without entries");
+        if recovery::segments(&disk)?.next().is_some() {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "there is a log already"));
+        }
+        let base = Base::of(genesis);
+        let header = Header { log: id, number: 1, first_batch: 1 };
+        let (file, capacity, offset) = begin(&disk, header, &base, segment_bytes, 0)?;
+        let segments =
+            VecDeque::from([Segment { number: 1, purged: base.purged.index, highest: Index::ZERO }]);
+        let (next_batch, buffer) = (2, Vec::new());
+        Ok(Wal {
+            disk,
+            id,
+            segment_bytes,
+            segments,
+            file,
+            capacity,
+            offset,
+            next_batch,
+            base,
+            buffer,
+            has_failed: false,
+            last_sync: Duration::ZERO,
+        })
+    }
+
+    /// Opens a log, and returns what it holds: all that was ever acknowledged, and perhaps the one batch after it.
+    ///
+    /// # Errors
+    /// There is no log, it is damaged, or the disk failed. Nothing was changed.
+    pub fn open(disk: D, segment_bytes: usize) -> Result<(Wal<D>, Durable<Bytes>), OpenError> {
+        let (summary, durable) = recovery::read(&disk, |_| ())?;
+        let Summary { log: id, end_bytes, next_batch, segments, .. } = summary;
+        let last = segments.back().expect("a log has a segment");
+        let mut file = disk.open(&segment_name(last.number))?;
+        // A process that was killed may have left the last batch with the system alone.
+        file.sync()?;
+        let capacity = usize::try_from(file.length_bytes()?).unwrap_or(usize::MAX);
+        let (base, buffer) = (Base::of(&durable), Vec::new());
+        let wal = Wal {
+            disk,
+            id,
+            segment_bytes,
+            segments,
+            file,
+            capacity,
+            offset: end_bytes,
+            next_batch,
+            base,
+            buffer,
+            has_failed: false,
+            last_sync: Duration::ZERO,
+        };
+        Ok((wal, durable))
+    }
+
+    /// Writes these as one batch, and returns when it is durable.
+    ///
+    /// # Errors
+    /// See [`AppendError`].
+    pub fn append(&mut self, writes: &[Write<Bytes>]) -> Result<(), AppendError> {
+        if self.has_failed {
+            return Err(AppendError::Failed(io::Error::other("it failed before")));
+        }
+        self.begin_batch(writes);
+        if self.offset + frame_bytes(self.buffer.len()) > self.capacity {
+            self.begin_segment()?;
+        }
+        let segment = self.segments.back_mut().expect("a log has a segment");
+        seal(&mut self.buffer, self.id, segment.number, self.next_batch);
+        let written = self.file.write_at(self.offset as u64, &self.buffer).and_then(|()| {
+            let begun = Instant::now();
+            let synced = self.file.sync();
+            self.last_sync = begun.elapsed();
+            synced
+        });
+        for write in writes {
+            self.base.take(write);
+            segment.highest =
+                write.entries.last().map_or(segment.highest, |last| segment.highest.max(last.id.index));
+        }
+        self.offset += self.buffer.len();
+        self.next_batch += 1;
+        written.and_then(|()| self.drop_purged_segments()).map_err(|error| {
+            self.has_failed = true;
+            AppendError::Failed(error)
+        })
+    }
+
+    /// Its id, which tells it from any other log.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// The file that is being written, and where the next batch goes in it.
+    #[must_use]
+    pub fn end(&self) -> (String, usize) {
+        (segment_name(self.segments.back().expect("a log has a segment").number), self.offset)
+    }
+
+    /// How long the disk took to make the last batch durable that was written.
+    #[must_use]
+    pub fn last_sync(&self) -> Duration {
+        self.last_sync
+    }
+
+    /// The number of the segment that is being written.
+    #[must_use]
+    pub fn segment(&self) -> u64 {
+        self.segments.back().expect("a log has a segment").number
+    }
+
+    /// Lets an empty batch follow the last one, to show that that was durable. The next batch takes its place. After a
+    /// failure the log takes nothing any more, as after one of [`append`](Wal::append).
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn mark_end(&mut self) -> io::Result<()> {
+        self.begin_batch(&[]);
+        if self.has_failed || self.offset + frame_bytes(self.buffer.len()) > self.capacity {
+            return Ok(());
+        }
+        let segment = self.segments.back().expect("a log has a segment");
+        seal(&mut self.buffer, self.id, segment.number, self.next_batch);
+        let written = self.file.write_at(self.offset as u64, &self.buffer);
+        self.has_failed |= written.is_err();
+        written
+    }
+
+    /// Puts a batch into the buffer, but for its header.
+    fn begin_batch(&mut self, writes: &[Write<Bytes>]) {
+        self.buffer.clear();
+        self.buffer.resize(FRAME_HEADER_BYTES, 0);
+        self.buffer.put_count(writes.len());
+        writes.iter().for_each(|write| write.encode(&mut self.buffer));
+    }
+
+    /// Goes on in another segment, which has room for what is in the buffer.
+    fn begin_segment(&mut self) -> Result<(), AppendError> {
+        let number = self.segments.back().expect("a log has a segment").number + 1;
+        let header = Header { log: self.id, number, first_batch: self.next_batch };
+        match begin(&self.disk, header, &self.base, self.segment_bytes, frame_bytes(self.buffer.len())) {
+            Ok((file, capacity, offset)) => {
+                let purged = self.base.purged.index;
+                self.segments.push_back(Segment { number, purged, highest: Index::ZERO });
+                (self.file, self.capacity, self.offset) = (file, capacity, offset);
+                self.next_batch += 1;
+                Ok(())
+            }
+            // The segment has its name only when it is complete.
+            Err(error) if is_full(&error) => Err(AppendError::Full),
+            Err(error) => {
+                self.has_failed = true;
+                Err(AppendError::Failed(error))
+            }
+        }
+    }
+
+    /// A segment is of no use when the last one began after all its entries were purged.
+    fn drop_purged_segments(&mut self) -> io::Result<()> {
+        let purged = self.segments.back().expect("a log has a segment").purged;
+        let mut is_changed = false;
+        // The oldest first: whatever a crash leaves is a log.
+        while self.segments.len() > 1
+            && let Some(oldest) = self.segments.pop_front_if(|oldest| oldest.highest <= purged)
+        {
+            self.disk.rename(&segment_name(oldest.number), SPARE)?;
+            is_changed = true;
+        }
+        if is_changed { self.disk.sync_names() } else { Ok(()) }
+    }
+}
+
+/// Makes a segment: its header and its first batch, which holds `base`, with room for another one of `needed_bytes`.
+/// Returns the file, its size, and where that goes.
+fn begin<D: Disk>(
+    disk: &D,
+    header: Header,
+    base: &Base,
+    segment_bytes: usize,
+    needed_bytes: usize,
+) -> io::Result<(D::File, usize, usize)> {
+    let mut start = header.to_bytes();
+    let mut batch = vec![0; FRAME_HEADER_BYTES];
+    base.hard_state.encode(&mut batch);
+    base.snapshot.encode(&mut batch);
+    base.purged.encode(&mut batch);
+    seal(&mut batch, header.log, header.number, header.first_batch);
+    start.extend_from_slice(&batch);
+    let wanted = segment_bytes.max(start.len() + needed_bytes);
+    let (mut file, capacity) = next(disk, wanted)?;
+    file.write_at(0, &start)?;
+    file.sync()?;
+    disk.rename(NEXT, &segment_name(header.number))?;
+    disk.sync_names()?;
+    Ok((file, capacity, start.len()))
+}
+
+/// A segment that has been written full and is named [`NEXT`]: the spare one, or a new one.
+fn next<D: Disk>(disk: &D, wanted_bytes: usize) -> io::Result<(D::File, usize)> {
+    // Another one may take the spare segment's name at any time, so it is opened under one that is the log's alone.
+    match disk.rename(SPARE, NEXT) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        renamed => {
+            renamed?;
+            let file = disk.open(NEXT)?;
+            let length = usize::try_from(file.length_bytes()?).unwrap_or(usize::MAX);
+            if length >= wanted_bytes {
+                return Ok((file, length));
+            }
+        }
+    }
+    Ok((full(disk, NEXT, wanted_bytes)?, wanted_bytes))
+}
+
+/// Makes a spare segment if there is none, so that the log finds one when it needs it. May be called on any thread while
+/// the log is written.
+///
+/// # Errors
+/// The disk failed or is full. There is no spare segment then.
+pub fn prepare_spare(disk: &impl Disk, segment_bytes: usize) -> io::Result<()> {
+    if disk.names()?.iter().any(|name| name == SPARE) {
+        return Ok(());
+    }
+    full(disk, PREPARED, segment_bytes)?;
+    disk.rename(PREPARED, SPARE)
+}
+
+/// Makes a file that is written full with zeros.
+fn full<D: Disk>(disk: &D, name: &str, length_bytes: usize) -> io::Result<D::File> {
+    let zeros = vec![0; length_bytes.min(PIECE_BYTES)];
+    let mut file = disk.create(name)?;
+    let written = (0..length_bytes).step_by(PIECE_BYTES).try_for_each(|offset| {
+        file.write_at(offset as u64, &zeros[..PIECE_BYTES.min(length_bytes - offset)])?;
+        file.sync()
+    });
+    if let Err(error) = written {
+        // Others may need the room that it takes.
+        drop(disk.remove(name));
+        return Err(error);
+    }
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests;

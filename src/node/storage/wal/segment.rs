@@ -1,0 +1,124 @@
+//! The bytes of a segment: a header, then batches in frames.
+//!
+//! ```text
+//! header   magic "DKVLOG01"  log u64  number u64  first batch u64  crc32c u32 of these  zero u32
+//! frame    length u32 of the content  crc32c u32  batch u64  content  zeros up to a multiple of 8
+//! ```
+//!
+//! The checksum of a frame covers the log's id and the segment's number, which are not in it, then its batch number, its
+//! length and its content.
+
+use crate::codec::{Crc32c, Reader, Writer};
+use crate::node::storage::corruption;
+
+const MAGIC: &[u8; 8] = b"DKVLOG01";
+
+/// The size of a header, in bytes.
+pub(super) const HEADER_BYTES: usize = 40;
+
+/// What stands before the content of a batch, in bytes.
+pub(super) const FRAME_HEADER_BYTES: usize = 16;
+
+/// Frames begin at multiples of this, and segments end there.
+pub(super) const ALIGNMENT: usize = 8;
+
+/// The start of a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Header {
+    /// The id of the log.
+    pub(super) log: u64,
+    /// The number of the segment, from 1.
+    pub(super) number: u64,
+    /// The number of its first batch.
+    pub(super) first_batch: u64,
+}
+
+impl Header {
+    pub(super) fn to_bytes(self) -> Vec<u8> {
+        let mut bytes = MAGIC.to_vec();
+        [self.log, self.number, self.first_batch].into_iter().for_each(|word| bytes.put_u64(word));
+        let checksum = Crc32c::new().update(&bytes).finish();
+        bytes.put_u32(checksum);
+        bytes.put_u32(0);
+        debug_assert_eq!(bytes.len(), HEADER_BYTES);
+        bytes
+    }
+
+    /// The version of a segment that another version of this program wrote.
+    pub(super) fn other_version(segment: &[u8]) -> Option<String> {
+        corruption::other_version(segment, MAGIC)
+    }
+
+    /// The header of a segment, or what is wrong with it.
+    pub(super) fn of(segment: &[u8]) -> Result<Header, &'static str> {
+        let bytes = segment.get(..HEADER_BYTES).ok_or("the file is shorter than a header")?;
+        if !bytes.starts_with(MAGIC) {
+            return Err("this is no segment of a log");
+        }
+        let mut reader = Reader::new(&bytes[MAGIC.len()..]);
+        let mut word = || reader.u64().map_err(|_| "the file is shorter than a header");
+        let header = Header { log: word()?, number: word()?, first_batch: word()? };
+        if header.to_bytes() == bytes { Ok(header) } else { Err("the header's checksum does not match") }
+    }
+}
+
+/// How much room a frame takes that is `length` bytes long without its padding.
+pub(super) fn frame_bytes(length: usize) -> usize {
+    length.next_multiple_of(ALIGNMENT)
+}
+
+fn checksum(log: u64, number: u64, batch: u64, content: &[u8]) -> u32 {
+    let mut salt = Vec::with_capacity(32);
+    [log, number, batch, content.len() as u64].into_iter().for_each(|word| salt.put_u64(word));
+    Crc32c::new().update(&salt).update(content).finish()
+}
+
+/// Completes a frame whose content stands behind room for the frame's header.
+pub(super) fn seal(frame: &mut Vec<u8>, log: u64, number: u64, batch: u64) {
+    let content = &frame[FRAME_HEADER_BYTES..];
+    let mut header = Vec::with_capacity(FRAME_HEADER_BYTES);
+    header.put_count(content.len());
+    header.put_u32(checksum(log, number, batch, content));
+    header.put_u64(batch);
+    frame[..FRAME_HEADER_BYTES].copy_from_slice(&header);
+    frame.resize(frame_bytes(frame.len()), 0);
+}
+
+/// An intact batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Frame<'a> {
+    pub(super) batch: u64,
+    pub(super) content: &'a [u8],
+    /// Where the next one begins.
+    pub(super) end: usize,
+}
+
+/// The batch that begins at `offset`, if there is one and it is intact.
+pub(super) fn frame_at(segment: &[u8], offset: usize, header: Header) -> Option<Frame<'_>> {
+    let mut reader = Reader::new(segment.get(offset..)?);
+    let (length, expected, batch) = (reader.u32().ok()?, reader.u32().ok()?, reader.u64().ok()?);
+    if length == 0 || batch < header.first_batch {
+        return None;
+    }
+    let content = reader.take(length as usize).ok()?;
+    let is_intact = checksum(header.log, header.number, batch, content) == expected;
+    is_intact.then(|| Frame { batch, content, end: offset + frame_bytes(FRAME_HEADER_BYTES + content.len()) })
+}
+
+/// The number in what would be the header of a frame at `offset`, intact or not.
+pub(super) fn batch_named_at(segment: &[u8], offset: usize) -> Option<u64> {
+    let number = segment.get(offset + 8..offset + FRAME_HEADER_BYTES)?;
+    number.try_into().ok().map(u64::from_le_bytes)
+}
+
+/// Whether an intact batch later than `batch` stands anywhere after `offset`, and where.
+pub(super) fn later_frame(segment: &[u8], offset: usize, header: Header, batch: u64) -> Option<(usize, u64)> {
+    // No more batches fit into a segment than headers: whatever names a higher number is no frame, and need not be
+    // summed up.
+    let most = batch + (segment.len() / FRAME_HEADER_BYTES) as u64;
+    let names_later =
+        |at: &usize| batch_named_at(segment, *at).is_some_and(|number| number > batch && number <= most);
+    let candidates =
+        (offset.next_multiple_of(ALIGNMENT)..segment.len()).step_by(ALIGNMENT).filter(names_later);
+    candidates.filter_map(|at| Some((at, frame_at(segment, at, header)?.batch))).next()
+}
