@@ -86,6 +86,7 @@ fn one_command_compares_dkv_with_etcd() {
     let mut compare = Command::new(env!("CARGO_BIN_EXE_dkv"));
     let told = succeed(compare.args(["bench", "compare", "--seconds=1", "--json", "--data"]).arg(&data));
     let told: Value = serde_json::from_str(&told).expect("it is JSON");
+    crate::release::assert_keys_remain("bench-compare", &told);
     let loads = told["loads"].as_array().expect("there are some");
     assert_eq!(loads.len(), 4);
     for load in loads {

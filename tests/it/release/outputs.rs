@@ -1,0 +1,183 @@
+//! The commands of 0.1.0 keep their exit codes and the keys and types of their JSON output.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::program::{eventually, initial_cluster};
+use super::stored::unpack;
+use super::survey::{Facts, assert_covers};
+use super::{fixture, json, read};
+use crate::browser::Guest;
+use crate::directory::copy;
+use crate::server::{free_port, succeed};
+
+#[test]
+fn client_commands_keep_their_output() {
+    assert_covers("clients", |dkv, facts| {
+        let [a, b, c, moved] = [(); 4].map(|()| free_port());
+        let cluster = initial_cluster(&[("a", a), ("b", b)]);
+        let (first, second) = (dkv.serve("a", &cluster, &[]), dkv.serve("b", &cluster, &[]));
+        dkv.retry(&first, "move-leader a");
+        let ask = |facts: &mut Facts, subject, line: &str| {
+            facts.add_run(dkv, subject, &format!("{line} --endpoints {}", first.endpoint()))
+        };
+        for (subject, line) in [
+            ("put", "put key value --json"),
+            ("get", "get k --prefix --json"),
+            ("get --serializable", "get key --serializable --json"),
+            ("get --at-least", "get key --at-least 2 --json"),
+            ("get (no such key)", "get absent --json"),
+            ("txn", "txn --json if 'version(key) = 1' then 'get key' 'put other 1' 'del absent'"),
+            ("txn (compare fails)", "txn --json if 'value(key) = other' then 'del key' else 'get key'"),
+            ("txn (bad syntax)", "txn if nonsense"),
+            ("del", "del other --json"),
+            ("status", "status --json"),
+            ("member list", "member list --json"),
+            ("member remove (no such member)", "member remove nobody --json"),
+            ("move-leader", "move-leader a --json"),
+            ("snapshot save", "snapshot save backup"),
+            ("bench put", "bench put --clients 1 --seconds 1 --keys 10 --json"),
+        ] {
+            ask(facts, subject, line);
+        }
+        fs::write(dkv.path("value"), b"\xff").expect("the directory is writable");
+        let value = File::open(dkv.path("value")).expect("the file exists");
+        succeed(dkv.command(&format!("put binary --endpoints {}", first.endpoint())).stdin(value));
+        ask(facts, "get (binary value)", "get binary --json");
+        facts.add_run(dkv, "doctor (healthy cluster)", &format!("doctor --json {}", first.endpoint()));
+
+        ask(facts, "member add", &format!("member add c 127.0.0.1:{c} --learner --json"));
+        let cluster = initial_cluster(&[("a", a), ("b", b), ("c", c)]);
+        let third = dkv.serve("c", &format!("{cluster} --initial-cluster-state existing"), &[]);
+        facts.add_json_lines("member promote", &dkv.retry(&first, "member promote c --json"));
+        let stopped = third.endpoint();
+        drop(third);
+        ask(facts, "member update", &format!("member update c 127.0.0.1:{moved} --json"));
+        facts.add_run(dkv, "doctor (member down)", &format!("doctor --json {}", second.endpoint()));
+        facts.add_run(dkv, "status (member down)", &format!("status --json --endpoints {stopped}"));
+        facts.add_run(dkv, "put (member down)", &format!("put key value --endpoints {stopped}"));
+        ask(facts, "member remove", "member remove c --json");
+    });
+}
+
+#[test]
+fn file_commands_keep_their_output() {
+    assert_covers("files", |dkv, facts| {
+        unpack(dkv);
+        copy(&fixture("recordings"), &dkv.path("recordings"));
+        for name in ["flipped-bit", "torn-tail"] {
+            copy(&Path::new("tests/fixtures/v1").join(name), &dkv.path(name));
+        }
+        let (backup, recording) = (read(&fixture("backup")), read(&fixture("recordings/a.rec")));
+        let mut damaged = recording.clone();
+        damaged[recording.len() / 2] ^= 1;
+        let files: [(&str, &[u8]); 6] = [
+            ("backup", &backup),
+            ("short-backup", &backup[..1000]),
+            ("damaged.rec", &damaged),
+            ("holds.scn", b"# It holds.\ncluster nodes=1\nexpect leader 0\n"),
+            ("fails.scn", b"# It fails.\ncluster nodes=3\nexpect leader 1\n"),
+            ("bad.toml", b"no-such-setting = 1\n"),
+        ];
+        for (name, content) in files {
+            fs::write(dkv.path(name), content).expect("the directory is writable");
+        }
+        fs::create_dir(dkv.path("empty")).expect("the directory is writable");
+        for (subject, line) in [
+            ("--version", "--version"),
+            ("(no command)", ""),
+            ("(unknown command)", "no-such-command"),
+            ("(unknown flag)", "demo --no-such-flag"),
+            ("serve (bad settings)", "serve --config-file bad.toml"),
+            ("wal verify", "wal verify a --json"),
+            ("wal verify (corrupt)", "wal verify flipped-bit --json"),
+            ("wal verify (no log)", "wal verify empty --json"),
+            ("wal dump", "wal dump c --json"),
+            ("wal repair", "wal repair torn-tail --dry-run --json"),
+            ("wal repair (corrupt)", "wal repair flipped-bit --json"),
+            ("doctor", "doctor a b c --json"),
+            ("doctor (corrupt)", "doctor flipped-bit --json"),
+            ("snapshot verify", "snapshot verify backup --json"),
+            ("snapshot verify (truncated)", "snapshot verify short-backup --json"),
+            ("snapshot restore", "snapshot restore backup --initial-cluster-token new"),
+            ("snapshot restore (directory in use)", "snapshot restore backup --initial-cluster-token new"),
+            ("recover (not confirmed)", "recover a --force-new-cluster"),
+            ("recover", "recover a --force-new-cluster --yes"),
+            ("replay", "replay recordings/a.rec --json"),
+            ("replay (corrupt)", "replay damaged.rec --json"),
+            ("replay (no such file)", "replay absent.rec"),
+            ("replay (several)", "replay recordings/a.rec recordings/b.rec recordings/c.rec --json"),
+            ("replay (one is missing)", "replay recordings/a.rec recordings/c.rec --json"),
+            ("scenario", "scenario holds.scn --json"),
+            ("scenario (fails)", "scenario fails.scn --json"),
+            ("scenario (bad syntax)", "scenario bad.toml"),
+            ("cert", "cert a=127.0.0.1"),
+            ("demo", "demo --json"),
+            ("workload", "workload --seed 1 --ops 10 --keys 2 --scenario default"),
+            ("workload (unknown scenario)", "workload --seed 1 --ops 10 --keys 2 --scenario other"),
+        ] {
+            facts.add_run(dkv, subject, line);
+        }
+        for file in fs::read_dir(dkv.path("certs")).into_iter().flatten().flatten() {
+            facts.add("cert", &format!("writes {}", file.file_name().display()));
+        }
+    });
+}
+
+#[test]
+fn the_simulation_keeps_its_output() {
+    assert_covers("sim", |dkv, facts| {
+        for (subject, line) in [
+            ("sim", "sim --seeds 2 --steps 200 --threads 1 --coverage --json"),
+            ("sim --replay", "sim --replay 1 --steps 200"),
+            ("sim (no such directory)", "sim --out absent"),
+            ("sim logs", "sim logs --seeds 1 --steps 200 --json"),
+            ("sim bench", "sim bench --steps 100 --seeds 1 --repetitions 1 --json"),
+        ] {
+            facts.add_run(dkv, subject, line);
+        }
+        let mut sim = dkv.command("sim --seeds 1000000 --threads 1 --json");
+        let mut sim = Guest(sim.stdout(Stdio::null()).spawn().expect("the binary starts"));
+        let id = sim.0.id().to_string();
+        eventually("a handler for SIGINT", || {
+            let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
+            let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
+            u64::from_str_radix(caught.trim(), 16).ok().filter(|signals| signals & 0b10 != 0)
+        });
+        succeed(Command::new("kill").args(["-INT", &id]));
+        let code = sim.0.wait().expect("it was started").code();
+        facts.add("sim (interrupted)", &format!("exit code {}", code.unwrap_or(-1)));
+    });
+}
+
+#[test]
+fn torture_keeps_its_output_and_its_files() {
+    assert_covers("torture", |dkv, facts| {
+        let line = "torture --minutes 0.06 --seed 1 --faults kill --clients 6 --record --out run --json";
+        let summary = json(&facts.add_run(dkv, "torture", line).stdout);
+        for file in ["history.jsonl", "report.html", "recordings"] {
+            if dkv.path("run").join(file).exists() {
+                facts.add("torture", &format!("writes {file}"));
+            }
+        }
+        let history = summary["history"].as_str().expect("the summary names the history");
+        facts.add_json_lines("history.jsonl", &read(&dkv.path(history)));
+        facts.add_run(dkv, "torture (harness fails)", "torture --server ./absent --out failed");
+    });
+}
+
+#[test]
+fn the_failover_benchmark_keeps_its_output() {
+    assert_covers("bench-failover", |dkv, facts| {
+        facts.add_run(dkv, "bench failover", "bench failover --rounds 1 --data data --json");
+    });
+}
+
+#[test]
+fn the_catch_up_benchmark_keeps_its_output() {
+    assert_covers("bench-catch-up", |dkv, facts| {
+        let line = "bench catch-up --misses 10 --clients 1 --keys 10 --data data --json";
+        facts.add_run(dkv, "bench catch-up", line);
+    });
+}
