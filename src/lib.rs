@@ -1,10 +1,12 @@
 //! dkv: a replicated key-value store whose consensus code is model-checked as it ships.
 //!
-//! There is one core and there are many executors. The core is [`raft`] (consensus), [`kv`] (the state
-//! machine), [`codec`] (their bytes), composed by [`replica`] into one pure value per server; [`cluster`]
-//! runs several of them in one deterministic value. Without the `std` feature the crate is `no_std` and
-//! holds just these: no clock, thread, socket or dependency is within reach. With it there is also `handoff`,
-//! by which the threads of a server hand things to each other.
+//! The core is [`raft`] (consensus), [`kv`] (the state machine) and [`codec`] (their encoding). [`replica`]
+//! combines them into one pure value per server, and [`cluster`] runs several replicas deterministically.
+//! Without the `std` feature the crate is `no_std` and has no dependencies. With it, `node` runs a durable
+//! member and `tls` encrypts its connections.
+//!
+//! Modules marked `#[doc(hidden)]` are public only for the binary, the tests and the models.
+//! `docs/library.md` lists the supported modules and states the compatibility promise.
 //!
 //! ```
 //! use dkv::cluster::{Cluster, Outcome};
@@ -27,22 +29,27 @@ extern crate alloc;
 extern crate std;
 
 #[cfg(feature = "std")]
+#[doc(hidden)]
 pub mod api;
 #[cfg(feature = "std")]
+#[doc(hidden)]
 pub mod cli;
 #[cfg(feature = "std")]
 mod client;
 pub mod cluster;
 pub mod codec;
 #[cfg(any(feature = "std", loom, shuttle, threads))]
+#[doc(hidden)]
 pub mod handoff;
 pub mod kv;
 #[cfg(feature = "std")]
 pub mod node;
 pub mod raft;
 mod random;
+#[doc(hidden)]
 pub mod recording;
 pub mod replica;
+#[doc(hidden)]
 pub mod sim;
 #[cfg(feature = "std")]
 pub mod tls;
