@@ -95,13 +95,14 @@ pub mod support;
 // The module paths of release 0.1.0.
 #[doc(hidden)]
 pub use self::{
-    bug_search as hunt, checker::difference, checker::exhaust, checker::history, checker::recorded,
-    checker::report, checker::simulate, checker::trace, cluster::links, cluster::promises, direct::converge,
-    direct::environment, direct::memo, direct::model, explorer::counterexamples as gallery,
-    explorer::walkthrough, inputs::actions, inputs::budgets, inputs::requests,
-    properties::reference as meaning, properties::witnesses, refinement::spec, search::baseline as ceiling,
-    search::progress, store::sequences, store::trees, suite::auxiliary as layers, support::guard,
-    support::hashed, support::interned,
+    checker::{difference, exhaust, history, recorded, report, simulate, trace},
+    cluster::{links, promises},
+    direct::{converge, environment, memo, model},
+    explorer::walkthrough,
+    inputs::{actions, budgets, requests},
+    refinement::spec,
+    store::{sequences, trees},
+    support::{guard, hashed, interned},
 };
 
 /// Declares module paths of release 0.1.0 whose items have moved apart or have new names.
@@ -117,16 +118,23 @@ macro_rules! old_modules {
 }
 
 old_modules! {
+    ceiling = {search::baseline::{*, Baseline as Ceiling}};
     check = {checker::check::*, checker::report::{Report, Verdict}, suite::{Order, check_all}};
     commands = {inputs::commands::*, cluster::member::{Machine, Node, Subject}};
+    gallery = {explorer::counterexamples::{*, CounterexampleBrowser as Gallery}};
+    hunt = {bug_search::{*, detectable_bugs as quarry, search as hunt, search_all as hunt_all}};
+    layers = {suite::auxiliary::{*, AuxiliaryModel as Layer}};
     local = {cluster::local::*, cluster::member::{Effects, Event, Input, Outcome, Told}};
+    meaning = {properties::reference::{*, ReferenceStore as Meaning}};
+    progress = {search::progress::{*, Progress as Pace}};
     state = {
-        cluster::member::{Executor, Member, Standing},
+        cluster::member::{Executor, Member, MemberSummary as Standing},
         cluster::state::State,
         cluster::topology::MEMBERS_MAX,
         configurations::READS_MAX,
         inputs::commands::Packet,
     };
-    steps = {direct::steps::*, cluster::input::Given};
+    steps = {direct::steps::*, cluster::input::MemberInput as Given};
     symmetry = {cluster::symmetry::*, cluster::state::orbit};
+    witnesses = {properties::witnesses::{*, WitnessSet as Noted}};
 }

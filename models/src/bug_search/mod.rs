@@ -152,13 +152,13 @@ impl Evidence {
 
 /// Bugs that break a promise, and so can be found.
 #[must_use]
-pub fn quarry() -> Vec<Bug> {
+pub fn detectable_bugs() -> Vec<Bug> {
     Bug::ALL.iter().copied().filter(|bug| !bug.killed_by().is_empty()).collect()
 }
 
 /// Looks for a bug. `is_stopped` is asked between searches.
 #[must_use]
-pub fn hunt(bug: Bug, is_stopped: impl Fn() -> bool) -> Verdict {
+pub fn search(bug: Bug, is_stopped: impl Fn() -> bool) -> Verdict {
     let (start, mut is_truncated) = (Instant::now(), false);
     let mut searches = SEARCHES.into_iter().flat_map(|search| match search {
         Search::Configurations(set) => {
@@ -196,7 +196,7 @@ pub fn hunt(bug: Bug, is_stopped: impl Fn() -> bool) -> Verdict {
 
 /// Looks for bugs side by side, and tells of each of which something is known then. In the order of the bugs.
 #[must_use]
-pub fn hunt_all(
+pub fn search_all(
     bugs: &[Bug],
     threads: NonZeroUsize,
     is_stopped: impl Fn() -> bool + Sync,
@@ -208,7 +208,7 @@ pub fn hunt_all(
         for _ in 0..threads.get() {
             scope.spawn(|| {
                 while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let verdict = hunt(*bug, &is_stopped);
+                    let verdict = search(*bug, &is_stopped);
                     if !matches!(verdict, Verdict::Unknown) {
                         on_verdict(*bug, &verdict);
                     }

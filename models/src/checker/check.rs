@@ -24,7 +24,7 @@ use crate::inputs::actions::Action;
 use crate::inputs::budgets::{Budget, Counts};
 use crate::properties::witnesses::Witness;
 use crate::properties::{Broken, CONVERGENCE};
-use crate::search::progress::{Pace, Watch, resident_bytes, thread_seconds};
+use crate::search::progress::{Progress, Watch, resident_bytes, thread_seconds};
 use crate::search::visited::Visited;
 use crate::search::{Extent, Space, depth_first};
 
@@ -56,7 +56,7 @@ pub(crate) fn run<P: Subject>(
 ) -> Report {
     let (resident_before, start) = (resident_bytes(), Instant::now());
     let core_start = thread_seconds();
-    let pace = Arc::<Pace>::default();
+    let pace = Arc::<Progress>::default();
     let expected = configuration.pinned.map(|(states, _)| states);
     let watched = watch.begin(configuration.name, expected, &pace);
     let mut clusters = Clusters::<P>::new(configuration, stepping, states_max, &pace);
@@ -111,7 +111,7 @@ pub(crate) fn first_violation<P: Subject>(
     configuration: &Configuration,
     states_max: usize,
 ) -> Result<Option<(Vec<Action>, usize)>, Truncated> {
-    let pace = Pace::default();
+    let pace = Progress::default();
     let mut clusters =
         Clusters::<P>::new(configuration, Stepping::Memoised, NonZeroUsize::new(states_max), &pace);
     let founded = clusters.found();
@@ -133,7 +133,7 @@ pub(crate) fn first_violation<P: Subject>(
 pub(crate) struct Clusters<'a, P: Subject> {
     configuration: &'static Configuration,
     memo: Memo<P>,
-    pace: &'a Pace,
+    pace: &'a Progress,
     steps_max: usize,
     /// How often each kind of action was taken.
     actions: [u64; Action::KINDS.len()],
@@ -158,7 +158,7 @@ impl<'a, P: Subject> Clusters<'a, P> {
         configuration: &Configuration,
         stepping: Stepping,
         states_max: Option<NonZeroUsize>,
-        pace: &'a Pace,
+        pace: &'a Progress,
     ) -> Clusters<'a, P> {
         Clusters {
             configuration: configuration.kept(),
@@ -196,7 +196,7 @@ impl<'a, P: Subject> Clusters<'a, P> {
 
     /// Whether everything holds at a state, before which so many were judged.
     fn holds(&mut self, state: &State<P>, number: usize) -> bool {
-        if state.violated.is_some() || !converge::is_judged(state, number as u64) {
+        if state.violated.is_some() || !converge::is_checked(state, number as u64) {
             return state.violated.is_none();
         }
         let rounds = converge::healed(&mut self.memo, state);

@@ -22,7 +22,7 @@ use crate::configurations::Configuration;
 use crate::direct::memo::Stepping;
 use crate::direct::model::HOLDS;
 use crate::inputs::actions::Action;
-use crate::search::progress::{Pace, Watch};
+use crate::search::progress::{Progress, Watch};
 use crate::search::visited::Visited;
 use crate::search::{depth_first, nearest};
 
@@ -54,7 +54,7 @@ impl States {
     /// Every state that can be reached, or nothing if the search was ended: by somebody, or by a property that is broken.
     #[must_use]
     pub fn of<P: Subject>(configuration: &Configuration, watch: &Watch) -> Option<States> {
-        let pace = Arc::<Pace>::default();
+        let pace = Arc::<Progress>::default();
         let expected = configuration.pinned.map(|(states, _)| states);
         let _watched = watch.begin(configuration.name, expected, &pace);
         let mut clusters = Clusters::<P>::new(&one_by_one(configuration), Stepping::Memoised, None, &pace);
@@ -110,7 +110,7 @@ impl States {
     /// The nearest state that is not among them.
     #[must_use]
     pub fn difference<P: Subject>(&self, configuration: &Configuration, watch: &Watch) -> Difference {
-        let pace = Arc::<Pace>::default();
+        let pace = Arc::<Progress>::default();
         let _watched = watch.begin(configuration.name, Some(self.count()), &pace);
         let mut clusters = Clusters::<P>::new(&one_by_one(configuration), Stepping::Memoised, None, &pace);
         let founded = clusters.found();

@@ -16,7 +16,7 @@ use crate::checker::report::{Report, Verdict};
 use crate::direct::memo::Sizes;
 use crate::direct::model::HOLDS;
 use crate::properties::Broken;
-use crate::search::progress::{Pace, Watch, joined, resident_bytes};
+use crate::search::progress::{Progress, Watch, joined, resident_bytes};
 
 /// States that the search for a shorter path may generate.
 const SHORTEN_STATES_MAX: usize = 1_000_000;
@@ -26,12 +26,12 @@ const KINDS_MAX: usize = 8;
 /// What a model counts beside what the checker counts.
 #[derive(Debug, Default)]
 pub struct Counters {
-    pace: Arc<Pace>,
+    pace: Arc<Progress>,
     actions: [AtomicU64; KINDS_MAX],
 }
 
 impl Counters {
-    /// As [`Pace::expand`].
+    /// As [`Progress::expand`].
     #[must_use]
     pub fn expand(&self) -> bool {
         self.pace.expand()

@@ -28,7 +28,7 @@ pub(crate) fn search(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: N
     stop_when_interrupted(&watch);
     let is_wanted = |bug: &Bug| bugs.contains(bug);
     let bugs: Vec<Bug> = if bugs.is_empty() {
-        bug_search::quarry()
+        bug_search::detectable_bugs()
     } else {
         Bug::ALL.iter().copied().filter(is_wanted).collect()
     };
@@ -37,7 +37,7 @@ pub(crate) fn search(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: N
     }
     let start = Instant::now();
     let (done, unsaved) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    let verdicts = bug_search::hunt_all(
+    let verdicts = bug_search::search_all(
         &bugs,
         threads,
         || watch.is_stopped(),

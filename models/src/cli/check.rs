@@ -20,9 +20,9 @@ use dkv_models::direct::memo::Stepping;
 use dkv_models::direct::model::Replication;
 use dkv_models::inputs::budgets::Budget;
 use dkv_models::properties::BEGINS;
-use dkv_models::search::baseline::{self, Ceiling};
+use dkv_models::search::baseline::{self, Baseline};
 use dkv_models::search::progress::{Watch, peak_bytes, per_second, process_seconds, speed_text};
-use dkv_models::suite::auxiliary::{self, Layer};
+use dkv_models::suite::auxiliary::{self, AuxiliaryModel};
 use dkv_models::suite::{Order, check_all};
 use serde_json::{Value, json};
 
@@ -47,7 +47,7 @@ impl Budgets {
     }
 
     /// That there are none, for a layer has bounds of its own.
-    pub(crate) fn refuse_for(&self, layer: &Layer) -> Result<(), String> {
+    pub(crate) fn refuse_for(&self, layer: &AuxiliaryModel) -> Result<(), String> {
         match self.budgets.is_empty() {
             true => Ok(()),
             false => Err(format!("budgets are of the direct model, and {} is another", layer.name)),
@@ -107,8 +107,8 @@ impl Selection {
     }
 
     /// The models beside the direct one. With a bug or other bounds a set has none of them.
-    fn layers(&self) -> Vec<Layer> {
-        let is_wanted = |layer: &Layer| match self.configurations.as_slice() {
+    fn layers(&self) -> Vec<AuxiliaryModel> {
+        let is_wanted = |layer: &AuxiliaryModel| match self.configurations.as_slice() {
             [] => layer.set <= self.set() && self.bug.is_none() && self.budgets.budgets.is_empty(),
             names => names.contains(&layer.name),
         };
@@ -323,21 +323,21 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
     let wanted = selection.configurations()?;
     let known = wanted.iter().filter_map(|configuration| configuration.pinned);
     let states = known.map(|(states, _)| states).max().unwrap_or(0);
-    let compare = |what: &str, speed: f64, ceiling: &Ceiling| {
-        let share = 100.0 * speed / ceiling.speed();
+    let compare = |what: &str, speed: f64, baseline: &Baseline| {
+        let share = 100.0 * speed / baseline.speed();
         say(&format!("{what}: {speed:.0} states/s, {share:.0} % of that"));
     };
     // Of a set it would take as long again, and more memory.
     if let [only] = &wanted[..] {
         tell!("stateright's checker alone, and then with {}: neither says how far it is", only.name);
-        let ceiling = baseline::of_stateright(states);
-        say(&ceiling.to_string());
+        let baseline = baseline::of_stateright(states);
+        say(&baseline.to_string());
         let model = Replication::<Shipped>::new(only.clone(), Stepping::Memoised);
         let speed = baseline::under_stateright(model).speed();
-        compare(&format!("{}, {}", only.name, ceiling.checker), speed, &ceiling);
+        compare(&format!("{}, {}", only.name, baseline.checker), speed, &baseline);
     }
-    let ceiling = baseline::of_the_search(states);
-    say(&ceiling.to_string());
+    let baseline = baseline::of_the_search(states);
+    say(&baseline.to_string());
     let run = run(selection, &wanted, None, |report| {
         if report.status() != 0 {
             say(&report.line());
@@ -347,14 +347,14 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
     if run.status() == 3 {
         return Ok(3);
     }
-    run.speed().into_iter().for_each(|speed| compare("the model", speed, &ceiling));
+    run.speed().into_iter().for_each(|speed| compare("the model", speed, &baseline));
     // The other models have another checker.
     let direct = || run.reports.iter().filter(|report| auxiliary::named(report.name).is_none());
     let states: usize = direct().map(|report| report.distinct_states).sum();
     if states < run.states()
         && let Some(speed) = per_second(states as f64, direct().map(|report| report.core_seconds).sum())
     {
-        compare("the direct model alone, which has that search", speed, &ceiling);
+        compare("the direct model alone, which has that search", speed, &baseline);
     }
     Ok(run.status())
 }

@@ -8,11 +8,11 @@ use dkv::raft::{
 };
 use dkv::replica::{Failure, Reply};
 
-use crate::cluster::member::{Event, Member, Node, Standing, Subject, Told};
+use crate::cluster::member::{Event, Member, MemberSummary, Node, Subject, Told};
 use crate::inputs::commands::{Command, Packet, sequence_of};
 use crate::inputs::requests;
-use crate::properties::witnesses::Noted;
 use crate::properties::witnesses::Witness::{self, *};
+use crate::properties::witnesses::WitnessSet;
 use crate::support::interned::Shared;
 
 /// What of a member before a step tells what the step shows, beside its standing.
@@ -37,14 +37,14 @@ impl Past {
 
 /// What one step of one member shows.
 pub(crate) fn noted<P: Subject>(
-    standing: &Standing<P>,
+    standing: &MemberSummary<P>,
     before: &Past,
     after: &Member<P>,
     event: &Event,
     sent: &[Shared<Packet>],
     told: &[Told],
-) -> Noted {
-    let mut noted = Noted::default();
+) -> WitnessSet {
+    let mut noted = WitnessSet::default();
     let mut note_if = |is_seen: bool, witness: Witness| {
         if is_seen {
             noted.note(witness);

@@ -9,7 +9,7 @@ use crate::support::interned::Shared;
 
 /// What one member was given.
 #[derive(Clone, Debug)]
-pub struct Given<P: Subject> {
+pub struct MemberInput<P: Subject> {
     /// Which member.
     pub id: usize,
     /// The member before.
@@ -20,11 +20,11 @@ pub struct Given<P: Subject> {
     pub sync: DiskSync,
 }
 
-impl<P: Subject> Given<P> {
+impl<P: Subject> MemberInput<P> {
     /// What the member `id` of `state` is given now.
     #[cold]
-    pub(crate) fn to(state: &State<P>, id: usize, event: &Event, sync: DiskSync) -> Given<P> {
-        Given { id, before: state.parts.share(id), event: event.clone(), sync }
+    pub(crate) fn to(state: &State<P>, id: usize, event: &Event, sync: DiskSync) -> MemberInput<P> {
+        MemberInput { id, before: state.parts.share(id), event: event.clone(), sync }
     }
 
     /// Does it once more, and shows every input of the replica. Returns the member afterwards. The bug that is active

@@ -14,7 +14,7 @@ use dkv::kv;
 use dkv::raft::invariants::{self, Invariant, Verdict, Vitals, ensure, state_machine_safety};
 use dkv::raft::{Configuration as Members, EntryId, NodeId, Payload, SnapshotMeta};
 
-use crate::cluster::member::{Member, Standing, Subject, Told};
+use crate::cluster::member::{Member, MemberSummary, Subject, Told};
 use crate::cluster::oracle;
 use crate::cluster::state::State;
 use crate::cluster::topology::{id_of, index_of};
@@ -37,8 +37,8 @@ pub(crate) fn founding_ledger<P: Subject>(founding: &Members, founders: &[Member
 /// Judges one step of the member `id`, which stands among the members already, was like `before`, and in the
 /// middle like `midway` if it compacted what it had just committed. The ledger learns what was committed for the first
 /// time; that of the state is not looked at.
-pub(crate) fn judge_step<P: Subject>(
-    before: &Standing<P>,
+pub(crate) fn check_cluster<P: Subject>(
+    before: &MemberSummary<P>,
     midway: Option<&Member<P>>,
     id: usize,
     state: &State<P>,
@@ -88,7 +88,7 @@ pub(crate) fn judge_step<P: Subject>(
     }
     // Since its log last changed others may have committed more.
     snapshot_is_of_the_log(node.log().snapshot(), ledger, state)?;
-    oracle::judge_machine(
+    oracle::check_machine(
         node.id(),
         &before.machine,
         member.executor.machine(),
@@ -97,7 +97,7 @@ pub(crate) fn judge_step<P: Subject>(
         told,
         state,
     )?;
-    told.iter().try_for_each(|told| oracle::judge_answer(told, member, ledger, replay, state))?;
+    told.iter().try_for_each(|told| oracle::check_answer(told, member, ledger, replay, state))?;
     Ok(())
 }
 

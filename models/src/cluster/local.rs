@@ -205,7 +205,7 @@ impl<P: Subject> Running<'_, '_, P> {
             observer(&Seen { input, effects, executor: self.executor });
         }
         let id = before.vitals.id;
-        let judge = || -> Verdict {
+        let check = || -> Verdict {
             let replica = self.executor.replica().expect("it has just stepped");
             let disk = self.executor.disk().synced();
             check_step(&before.vitals, replica.node())?;
@@ -213,7 +213,7 @@ impl<P: Subject> Running<'_, '_, P> {
             effects.messages.iter().try_for_each(|left| leaves_only_durable(replica.node(), left, disk))?;
             applies_only_durable(replica.node(), effects.apply, disk)
         };
-        if let Err(violation) = judge()
+        if let Err(violation) = check()
             && self.outcome.verdict.is_ok()
         {
             self.outcome.verdict = Err(Broken::from(violation));

@@ -17,7 +17,7 @@ use crate::configurations::{Configuration, DiskSync};
 use crate::inputs::commands::{Command, Letters, Packet, View};
 use crate::inputs::requests;
 use crate::properties::Broken;
-use crate::properties::witnesses::Noted;
+use crate::properties::witnesses::WitnessSet;
 use crate::support::interned::Shared;
 
 /// The rules of a whole cluster: consensus, disks, links, store.
@@ -47,7 +47,7 @@ pub type Executor<P> = cluster::Member<Machine<P>, P>;
 
 /// What others are judged against: all of a member that an invariant over several members reads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Standing<P: Subject> {
+pub struct MemberSummary<P: Subject> {
     /// Term, vote, commit index, leadership; nothing of a member that is down.
     pub vitals: Option<Vitals>,
     /// The log in memory; nothing of a member that is down.
@@ -58,10 +58,10 @@ pub struct Standing<P: Subject> {
     pub machine: Machine<P>,
 }
 
-impl<P: Subject> Standing<P> {
-    fn of(executor: &Executor<P>) -> Standing<P> {
+impl<P: Subject> MemberSummary<P> {
+    fn of(executor: &Executor<P>) -> MemberSummary<P> {
         let node = executor.replica().map(Replica::node);
-        Standing {
+        MemberSummary {
             vitals: node.map(Vitals::of),
             log: node.map(|node| Arc::new(node.log().clone())),
             synced: Arc::new(executor.disk().synced().clone()),
@@ -69,8 +69,8 @@ impl<P: Subject> Standing<P> {
         }
     }
 
-    /// What [`Standing::of`] this would be, unless that is equal. Logs that are still the same are shared.
-    fn changed(&self, executor: &Executor<P>, has_written: bool) -> Option<Standing<P>> {
+    /// What [`MemberSummary::of`] this would be, unless that is equal. Logs that are still the same are shared.
+    fn changed(&self, executor: &Executor<P>, has_written: bool) -> Option<MemberSummary<P>> {
         let (node, disk) = (executor.replica().map(Replica::node), executor.disk().synced());
         let (vitals, machine) = (node.map(Vitals::of), executor.machine());
         let is_logged = self.log.as_deref() == node.map(|node| node.log());
@@ -81,7 +81,7 @@ impl<P: Subject> Standing<P> {
         }
         let log = if is_logged { self.log.clone() } else { node.map(|node| Arc::new(node.log().clone())) };
         let synced = if is_synced { self.synced.clone() } else { Arc::new(disk.clone()) };
-        Some(Standing { vitals, log, synced, machine: machine.clone() })
+        Some(MemberSummary { vitals, log, synced, machine: machine.clone() })
     }
 }
 
@@ -92,19 +92,19 @@ pub struct Member<P: Subject> {
     /// All of it.
     pub executor: Executor<P>,
     /// What follows from that for others. Many members have the same.
-    pub standing: Shared<Standing<P>>,
+    pub standing: Shared<MemberSummary<P>>,
 }
 
 impl<P: Subject> Member<P> {
     /// A member as its executor left it.
     #[must_use]
     pub fn new(executor: Executor<P>) -> Member<P> {
-        Member { standing: Standing::of(&executor).into(), executor }
+        Member { standing: MemberSummary::of(&executor).into(), executor }
     }
 
     /// After its executor has changed, so does its standing, unless others notice nothing. Returns the one that it replaces.
     /// `has_written` says that its disk has synced or crashed.
-    pub(crate) fn stand(&mut self, has_written: bool) -> Option<Shared<Standing<P>>> {
+    pub(crate) fn stand(&mut self, has_written: bool) -> Option<Shared<MemberSummary<P>>> {
         let changed = self.standing.changed(&self.executor, has_written)?;
         Some(std::mem::replace(&mut self.standing, changed.into()))
     }
@@ -236,7 +236,7 @@ pub struct Told {
 /// What a member said, and what is to be said of its step. One is used for step after step, so that its lists keep their room.
 pub struct Outcome<P: Subject> {
     /// Its standing before, if that is another now: then others see a difference.
-    pub before: Option<Shared<Standing<P>>>,
+    pub before: Option<Shared<MemberSummary<P>>>,
     /// The member in the middle, when it had committed something that it then compacted: afterwards nobody can see
     /// what that was.
     pub midway: Option<Box<Member<P>>>,
@@ -245,7 +245,7 @@ pub struct Outcome<P: Subject> {
     /// What it told clients.
     pub told: Vec<Told>,
     /// What this step shows.
-    pub noted: Noted,
+    pub noted: WitnessSet,
     /// What it broke by itself.
     pub verdict: Result<(), Broken>,
     /// What its executor has reported and its replica not taken yet.
@@ -259,7 +259,7 @@ impl<P: Subject> Default for Outcome<P> {
             midway: None,
             sent: Vec::new(),
             told: Vec::new(),
-            noted: Noted::default(),
+            noted: WitnessSet::default(),
             verdict: Ok(()),
             inputs: VecDeque::new(),
         }

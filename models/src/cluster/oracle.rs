@@ -36,7 +36,7 @@ fn effect(command: Command, response: &Response) -> Option<(Command, Revision)> 
 
 /// Judges what a member has applied: exactly what is committed, each request once. What it had applied `before` was
 /// judged when it did, and what is committed only grows.
-pub(crate) fn judge_machine<P: Subject>(
+pub(crate) fn check_machine<P: Subject>(
     id: NodeId,
     before: &Machine<P>,
     machine: &Machine<P>,
@@ -63,7 +63,7 @@ pub(crate) fn judge_machine<P: Subject>(
     let effects = expected.responses().chain(own.iter().flat_map(Replayed::responses));
     let effects = effects.filter_map(|(_, command, response)| effect(command, response));
     exactly_once(effects.chain(answered))?;
-    expected.judge()?;
+    expected.check()?;
     ensure(expected.store.applied() == applied, Invariant::StateMachineSafety, || {
         format!("{id} applied {applied}, and committed is {}", ledger.last())
     })?;
@@ -179,7 +179,7 @@ fn must_know<P: Subject>(
 }
 
 /// Judges what a client is told.
-pub(crate) fn judge_answer<P: Subject>(
+pub(crate) fn check_answer<P: Subject>(
     told: &Told,
     teller: &Member<P>,
     ledger: &Ledger<Command>,
@@ -190,7 +190,7 @@ pub(crate) fn judge_answer<P: Subject>(
     let id = teller.node().map(|node| node.id());
     let told_what = || shorthand::told(id, told);
     if let Some(read) = requests::read_of(request) {
-        return Ok(judge_read(state.promises.floors[read], told, ledger, replay, told_what)?);
+        return Ok(check_read(state.promises.floors[read], told, ledger, replay, told_what)?);
     }
     let asked = state.configuration.asked(request);
     let is_asked = |entry: &Entry<Command>| match entry.payload {
@@ -261,7 +261,7 @@ pub(crate) fn judge_answer<P: Subject>(
 }
 
 /// `floor` is one more than the index of what was committed when the read was asked for.
-fn judge_read(
+fn check_read(
     floor: u8,
     told: &Told,
     ledger: &Ledger<Command>,

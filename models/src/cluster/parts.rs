@@ -29,14 +29,14 @@ pub(crate) struct Row<P: Subject> {
     /// The hashes of all parts where they are, added up: whoever replaces a part exchanges what it adds (Zobrist, 1970).
     sum: u64,
     busy: LinkSet,
-    scene: Scene,
+    context: CheckContext,
     members: [Option<Interned<Member<P>>>; MEMBERS_MAX],
     links: [Link; LINKS_MAX],
 }
 
-/// All that a step is judged against: the ledger, and the [standings](crate::cluster::member::Standing) of all members.
+/// All that a step is judged against: the ledger, and the [standings](crate::cluster::member::MemberSummary) of all members.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Scene {
+pub(crate) struct CheckContext {
     /// Stands for both, as the hash of an interned value does.
     pub(crate) hash: u64,
     pub(crate) ledger: Interned<Ledger<Command>>,
@@ -81,15 +81,15 @@ impl<P: Subject> Clone for Parts<P> {
 }
 
 /// The places in a sum.
-const SCENE: usize = 0;
-const FIRST_MEMBER: usize = SCENE + 1;
+const CONTEXT: usize = 0;
+const FIRST_MEMBER: usize = CONTEXT + 1;
 const FIRST_LINK: usize = FIRST_MEMBER + MEMBERS_MAX;
 
 impl<P: Subject> Row<P> {
     /// Members without anything on their way.
-    pub(crate) fn new(members: &[Interned<Member<P>>], scene: Scene) -> Row<P> {
-        let (sum, links) = (placed_hash(SCENE, scene.hash), [Link::default(); LINKS_MAX]);
-        let mut row = Row { sum, busy: LinkSet::NONE, scene, members: [None; MEMBERS_MAX], links };
+    pub(crate) fn new(members: &[Interned<Member<P>>], context: CheckContext) -> Row<P> {
+        let (sum, links) = (placed_hash(CONTEXT, context.hash), [Link::default(); LINKS_MAX]);
+        let mut row = Row { sum, busy: LinkSet::NONE, context, members: [None; MEMBERS_MAX], links };
         members.iter().enumerate().for_each(|(id, member)| row.place(id, *member));
         row
     }
@@ -99,12 +99,12 @@ impl<P: Subject> Row<P> {
     #[inline(always)]
     fn copy_from(&mut self, source: &Row<P>) {
         const OF_THREE: usize = 3 * 2;
-        let Row { sum, busy, scene, members, links } = source;
+        let Row { sum, busy, context, members, links } = source;
         if (self.busy.0 | busy.0) >> OF_THREE != 0 {
             self.links[OF_THREE..].copy_from_slice(&links[OF_THREE..]);
         }
         self.links[..OF_THREE].copy_from_slice(&links[..OF_THREE]);
-        (self.sum, self.busy, self.scene, self.members) = (*sum, *busy, *scene, *members);
+        (self.sum, self.busy, self.context, self.members) = (*sum, *busy, *context, *members);
     }
 
     /// What a place adds to the sum is another hash from now on.
@@ -123,7 +123,7 @@ impl<P: Subject> Row<P> {
         self.members[id].expect("members are numbered from 0")
     }
 
-    /// Another member takes a place. If its standing is another, the row has yet to [enter](Row::enter) the new scene.
+    /// Another member takes a place. If its standing is another, the row has yet to [enter](Row::enter) the new context.
     #[inline]
     pub(crate) fn place(&mut self, id: usize, member: Interned<Member<P>>) {
         let old = self.members[id].replace(member).map_or(0, Interned::content_hash);
@@ -144,21 +144,21 @@ impl<P: Subject> Row<P> {
     }
 
     #[inline]
-    pub(crate) fn scene(&self) -> Scene {
-        self.scene
+    pub(crate) fn context(&self) -> CheckContext {
+        self.context
     }
 
     /// A step was judged, and the next one is judged against this.
     #[inline]
-    pub(crate) fn enter(&mut self, scene: Scene) {
-        let old = std::mem::replace(&mut self.scene, scene);
-        self.exchange(SCENE, old.hash, scene.hash);
+    pub(crate) fn enter(&mut self, context: CheckContext) {
+        let old = std::mem::replace(&mut self.context, context);
+        self.exchange(CONTEXT, old.hash, context.hash);
     }
 
     /// The sum of the images of all parts under the renaming of this number, which takes members and links to these positions.
     #[inline]
     pub(crate) fn image_hash(&self, renaming: usize, members: &[usize], links: &[usize]) -> u64 {
-        let mut sum = placed_hash(SCENE, self.scene.ledger.image_hash(renaming));
+        let mut sum = placed_hash(CONTEXT, self.context.ledger.image_hash(renaming));
         for (id, new) in members.iter().enumerate() {
             sum = sum.wrapping_add(placed_hash(FIRST_MEMBER + new, self.member(id).image_hash(renaming)));
         }
@@ -174,7 +174,7 @@ impl<P: Subject> Row<P> {
     fn owned(&self) -> Box<Owned<P>> {
         Box::new(Owned {
             members: self.members().map(|member| Member::clone(&member)).collect(),
-            ledger: Ledger::clone(&self.scene.ledger),
+            ledger: Ledger::clone(&self.context.ledger),
             busy: self.busy,
             queues: self.links.map(|link| link.queue().cloned().unwrap_or_default()),
         })
@@ -262,7 +262,7 @@ impl<P: Subject> Parts<P> {
     #[inline]
     pub(crate) fn ledger(&self) -> &Ledger<Command> {
         match self {
-            Parts::Interned(row) => row.scene.ledger.value(),
+            Parts::Interned(row) => row.context.ledger.value(),
             Parts::Owned(parts) => &parts.ledger,
         }
     }

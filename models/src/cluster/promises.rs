@@ -71,11 +71,11 @@ impl Promises {
 
     /// Whether nothing is committed that a client was told would never be.
     #[inline]
-    pub(crate) fn judge(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
-        if self.denied == 0 { Ok(()) } else { self.judge_denied(configuration, ledger) }
+    pub(crate) fn check(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
+        if self.denied == 0 { Ok(()) } else { self.check_denied(configuration, ledger) }
     }
 
-    fn judge_denied(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
+    fn check_denied(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
         let is_committed = |proposal: &u8| {
             let asked = configuration.command(*proposal);
             ledger.entries().any(|entry| is_of(entry, asked))

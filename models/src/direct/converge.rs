@@ -49,7 +49,7 @@ const ROUNDS_IN_A_TIMEOUT: u32 = 3;
 
 /// Whether it is judged from this state, before which so many were: from all that are healed and quiet, and from a sample of
 /// the others.
-pub(crate) fn is_judged<P: Subject>(state: &State<P>, number: u64) -> bool {
+pub(crate) fn is_checked<P: Subject>(state: &State<P>, number: u64) -> bool {
     let every = state.configuration.converge_every;
     every != 0 && state.violated.is_none() && (number.is_multiple_of(every) || state.is_healed_and_quiet())
 }
@@ -172,7 +172,7 @@ fn until_equal<P: Subject>(
 ) -> Result<u32, Broken> {
     for round in 0..=ROUNDS_MAX {
         settle(memo, state)?;
-        match judge(state, deaf) {
+        match check(state, deaf) {
             Ok(()) => return Ok(round),
             Err(broken) if round == ROUNDS_MAX => return Err(broken),
             Err(_) => pass_time(memo, state, round)?,
@@ -208,7 +208,7 @@ fn pass_time<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>, round: u32) -
     fire_if_set(memo, state, candidate, Timer::Election)
 }
 
-fn judge<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), Broken> {
+fn check<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), Broken> {
     if deaf.is_some_and(|deaf| state.member(deaf).is_leader()) {
         return Err(stuck("a leader that hears nobody leads on"));
     }

@@ -111,7 +111,7 @@ fn is_symmetric<P: Subject>(model: &Replication<P>, state: &State<P>) -> bool {
 /// one.
 fn converges<P: Subject>(model: &Replication<P>, state: &State<P>) -> bool {
     let expanded = model.expanded.load(Ordering::Relaxed);
-    if !converge::is_judged(state, expanded) {
+    if !converge::is_checked(state, expanded) {
         return true;
     }
     let is_told = |broken: &Broken| !model.is_itemised || broken.property == CONVERGENCE;

@@ -1,11 +1,11 @@
 //! The direct model step by step, with what each member was given: for whoever explains its steps to somebody else.
 //!
-//! A step of the model gives at most one member one event. [`Given`] is which, with the member before it; so
-//! [`Given::observe`] can run the shipped code on it once more and show every input of the replica by itself.
+//! A step of the model gives at most one member one event. [`MemberInput`] is which, with the member before it; so
+//! [`MemberInput::observe`] can run the shipped code on it once more and show every input of the replica by itself.
 //!
 //! Left out: the order in which states are visited, and what is made of them.
 
-use crate::cluster::input::Given;
+use crate::cluster::input::MemberInput;
 use crate::cluster::member::Subject;
 use crate::cluster::state::State;
 use crate::configurations::Configuration;
@@ -29,7 +29,7 @@ impl<P: Subject> Steps<P> {
     }
 
     /// The cluster as a run begins, and what its members were given after they were founded.
-    pub fn found(&mut self) -> (State<P>, Vec<Given<P>>) {
+    pub fn found(&mut self) -> (State<P>, Vec<MemberInput<P>>) {
         let state = environment::found(&mut self.memo, self.configuration);
         (state, self.given())
     }
@@ -40,7 +40,7 @@ impl<P: Subject> Steps<P> {
     }
 
     /// Carries out one action, and says what a member was given, if one was. What a step breaks is in the state.
-    pub fn step(&mut self, state: &State<P>, action: Action) -> (State<P>, Option<Given<P>>) {
+    pub fn step(&mut self, state: &State<P>, action: Action) -> (State<P>, Option<MemberInput<P>>) {
         let next = environment::step(&mut self.memo, state, action);
         (next, self.given().pop())
     }
@@ -51,7 +51,7 @@ impl<P: Subject> Steps<P> {
         self.memo.sizes().total()
     }
 
-    fn given(&mut self) -> Vec<Given<P>> {
+    fn given(&mut self) -> Vec<MemberInput<P>> {
         self.memo.given.as_mut().map_or_else(Vec::new, std::mem::take)
     }
 }

@@ -17,9 +17,9 @@ use crate::direct::model::{HOLDS, Replication};
 use crate::inputs::actions::Action;
 
 /// What is on show.
-pub struct Gallery(Vec<World>);
+pub struct CounterexampleBrowser(Vec<Counterexample>);
 
-struct World {
+struct Counterexample {
     trace: Trace,
     model: Replication<Injected>,
     /// Where a run begins: the Explorer asks for it again and again.
@@ -48,23 +48,23 @@ impl fmt::Debug for Moment {
     }
 }
 
-impl Gallery {
+impl CounterexampleBrowser {
     /// Shows these paths.
     #[must_use]
-    pub fn new(traces: impl IntoIterator<Item = Trace>) -> Gallery {
+    pub fn new(traces: impl IntoIterator<Item = Trace>) -> CounterexampleBrowser {
         let world = |trace: Trace| {
             let model = with_bug(trace.bug, || {
                 Replication::<Injected>::new(trace.configuration.clone(), Stepping::Memoised)
             });
             let first = model.init_states().pop().expect("a run begins somewhere");
-            World { trace, model, first }
+            Counterexample { trace, model, first }
         };
-        Gallery(traces.into_iter().map(world).collect())
+        CounterexampleBrowser(traces.into_iter().map(world).collect())
     }
 
     /// Each path, and where the Explorer shows its end, behind the address that it serves.
     pub fn links(&self) -> impl Iterator<Item = (&Trace, String)> {
-        self.0.iter().enumerate().map(|(at, World { trace, .. })| {
+        self.0.iter().enumerate().map(|(at, Counterexample { trace, .. })| {
             let played = with_bug(trace.bug, || trace.play::<Injected>());
             (trace, played.fragment_from(at))
         })
@@ -81,7 +81,7 @@ impl Gallery {
     }
 }
 
-impl Model for Gallery {
+impl Model for CounterexampleBrowser {
     type State = Moment;
     type Action = Action;
 
@@ -113,7 +113,7 @@ impl Model for Gallery {
         Some(with_bug(bug, || diagram::svg(&states)))
     }
 
-    fn properties(&self) -> Vec<Property<Gallery>> {
-        vec![Property::always(HOLDS, Gallery::holds)]
+    fn properties(&self) -> Vec<Property<CounterexampleBrowser>> {
+        vec![Property::always(HOLDS, CounterexampleBrowser::holds)]
     }
 }

@@ -23,8 +23,8 @@ use crate::cluster::member::Subject;
 use crate::configurations::Configuration;
 use crate::direct::memo::Stepping;
 use crate::direct::model::Replication;
-use crate::explorer::counterexamples::Gallery;
-use crate::suite::auxiliary::Layer;
+use crate::explorer::counterexamples::CounterexampleBrowser;
+use crate::suite::auxiliary::AuxiliaryModel;
 
 /// Where `cargo model bugs --save` keeps what it finds.
 pub const TRACES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/traces");
@@ -89,8 +89,13 @@ pub fn serve(
 /// The address has no meaning, or nothing can listen there.
 ///
 /// # Panics
-/// The layer [has no replicas](Layer::has_replicas).
-pub fn serve_actors(layer: &Layer, bug: Option<Bug>, address: &str, say: impl Fn(&str)) -> io::Result<()> {
+/// The layer [has no replicas](AuxiliaryModel::has_replicas).
+pub fn serve_actors(
+    layer: &AuxiliaryModel,
+    bug: Option<Bug>,
+    address: &str,
+    say: impl Fn(&str),
+) -> io::Result<()> {
     let name = layer.name;
     let Some(bug) = bug else {
         let address = free(address)?;
@@ -122,12 +127,12 @@ fn free(address: impl ToSocketAddrs) -> io::Result<SocketAddr> {
 fn show_saved_paths(beside: SocketAddr, say: impl Fn(&str)) -> io::Result<()> {
     let traces = saved_paths(Path::new(TRACES)).unwrap_or_default();
     let address = free((beside.ip(), 0))?;
-    let gallery = Gallery::new(traces.into_iter().map(|(_, trace)| trace));
-    for (trace, fragment) in gallery.links() {
+    let browser = CounterexampleBrowser::new(traces.into_iter().map(|(_, trace)| trace));
+    for (trace, fragment) in browser.links() {
         let name = trace.bug.map_or("", Bug::name);
         say(&format!("{name:<36} {:<28} http://{address}{fragment}", trace.property));
     }
-    std::thread::spawn(move || gallery.checker().serve(address));
+    std::thread::spawn(move || browser.checker().serve(address));
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use stateright::Model as _;
 
 use crate::checker::trace::{End, Played, Trace};
-use crate::cluster::input::Given;
+use crate::cluster::input::MemberInput;
 use crate::cluster::member::{Event, Subject};
 use crate::cluster::shorthand;
 use crate::cluster::state::State;
@@ -123,10 +123,10 @@ fn tell_again(text: &mut String, again: &mut usize) {
 }
 
 /// What members were given, a line each, in rounds. Each but the first begins with timers that fire.
-fn rounds<P: Subject>(given: &[Given<P>]) -> Vec<Vec<String>> {
+fn rounds<P: Subject>(given: &[MemberInput<P>]) -> Vec<Vec<String>> {
     let mut rounds = vec![Vec::new()];
     let mut is_time = false;
-    for Given { id, event, .. } in given {
+    for MemberInput { id, event, .. } in given {
         let was_time = std::mem::replace(&mut is_time, matches!(event, Event::Timeout(_)));
         if is_time && !was_time {
             rounds.push(Vec::new());

@@ -82,10 +82,10 @@ impl<'a, K: kv::Rules> Replayed<'a, K> {
     }
 
     /// Judges the responses and the store by what the commands mean.
-    pub(crate) fn judge(&self) -> Verdict {
+    pub(crate) fn check(&self) -> Verdict {
         let Some(last) = self.applied.last() else { return Ok(()) };
         if !last.is_as_meant.get() {
-            reference::judge_store(self.responses(), &self.store.query(&()))?;
+            reference::check_store(self.responses(), &self.store.query(&()))?;
             last.is_as_meant.set(true);
         }
         Ok(())

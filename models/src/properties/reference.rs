@@ -34,7 +34,7 @@ struct Session {
 
 /// What was said so far comes to this.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Meaning {
+pub struct ReferenceStore {
     keys: Keys,
     revision: u64,
     /// By name.
@@ -43,12 +43,12 @@ pub struct Meaning {
     notes: BTreeMap<NodeId, Bytes>,
 }
 
-impl Meaning {
+impl ReferenceStore {
     /// Nothing was said. A session ends when more than `ttl_entries` entries do not name it.
     #[must_use]
-    pub fn new(ttl_entries: u64) -> Meaning {
+    pub fn new(ttl_entries: u64) -> ReferenceStore {
         let (keys, sessions, notes) = (Keys::new(), BTreeMap::new(), BTreeMap::new());
-        Meaning { keys, revision: Revision::FIRST.0, sessions, ttl_entries, notes }
+        ReferenceStore { keys, revision: Revision::FIRST.0, sessions, ttl_entries, notes }
     }
 
     /// How many keys and sessions there are.
@@ -339,11 +339,11 @@ fn relates<T: Ord>(relation: Relation, left: &T, right: &T) -> bool {
 }
 
 /// Judges what a store made of a log: every response in turn, and what it holds at the end.
-pub(crate) fn judge_store<'a>(
+pub(crate) fn check_store<'a>(
     responses: impl Iterator<Item = (EntryId, commands::Command, &'a Response)>,
     seen: &View,
 ) -> Verdict {
-    let mut meaning = Meaning::new(SESSION_TTL_ENTRIES);
+    let mut meaning = ReferenceStore::new(SESSION_TTL_ENTRIES);
     for (at, command, response) in responses {
         let expected = meaning.apply(at.index.0, &commands::meaning(command));
         ensure(*response == expected, Invariant::StateMachineSafety, || {

@@ -120,21 +120,21 @@ witnesses! {
 
 /// A set of witnesses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Noted(u64);
+pub struct WitnessSet(u64);
 
-impl Noted {
+impl WitnessSet {
     /// Adds one.
     pub fn note(&mut self, witness: Witness) {
         self.0 |= 1 << witness as u64;
     }
 
     /// Adds all of another set.
-    pub fn add(&mut self, other: Noted) {
+    pub fn add(&mut self, other: WitnessSet) {
         self.0 |= other.0;
     }
 
     /// Whether all of another set are there.
-    pub(crate) fn covers(self, other: Noted) -> bool {
+    pub(crate) fn covers(self, other: WitnessSet) -> bool {
         other.0 & !self.0 == 0
     }
 

@@ -83,7 +83,7 @@ impl Space for Counting {
 
 /// How fast that is.
 #[derive(Clone, Copy, Debug)]
-pub struct Ceiling {
+pub struct Baseline {
     /// Who searches.
     pub checker: &'static str,
     states: usize,
@@ -91,7 +91,7 @@ pub struct Ceiling {
     seconds: f64,
 }
 
-impl Ceiling {
+impl Baseline {
     /// Distinct states per second, on one core.
     #[must_use]
     pub fn speed(&self) -> f64 {
@@ -99,9 +99,9 @@ impl Ceiling {
     }
 }
 
-impl fmt::Display for Ceiling {
+impl fmt::Display for Baseline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Ceiling { checker, states, transitions, seconds } = self;
+        let Baseline { checker, states, transitions, seconds } = self;
         let speed = self.speed();
         write!(
             f,
@@ -120,23 +120,23 @@ fn bound_for(states: usize) -> u8 {
 }
 
 /// Measures what returns how many distinct states and transitions it met.
-fn timed(checker: &'static str, search: impl FnOnce() -> (usize, usize)) -> Ceiling {
+fn timed(checker: &'static str, search: impl FnOnce() -> (usize, usize)) -> Baseline {
     let (start, start_core) = (Instant::now(), process_seconds());
     let (states, transitions) = search();
     let seconds = start.elapsed().as_secs_f64();
     let seconds = process_seconds().zip(start_core).map_or(seconds, |(end, start)| end - start);
-    Ceiling { checker, states, transitions, seconds }
+    Baseline { checker, states, transitions, seconds }
 }
 
 /// How fast stateright's own checker is with about so many states, at least three million.
 #[must_use]
-pub fn of_stateright(states: usize) -> Ceiling {
+pub fn of_stateright(states: usize) -> Baseline {
     under_stateright(Counting { most: bound_for(states) })
 }
 
 /// How fast it is with any model, depth first on one thread.
 #[must_use]
-pub fn under_stateright<M>(model: M) -> Ceiling
+pub fn under_stateright<M>(model: M) -> Baseline
 where
     M: Model + Send + Sync + 'static,
     M::State: Hash + Clone + PartialEq + Send + Sync,
@@ -150,7 +150,7 @@ where
 
 /// How fast the search of the direct model is with as many.
 #[must_use]
-pub fn of_the_search(states: usize) -> Ceiling {
+pub fn of_the_search(states: usize) -> Baseline {
     timed("the search of the direct model", || {
         let most = bound_for(states);
         let expected = (usize::from(most) + 1).pow(COUNTERS as u32);

@@ -14,7 +14,7 @@ use crate::search::Extent;
 
 /// How far a run is, and whether it is to end.
 #[derive(Debug, Default)]
-pub struct Pace {
+pub struct Progress {
     /// States whose actions were asked for. If that is every distinct state, the run was exhaustive.
     pub expanded: AtomicU64,
     /// States that waited for their turn, a moment ago.
@@ -30,7 +30,7 @@ pub struct Pace {
 /// Every so many states the processor time is asked for.
 const SAMPLE_STATES: u64 = 4096;
 
-impl Pace {
+impl Progress {
     /// Notes that the successors of a state are asked for, and returns whether to tell them: a run that is to end has none,
     /// and what it did not expand makes it a truncated one.
     #[must_use]
@@ -77,14 +77,14 @@ struct Running {
     name: &'static str,
     /// How many states there will be.
     expected: Option<usize>,
-    pace: Arc<Pace>,
+    pace: Arc<Progress>,
     start: Instant,
 }
 
 /// A run that is going on, until this is dropped.
 pub struct Watched<'a> {
     watch: &'a Watch,
-    pace: Arc<Pace>,
+    pace: Arc<Progress>,
 }
 
 impl Drop for Watched<'_> {
@@ -100,7 +100,7 @@ impl Watch {
 
     /// A run begins, of so many states if that is known.
     #[must_use]
-    pub fn begin(&self, name: &'static str, expected: Option<usize>, pace: &Arc<Pace>) -> Watched<'_> {
+    pub fn begin(&self, name: &'static str, expected: Option<usize>, pace: &Arc<Progress>) -> Watched<'_> {
         let mut running = self.running();
         running.push(Running { name, expected, pace: pace.clone(), start: Instant::now() });
         pace.stopped.store(self.stopped.load(Ordering::SeqCst), Ordering::Relaxed);
@@ -162,7 +162,7 @@ fn scaled(number: u64) -> String {
 }
 
 /// Waits for a checker to end, and notes now and then how far it is.
-pub(crate) fn joined<M, C>(mut checker: C, pace: &Pace) -> C
+pub(crate) fn joined<M, C>(mut checker: C, pace: &Progress) -> C
 where
     M: Model,
     C: Checker<M> + Sync,

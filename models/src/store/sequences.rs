@@ -27,7 +27,7 @@ use dkv::replica::StateMachine;
 use stateright::{Model, Property};
 
 use crate::checker::exhaust::{Counters, Explored};
-use crate::properties::reference::Meaning;
+use crate::properties::reference::ReferenceStore;
 use crate::support::cache::Remembered;
 use crate::support::guard::guarded;
 
@@ -231,7 +231,7 @@ fn questions() -> Command {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Told<R: Rules = Shipped> {
     store: Store<BTreeEngine, R>,
-    meaning: Meaning,
+    meaning: ReferenceStore,
     wrong: Option<String>,
 }
 
@@ -259,7 +259,7 @@ where
 {
     fn begin() -> Told<R> {
         let store = Store::open(BTreeEngine::new(TTL_ENTRIES));
-        let mut told = Told { store, meaning: Meaning::new(TTL_ENTRIES), wrong: None };
+        let mut told = Told { store, meaning: ReferenceStore::new(TTL_ENTRIES), wrong: None };
         for op in beginning() {
             told.wrong = told.wrong.take().or(told.tell(&Line::new(Command::new(op))).err());
         }
@@ -284,7 +284,7 @@ where
 
     /// Tells the next command, asks what has become of it, and restores the store from its snapshot: an empty one, and one that
     /// lacks only this command.
-    fn judge(&mut self, line: &Line, sequences: &Sequences) -> Result<(), String> {
+    fn check(&mut self, line: &Line, sequences: &Sequences) -> Result<(), String> {
         let behind = self.store.clone();
         self.tell(line)?;
         sequences.answered.of(self, || self.clone().tell(&sequences.questions))?;
@@ -347,7 +347,7 @@ impl Model for Sequences {
 
     fn next_state(&self, told: &Told, action: usize) -> Option<Told> {
         let mut next = told.clone();
-        let verdict = guarded(|| next.judge(&self.commands[action], self));
+        let verdict = guarded(|| next.check(&self.commands[action], self));
         next.wrong = verdict.and_then(|verdict| verdict).err();
         self.counters.count(0);
         Some(next)
@@ -385,19 +385,19 @@ mod tests {
     use crate::bugs::{Bug, Injected, with_bug};
 
     /// Whether some sequence of up to `length` more commands shows that the store is wrong.
-    fn is_convicted(told: &Told<Injected>, sequences: &Sequences, length: u8) -> bool {
+    fn finds_violation(told: &Told<Injected>, sequences: &Sequences, length: u8) -> bool {
         told.wrong.is_some()
             || length > 0
                 && sequences.commands.iter().any(|line| {
                     let mut next = told.clone();
-                    next.wrong = next.judge(line, sequences).err();
-                    is_convicted(&next, sequences, length - 1)
+                    next.wrong = next.check(line, sequences).err();
+                    finds_violation(&next, sequences, length - 1)
                 })
     }
 
     #[test]
-    fn sequences_of_two_commands_convict_wrong_stores() {
-        let convicted = |bug| with_bug(bug, || is_convicted(&Told::begin(), &Sequences::new(2), 2));
+    fn sequences_of_two_commands_detect_wrong_stores() {
+        let convicted = |bug| with_bug(bug, || finds_violation(&Told::begin(), &Sequences::new(2), 2));
         assert!(!convicted(None));
         let bugs = [
             Bug::RetriesApplied,

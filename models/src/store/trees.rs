@@ -119,7 +119,7 @@ impl Grown {
         let made = guarded(|| {
             let changes = beginning.changes().into_iter();
             changes.enumerate().try_for_each(|(at, change)| grown.carry_out(change, at as u16))?;
-            grown.judge(&key(FULL))
+            grown.check(&key(FULL))
         });
         grown.wrong = made.and_then(|made| made).err();
         grown
@@ -130,7 +130,7 @@ impl Grown {
         let judged = guarded(|| {
             self.carry_out(change, value)?;
             let (Change::Put(number) | Change::Remove(number)) = change;
-            self.judge(&key(number))
+            self.check(&key(number))
         });
         self.wrong = judged.and_then(|judged| judged).err();
         self.changes.push(change);
@@ -157,7 +157,7 @@ impl Grown {
     }
 
     /// Whether the tree holds what it should, seen from a key too.
-    fn judge(&self, here: &[u8]) -> Result<(), String> {
+    fn check(&self, here: &[u8]) -> Result<(), String> {
         self.tree.check();
         if let Some((key, value)) = self.meant.iter().find(|(key, value)| self.tree.get(key) != Some(*value))
         {

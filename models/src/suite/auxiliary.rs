@@ -22,7 +22,7 @@ use crate::store::trees::Trees;
 
 /// A named and bounded model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Layer {
+pub struct AuxiliaryModel {
     /// Its name.
     pub name: &'static str,
     /// Why it exists.
@@ -47,50 +47,50 @@ enum Bound {
 }
 
 /// Every layer.
-pub const ALL: [Layer; 7] = [
-    Layer {
+pub const ALL: [AuxiliaryModel; 7] = [
+    AuxiliaryModel {
         name: "abstract-quick",
         reason: "the abstract cluster by itself, with two values",
         set: Set::Quick,
         frozen: (4_470, 75_816),
         bounds: Bound::Abstract(3, 2),
     },
-    Layer {
+    AuxiliaryModel {
         name: "abstract",
         reason: "the abstract cluster by itself: what it allows is safe and converges",
         set: Set::Ci,
         frozen: (181_730, 6_915_286),
         bounds: Bound::Abstract(3, 3),
     },
-    Layer {
+    AuxiliaryModel {
         name: "actors-quick",
         reason: "the actor model, with one partition and no heartbeat",
         set: Set::Quick,
         frozen: (31_827, 90_817),
         bounds: Bound::Actors(1, 1, 1, 0),
     },
-    Layer {
+    AuxiliaryModel {
         name: "actors",
         reason: "propose, partition and heal over two terms: every step is one of the abstract cluster",
         set: Set::Ci,
         frozen: (1_426_906, 6_711_187),
         bounds: Bound::Actors(1, 3, 1, 1),
     },
-    Layer {
+    AuxiliaryModel {
         name: "actors-long",
         reason: "the actor model, with more heartbeats",
         set: Set::Deep,
         frozen: (5_458_051, 24_471_248),
         bounds: Bound::Actors(1, 1, 1, 2),
     },
-    Layer {
+    AuxiliaryModel {
         name: "store",
         reason: "the store by itself: every sequence of four commands does what they mean",
         set: Set::Quick,
         frozen: (24_778, 155_021),
         bounds: Bound::Sequences(4),
     },
-    Layer {
+    AuxiliaryModel {
         name: "tree",
         reason: "the map of keys by itself: every two changes where its nodes are about to split or to join",
         set: Set::Quick,
@@ -101,7 +101,7 @@ pub const ALL: [Layer; 7] = [
 
 /// The layer of a name.
 #[must_use]
-pub fn named(name: &str) -> Option<Layer> {
+pub fn named(name: &str) -> Option<AuxiliaryModel> {
     ALL.into_iter().find(|layer| layer.name == name)
 }
 
@@ -115,14 +115,14 @@ pub fn budgets(proposals: u8, partitions: u8, elections: u8, heartbeats: u8) -> 
     Budgets { proposals, partitions, timers }
 }
 
-impl Layer {
+impl AuxiliaryModel {
     /// Whether it is of the actor model, whose replicas can have a bug and which the Explorer can show.
     #[must_use]
     pub fn has_replicas(&self) -> bool {
         matches!(self.bounds, Bound::Actors(..))
     }
 
-    /// The actor model within its bounds, with the bug that is active now if `R` has bugs. It must [have replicas](Layer::has_replicas).
+    /// The actor model within its bounds, with the bug that is active now if `R` has bugs. It must [have replicas](AuxiliaryModel::has_replicas).
     pub(crate) fn actors<R: Rules>(&self) -> Actors<R> {
         let Bound::Actors(proposals, partitions, elections, heartbeats) = self.bounds else {
             panic!("{} is not of the actor model", self.name)

@@ -12,7 +12,7 @@ use crate::cluster::member::Subject;
 use crate::configurations::{Configuration, counts};
 use crate::direct::memo::Stepping;
 use crate::search::progress::Watch;
-use crate::suite::auxiliary::Layer;
+use crate::suite::auxiliary::AuxiliaryModel;
 
 /// Which runs begin first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ const LAYER_COST: usize = 20;
 #[must_use]
 pub fn check_all<P: Subject>(
     configurations: &[Configuration],
-    layers: &[Layer],
+    layers: &[AuxiliaryModel],
     order: Order,
     states_max: Option<NonZeroUsize>,
     threads: NonZeroUsize,

@@ -34,7 +34,7 @@ fn evidence() -> BTreeMap<Bug, PathBuf> {
 #[test]
 fn every_bug_that_breaks_a_promise_was_found() {
     let found: Vec<Bug> = evidence().into_keys().collect();
-    let mut wanted = bug_search::quarry();
+    let mut wanted = bug_search::detectable_bugs();
     wanted.sort();
     assert_eq!(found, wanted);
     assert!(found.len() >= 45, "{} bugs", found.len());
@@ -68,7 +68,7 @@ fn the_table_of_bugs_says_what_the_files_do() {
 fn of_a_bug_that_was_not_tried_nothing_is_said() {
     let bugs = [Bug::VotesTwice, Bug::VoteErased];
     let verdicts =
-        bug_search::hunt_all(&bugs, NonZeroUsize::MIN, || true, |bug, _| panic!("{bug} was not tried"));
+        bug_search::search_all(&bugs, NonZeroUsize::MIN, || true, |bug, _| panic!("{bug} was not tried"));
     assert!(verdicts.iter().all(|(_, verdict)| matches!(verdict, Verdict::Unknown)), "{verdicts:?}");
     let object = table::json(&verdicts, 0.0);
     assert_eq!((&object["truncated"], &object["bugs"][1]["found"]), (&Value::Bool(true), &Value::Null));

@@ -21,7 +21,7 @@ use dkv_models::bugs::{Injected, active};
 use dkv_models::cluster::member::Subject;
 use dkv_models::configurations::Configuration;
 use dkv_models::inputs::budgets::Budget;
-use dkv_models::search::progress::{Pace, Watch};
+use dkv_models::search::progress::{Progress, Watch};
 use dkv_models::support::interned::content_hash;
 
 use crate::course::Finding;
@@ -64,7 +64,7 @@ fn explain_all<P: Subject>(
     let start = Instant::now();
     let mut changes = Vec::new();
     let mut follower = Follower::<P>::new(configuration, &changes)?;
-    let pace = Arc::new(Pace::default());
+    let pace = Arc::new(Progress::default());
     let _watched = watch.begin(configuration.name, None, &pace);
     let mut search = Search::default();
     let mut verdict = search.run(&mut follower, states_max, &pace);
@@ -117,7 +117,7 @@ impl Search {
         &mut self,
         follower: &mut Follower<P>,
         states_max: Option<NonZeroUsize>,
-        pace: &Pace,
+        pace: &Progress,
     ) -> Verdict {
         let first = match follower.found() {
             Ok(pair) => pair,

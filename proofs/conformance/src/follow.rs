@@ -12,7 +12,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use dkv::raft::{self, NodeId};
-use dkv_models::cluster::input::Given;
+use dkv_models::cluster::input::MemberInput;
 use dkv_models::cluster::member::{Event, Subject};
 use dkv_models::cluster::state::State;
 use dkv_models::configurations::{Configuration, DiskSync, Set};
@@ -267,7 +267,7 @@ impl<P: Subject> Follower<P> {
         }
     }
 
-    fn record(&mut self, given: &Given<P>) -> usize {
+    fn record(&mut self, given: &MemberInput<P>) -> usize {
         let key = (given.id, given.before.content_hash(), given.event.key(), given.sync);
         if let Some(number) = self.numbers.get(&key) {
             return *number;
@@ -279,7 +279,7 @@ impl<P: Subject> Follower<P> {
         self.records.len() - 1
     }
 
-    fn follow(&mut self, spec: &Facts, given: &Given<P>) -> Result<Facts, Finding> {
+    fn follow(&mut self, spec: &Facts, given: &MemberInput<P>) -> Result<Facts, Finding> {
         let number = self.record(given);
         let key = (number, spec.content_hash());
         if let Some(known) = self.explained.get(&key) {
@@ -330,7 +330,11 @@ impl<P: Subject> Follower<P> {
 }
 
 /// Runs the shipped code once more, and writes down what it does.
-fn record<P: Subject>(given: &Given<P>, configuration: &Configuration, names: &mut Names<Command>) -> Record {
+fn record<P: Subject>(
+    given: &MemberInput<P>,
+    configuration: &Configuration,
+    names: &mut Names<Command>,
+) -> Record {
     let before = given.before.node().map(|node| Memory::of(node, names));
     let mut moments = Vec::new();
     let after = given.observe(configuration, &mut |seen| {

@@ -27,7 +27,7 @@ use dkv::sim::world::StoreOf;
 use dkv::sim::{BriefSessions, Run};
 use dkv_models::bugs::{Injected, active};
 use dkv_models::properties::NO_PANIC;
-use dkv_models::search::progress::Pace;
+use dkv_models::search::progress::Progress;
 use dkv_models::support::guard::guarded;
 use dkv_proofs::Theory;
 use dkv_proofs::finite::Sizes;
@@ -224,7 +224,7 @@ pub struct Simulation {
     properties: usize,
     steps: u64,
     judge_every: u64,
-    pace: Arc<Pace>,
+    pace: Arc<Progress>,
 }
 
 /// What explains the world of so many founders while its members change, and the state in which it is founded.
@@ -264,7 +264,7 @@ impl Simulation {
 
     /// How many steps of members were explained in all worlds so far.
     #[must_use]
-    pub fn pace(&self) -> &Arc<Pace> {
+    pub fn pace(&self) -> &Arc<Progress> {
         &self.pace
     }
 

@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use dkv::kv::{BTreeEngine, ClientId, Command, Op, Put, Rules, Shipped, Store};
 use dkv::raft::{EntryId, Term};
 use dkv_models::bugs::{Injected, active};
-use dkv_models::search::progress::{Pace, Watch};
+use dkv_models::search::progress::{Progress, Watch};
 use dkv_proofs::Theory;
 use dkv_proofs::finite::Sizes;
 use serde_json::{Value, json};
@@ -122,7 +122,7 @@ pub fn exhaust_logs(length: u8, watch: &Watch) -> Result<Logs, String> {
     let letters = letters();
     let count = (letters.len() as u64).pow(u32::from(length));
     let mut logs = Logs { logs: 0, steps: 0, verdict: Verdict::Explained };
-    let pace = Arc::new(Pace::default());
+    let pace = Arc::new(Progress::default());
     let _watched = watch.begin("stores", None, &pace);
     for number in 0..count {
         if watch.is_stopped() {

@@ -19,7 +19,7 @@ use dkv_models::bugs::{Injected, active};
 use dkv_models::cluster::member::Subject;
 use dkv_models::configurations::Configuration;
 use dkv_models::inputs::actions::Action;
-use dkv_models::search::progress::{Pace, Watch};
+use dkv_models::search::progress::{Progress, Watch};
 use dkv_models::support::interned::content_hash;
 use serde_json::{Value, json};
 
@@ -110,7 +110,7 @@ fn walk_under<P: Subject>(
     let start = Instant::now();
     let mut changes = Vec::new();
     let mut follower = Follower::<P>::new(configuration, &changes)?;
-    let pace = Arc::new(Pace::default());
+    let pace = Arc::new(Progress::default());
     let _watched = watch.begin(configuration.name, usize::try_from(steps_max).ok(), &pace);
     let mut walks = Walks {
         name: configuration.name,

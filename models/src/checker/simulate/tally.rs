@@ -1,7 +1,7 @@
 //! What walks add up to.
 
 use crate::inputs::actions::Action;
-use crate::properties::witnesses::Noted;
+use crate::properties::witnesses::WitnessSet;
 
 /// What was counted on some walks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct Tally {
     /// The most rounds that one of them took.
     pub convergence_rounds: u32,
     /// What they have shown.
-    pub noted: Noted,
+    pub noted: WitnessSet,
 }
 
 impl Tally {

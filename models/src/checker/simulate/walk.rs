@@ -19,7 +19,7 @@ use crate::direct::memo::{Memo, Stepping};
 use crate::direct::{converge, coverage};
 use crate::inputs::actions::Action;
 use crate::properties::Broken;
-use crate::properties::witnesses::Noted;
+use crate::properties::witnesses::WitnessSet;
 use crate::support::interned::content_hash;
 
 /// A walk ends after so many steps, done or not. Budgets end it long before.
@@ -177,7 +177,7 @@ pub(super) struct Walker<P: Subject> {
     memo: Memo<P>,
     founded: State<P>,
     /// What the configuration exists for and no step notes.
-    shown_by_states: Noted,
+    shown_by_states: WitnessSet,
     choices: Choices,
     path: Vec<Action>,
 }
@@ -196,7 +196,7 @@ impl<P: Subject> Walker<P> {
     fn stepping(configuration: &'static Configuration, stepping: Stepping) -> Walker<P> {
         let mut memo = Memo::new(stepping);
         let founded = environment::found(&mut memo, configuration);
-        let mut shown_by_states = Noted::default();
+        let mut shown_by_states = WitnessSet::default();
         let in_states =
             configuration.shows.iter().filter(|witness| coverage::predicate::<P>(**witness).is_some());
         in_states.for_each(|witness| shown_by_states.note(*witness));

@@ -43,7 +43,8 @@ impl<P: Subject> Memo<P> {
             std::mem::swap(&mut parts.ledger, &mut self.no_ledger);
             let (known, replay) = (&mut self.no_ledger, &mut self.tables.replay);
             let before = before.as_ref().unwrap_or(&state.member(id).standing);
-            let learns = || judged(|| judge_step(before, midway.as_deref(), id, state, told, known, replay));
+            let learns =
+                || guarded_check(|| check_cluster(before, midway.as_deref(), id, state, told, known, replay));
             let verdict = with_bug(bug, learns);
             std::mem::swap(&mut state.parts.owned_mut().ledger, &mut self.no_ledger);
             conclude(&mut self.heard, state, verdict, told)?;

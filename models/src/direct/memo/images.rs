@@ -69,7 +69,7 @@ impl<P: Subject> Tables<P> {
     }
 
     /// Judges a step under every renaming, as [`Tables::judge`] does. The verdicts must correspond.
-    pub(super) fn judge_images(
+    pub(super) fn check_images(
         &mut self,
         renamings: &Renamings,
         before: Interned<Member<P>>,
@@ -83,14 +83,14 @@ impl<P: Subject> Tables<P> {
             let image_of = |member: Interned<Member<P>>| self.members.named(member.image_hash(number));
             let mut members: Vec<_> =
                 (0..state.count()).map(|at| image_of(row.member(renaming.origin(at)))).collect();
-            // The scene is still that of before the step.
+            // The context is still that of before the step.
             let (before, id) = (image_of(before), renaming.position(id));
             let after = std::mem::replace(&mut members[id], before);
-            let ledger = self.ledgers.named(row.scene().ledger.image_hash(number));
-            *image.parts.row_mut() = Row::new(&members, self.scene(members.iter().copied(), ledger));
+            let ledger = self.ledgers.named(row.context().ledger.image_hash(number));
+            *image.parts.row_mut() = Row::new(&members, self.context(members.iter().copied(), ledger));
             image.parts.row_mut().place(id, after);
             let moved = self.moved(id, None, &after, told.iter().map(|told| renaming.told(told)).collect());
-            images.push(self.judge(&before, moved, &image));
+            images.push(self.check(&before, moved, &image));
         }
         let ledgers: Vec<_> =
             images.iter().filter_map(|(_, verdict)| Some(verdict.as_ref().ok()?.ledger)).collect();

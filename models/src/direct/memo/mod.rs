@@ -6,7 +6,7 @@
 //! | what | depends on | remembered under |
 //! |---|---|---|
 //! | a member's [step](crate::cluster::local::run), what it sends and tells, the invariants over it alone | the member, the event, when its disk syncs | exactly these |
-//! | the verdict over the cluster, and the next *scene* | the scene: the ledger and the [standings](crate::cluster::member::Standing) of all; the *move*: who steps, its new standing, what it answers, whom it takes for the leader then; what clients were [promised](crate::cluster::promises) | a word for each of the three |
+//! | the verdict over the cluster, and the next *context* | the context: the ledger and the [standings](crate::cluster::member::MemberSummary) of all; the *move*: who steps, its new standing, what it answers, whom it takes for the leader then; what clients were [promised](crate::cluster::promises) | a word for each of the three |
 //! | a queue with one more packet | the queue, the packet | exactly these |
 //!
 //! A member that moved and whose standing did not change, and who told nobody anything, needs no verdict:
@@ -44,18 +44,18 @@ use self::followed::Followed;
 use self::lookup::Lookup;
 use self::recalled::{Known, Learned, StepKey, Tables, VerdictKey};
 use crate::bugs::{self, Bug, with_bug};
-use crate::cluster::input::Given;
-use crate::cluster::invariants::judge_step;
+use crate::cluster::input::MemberInput;
+use crate::cluster::invariants::check_cluster;
 use crate::cluster::links::{Link, LinkSet, Queue};
-use crate::cluster::member::{Event, Member, Outcome, Standing, Subject, Told};
-use crate::cluster::parts::{Owned, Parts, Row, Scene};
+use crate::cluster::member::{Event, Member, MemberSummary, Outcome, Subject, Told};
+use crate::cluster::parts::{CheckContext, Owned, Parts, Row};
 use crate::cluster::state::State;
 use crate::cluster::symmetry::{Renaming, Renamings, asymmetric};
 use crate::cluster::topology::{MEMBERS_MAX, index_of, link_between};
 use crate::configurations::{Configuration, DiskSync, Network};
 use crate::inputs::commands::{Command, Packet};
 use crate::properties::committed::Replay;
-use crate::properties::witnesses::Noted;
+use crate::properties::witnesses::WitnessSet;
 use crate::properties::{Broken, NO_PANIC};
 use crate::support::guard::guarded;
 use crate::support::interned::{Interned, Shared, Table, content_hash, placed_hash};
@@ -79,18 +79,18 @@ pub struct Memo<P: Subject> {
     /// Whether a cut link carries what is sent over it, as only a bug lets it.
     cut_links_carry: bool,
     /// What the steps so far have shown.
-    pub(crate) noted: Noted,
+    pub(crate) noted: WitnessSet,
     /// What clients were told so far, if somebody listens.
     pub(crate) heard: Option<Vec<Told>>,
     /// What members were given so far, if somebody explains it.
-    pub(crate) given: Option<Vec<Given<P>>>,
+    pub(crate) given: Option<Vec<MemberInput<P>>>,
     /// Stands in for the ledger of a state while that learns.
     no_ledger: Ledger<Command>,
     /// Of the last step that was computed.
     outcome: Outcome<P>,
     tables: Tables<P>,
     steps: Lookup<StepKey, Known<P>>,
-    verdicts: Lookup<VerdictKey, Scene>,
+    verdicts: Lookup<VerdictKey, CheckContext>,
     /// From where healed clusters were followed until all were equal.
     pub(crate) followed: Followed,
 }
@@ -125,7 +125,7 @@ impl<P: Subject> Memo<P> {
             stepping,
             bug: bugs::active(),
             cut_links_carry: P::Links::carries(true),
-            noted: Noted::default(),
+            noted: WitnessSet::default(),
             heard: None,
             given: None,
             no_ledger: Ledger::new(&Members::default()),
@@ -138,7 +138,7 @@ impl<P: Subject> Memo<P> {
     }
 
     /// What somebody finds who only looks ahead, and what that has shown: nobody has come there, and nothing of it is noted.
-    pub(crate) fn ahead<T>(&mut self, look: impl FnOnce(&mut Memo<P>) -> T) -> (T, Noted) {
+    pub(crate) fn ahead<T>(&mut self, look: impl FnOnce(&mut Memo<P>) -> T) -> (T, WitnessSet) {
         let noted = std::mem::take(&mut self.noted);
         let found = look(self);
         (found, std::mem::replace(&mut self.noted, noted))
@@ -177,7 +177,7 @@ impl<P: Subject> Memo<P> {
         let parts = if self.stepping == Stepping::Memoised {
             let members: Vec<_> = members.into_iter().map(|member| self.tables.member(member)).collect();
             let ledger = self.tables.ledgers.intern(ledger);
-            Parts::Interned(Row::new(&members, self.tables.scene(members.iter().copied(), ledger)))
+            Parts::Interned(Row::new(&members, self.tables.context(members.iter().copied(), ledger)))
         } else {
             Parts::Owned(Box::new(Owned::new(members, ledger)))
         };
@@ -211,7 +211,7 @@ impl<P: Subject> Memo<P> {
             let image = |(_, renaming): (usize, &Renaming)| state.parts.row().member(renaming.position(id));
             renamings.relate(&renamings.iter().map(image).collect::<Vec<_>>())?;
         }
-        let ledgers: Vec<_> = renamings.iter().map(|_| state.parts.row().scene().ledger).collect();
+        let ledgers: Vec<_> = renamings.iter().map(|_| state.parts.row().context().ledger).collect();
         renamings.relate(&ledgers)
     }
 
@@ -249,7 +249,7 @@ impl<P: Subject> Memo<P> {
         event: &Event,
     ) -> Result<bool, Broken> {
         if let Some(given) = &mut self.given {
-            given.push(Given::to(state, id, event, sync));
+            given.push(MemberInput::to(state, id, event, sync));
         }
         match self.stepping {
             Stepping::Memoised => self.recall(sync, state, id, event),
@@ -264,8 +264,8 @@ impl<P: Subject> Memo<P> {
 }
 
 /// A panic of the judge is a verdict too.
-fn judged(judge: impl FnOnce() -> Result<(), Broken>) -> Result<(), Broken> {
-    guarded(judge).unwrap_or_else(|detail| Err(Broken { property: NO_PANIC, detail }))
+fn guarded_check(check: impl FnOnce() -> Result<(), Broken>) -> Result<(), Broken> {
+    guarded(check).unwrap_or_else(|detail| Err(Broken { property: NO_PANIC, detail }))
 }
 
 /// What clients were told becomes part of the state.
@@ -280,7 +280,7 @@ fn conclude<P: Subject>(
         heard.extend_from_slice(told);
     }
     verdict?;
-    state.promises.judge(state.configuration, state.ledger())?;
+    state.promises.check(state.configuration, state.ledger())?;
     told.iter().for_each(|told| promise(state, told));
     Ok(())
 }

@@ -15,7 +15,7 @@ pub(super) struct Tables<P: Subject> {
     pub(super) queues: Table<Queue>,
     pub(super) ledgers: Table<Ledger<Command>>,
     /// The hashes of a ledger and of the standings beside it.
-    scenes: Table<(u64, [u64; MEMBERS_MAX])>,
+    contexts: Table<(u64, [u64; MEMBERS_MAX])>,
     moves: Table<Move<P>>,
     /// The hash of a move that tells somebody something, and what clients were promised before it.
     answers: Table<(u64, u64)>,
@@ -77,10 +77,10 @@ pub(super) struct Move<P: Subject> {
     leader: Option<NodeId>,
 }
 
-/// The hash of a scene, and that of a move with what else its verdict depends on. Of nothing else a memo has as many.
+/// The hash of a context, and that of a move with what else its verdict depends on. Of nothing else a memo has as many.
 pub(super) type VerdictKey = (u64, u64);
 
-/// The scene after a step that breaks nothing.
+/// The context after a step that breaks nothing.
 pub(super) type Learned = Result<Scene, Broken>;
 
 impl<P: Subject> Default for Tables<P> {
@@ -92,7 +92,7 @@ impl<P: Subject> Default for Tables<P> {
             packets: Table::default(),
             queues: Table::default(),
             ledgers: Table::default(),
-            scenes: Table::default(),
+            contexts: Table::default(),
             moves: Table::default(),
             answers: Table::default(),
             pushes: Lookup::default(),
@@ -108,14 +108,14 @@ impl<P: Subject> Tables<P> {
         self.members.intern(member)
     }
 
-    pub(super) fn scene(
+    pub(super) fn context(
         &mut self,
         members: impl Iterator<Item = Interned<Member<P>>>,
         ledger: Interned<Ledger<Command>>,
     ) -> Scene {
         let mut standings = [0; MEMBERS_MAX];
         standings.iter_mut().zip(members).for_each(|(hash, member)| *hash = member.standing.content_hash());
-        Scene { hash: self.scenes.intern((ledger.content_hash(), standings)).content_hash(), ledger }
+        Scene { hash: self.contexts.intern((ledger.content_hash(), standings)).content_hash(), ledger }
     }
 
     /// The move by which the member `id` became `after`.
@@ -130,14 +130,14 @@ impl<P: Subject> Tables<P> {
         self.moves.intern(Move { told, id, standing: after.standing.content_hash(), midway, leader })
     }
 
-    /// Of a state that has not entered the next scene yet. Promises are of no account unless somebody is told something.
+    /// Of a state that has not entered the next context yet. Promises are of no account unless somebody is told something.
     #[inline(always)]
     fn verdict_key(&mut self, state: &State<P>, moved: Interned<Move<P>>) -> VerdictKey {
         let cause = match moved.told.is_empty() {
             true => moved.content_hash(),
             false => self.answers.intern((moved.content_hash(), state.promises.word())).content_hash(),
         };
-        (state.parts.row().scene().hash, cause)
+        (state.parts.row().context().hash, cause)
     }
 
     /// Runs the shipped code.
@@ -203,7 +203,7 @@ impl<P: Subject> Tables<P> {
     }
 
     /// Judges a move with everybody else. The member is among those of `state` already, and was `before`.
-    pub(super) fn judge(
+    pub(super) fn check(
         &mut self,
         before: &Member<P>,
         moved: Interned<Move<P>>,
@@ -211,10 +211,11 @@ impl<P: Subject> Tables<P> {
     ) -> (VerdictKey, Learned) {
         let (Move { told, id, midway, .. }, mut ledger) = (&*moved, state.ledger().clone());
         let (before, midway) = (&before.standing, midway.as_deref());
-        let verdict = judged(|| judge_step(before, midway, *id, state, told, &mut ledger, &mut self.replay));
+        let verdict =
+            guarded_check(|| check_cluster(before, midway, *id, state, told, &mut ledger, &mut self.replay));
         let learned = verdict.map(|()| {
             let ledger = self.ledgers.intern(ledger);
-            self.scene(state.parts.row().members(), ledger)
+            self.context(state.parts.row().members(), ledger)
         });
         (self.verdict_key(state, moved), learned)
     }
@@ -253,11 +254,11 @@ impl<P: Subject> Memo<P> {
         let Some(moved) = known.moved else {
             return Ok(before.content_hash() != known.member.content_hash() || !known.sent.is_empty());
         };
-        let scene = match self.verdicts.get(&self.tables.verdict_key(state, moved)) {
-            Some(scene) => Ok(*scene),
+        let context = match self.verdicts.get(&self.tables.verdict_key(state, moved)) {
+            Some(context) => Ok(*context),
             None => self.learn_verdict(before, moved, state),
         };
-        let verdict = scene.map(|scene| state.parts.row_mut().enter(scene));
+        let verdict = context.map(|context| state.parts.row_mut().enter(context));
         conclude(&mut self.heard, state, verdict, &moved.told).map(|()| true)
     }
 
@@ -287,11 +288,12 @@ impl<P: Subject> Memo<P> {
         state: &State<P>,
     ) -> Learned {
         let mut images = with_bug(self.bug, || match self.tables.renamings {
-            None => Ok(vec![self.tables.judge(&before, moved, state)]),
-            Some(renamings) => self.tables.judge_images(renamings, before, moved.id, state, &moved.told),
+            None => Ok(vec![self.tables.check(&before, moved, state)]),
+            Some(renamings) => self.tables.check_images(renamings, before, moved.id, state, &moved.told),
         })?;
         // What breaks something ends a search, and is not worth its room.
-        self.verdicts.extend(images.iter().filter_map(|(key, scene)| Some((*key, *scene.as_ref().ok()?))));
+        self.verdicts
+            .extend(images.iter().filter_map(|(key, context)| Some((*key, *context.as_ref().ok()?))));
         images.swap_remove(0).1
     }
 }
