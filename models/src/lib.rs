@@ -1,80 +1,77 @@
-//! Models of the consensus code that ships, explored by [stateright](https://www.stateright.rs).
+//! Models of the production consensus code, checked with [stateright](https://www.stateright.rs).
+//!
+//! Each folder imports only from the folders below it in this table. `tests/it/layout.rs` enforces that.
+//!
+//! | folder | contents |
+//! |---|---|
+//! | `cli` | the subcommands of `cargo model` (binary only) |
+//! | [`bug_search`] | searches for every injected bug |
+//! | [`explorer`] | stateright's Explorer, and traces as text |
+//! | [`suite`] | runs configurations and auxiliary models in parallel |
+//! | [`store`] | models of the key-value store alone |
+//! | [`actors`] | the actor model: production replicas as stateright actors |
+//! | [`refinement`] | the abstract cluster, and the check that replicas refine it |
+//! | [`checker`] | exhaustive search, random walks, history checks, reports, traces |
+//! | [`direct`] | the direct model: transitions, the step cache, convergence |
+//! | [`cluster`] | the cluster state, one member's step, the invariant checks |
+//! | [`configurations`] | the named bounds, and why each exists |
+//! | [`bugs`] | the injected bugs |
+//! | [`properties`] | property names, witnesses, the reference store |
+//! | [`inputs`] | commands, request ids, actions, budgets |
+//! | [`search`] | depth-first and breadth-first search over any state space |
+//! | [`support`] | interning, hashing, caching, panic capture |
+//!
+//! **Three models of consensus.** The direct model is the fast and complete one. Each model is checked
+//! against the one above it:
 //!
 //! ```text
-//!    configurations          what may happen, how often, and why this world exists
-//!          │
-//!    environment             links, clients, operators, timers, power: one action at a time
-//!          │ step
-//!        memo ───── local    every distinct step once; the shipped Replica and its executor run in local
-//!          │
-//!        state ── converge   one moment of the cluster; a fair run from it
-//!        parts ── interned   what it consists of, each part once
-//!          │
-//!      properties ─ oracle   what must hold of the cluster, and of what clients are told; promises must be kept later too
-//!      witnesses             what must have been seen
-//!          │
-//!        check ── search     exhaust, report; every state depth first
-//!          ├── difference      what other code reaches, and how it gets there
-//!          ├── model           the same as a stateright Model: to shorten what is found, and to look around
-//!          └── simulate        the same steps at random, for what is too large to be exhausted
+//!    refinement::spec    the abstract cluster; no production code; exhausted by itself
+//!           ▲ every step is an abstract step or a stutter            refinement
+//!        actors          production replicas as stateright actors; two terms, a million states
+//!           ║ the same states                                        tests/it/refinement
+//!     direct::model      the direct model
 //! ```
 //!
-//! **Three models.** That is the *direct model*, the fast and complete one. Above it are two others, each checked
-//! against the next:
+//! [`refinement`] also follows simulated clusters step by step. [`direct::steps`] hands each step of the
+//! direct model to the proof's specification (`proofs/conformance`).
 //!
-//! ```text
-//!        spec ── spec::explore   the abstract cluster, no line of the shipped code; exhausted by itself
-//!          ▲ every step is a step of it, or none                     refinement
-//!       actors                   the shipped Replica as stateright actors; two terms, a million states
-//!          ║ the same states                                      tests/it/refinement
-//!        model                   the direct model
-//! ```
+//! **What is explored.** A member is a [`dkv::cluster::Member`]: the production replica, the production
+//! store, a disk that can lose unsynced writes in a crash, and the executor between them. Links can be cut,
+//! and can duplicate, lose and reorder messages. The models do not restate any part of the protocol. Each
+//! command is one byte that stands for a store command. The cluster bootstraps from genesis disks with member
+//! 0 leading term 1. A timer that is set may fire at any moment.
 //!
-//! Beside them [`sequences`] explores the store alone, since all replicas are wrong alike where it is, and [`trees`] its map of keys.
-//! [`refinement`] also follows simulated clusters, step by step; [`steps`] hands each step of the direct model to the
-//! proof's spec (`proofs/conformance`). [`layers`] names the bounds, [`exhaust`] runs them.
+//! The models run the replica and not the bare Raft node. The state counts are equal, because a leader's
+//! record of its clients follows from its log, and the answers to clients are checked as well.
 //!
-//! **What is explored.** [`dkv::cluster::Member`], which is the replica that the server runs, the store that
-//! ships, a disk whose unsynced writes a crash can lose, and the executor between them. Around it are links
-//! that can be cut, or that double, lose and reorder. Between two events the code is the shipped code;
-//! nothing of the protocol is written down here a second time. Commands are one byte each and stand for
-//! commands of the store ([`commands`]). The cluster is founded as a fixed cluster is: genesis disks, member
-//! 0 leads term 1. A timer that is set may fire at any moment.
+//! **Bounds are part of the state.** The state counts proposals, link failures, timeouts and crashes, and the
+//! configuration limits them. The checker has no depth limit, which would skip states that a shorter path
+//! reaches. An action that changes nothing spends no budget.
 //!
-//! **Bounds are in the state.** How often clients propose, links fail, timers fire and members crash is
-//! counted in the state and limited by the configuration ([`budgets`]), never by the checker: a limit on
-//! depth would skip states that a shorter path reaches. What changes nothing costs nothing.
+//! **Exhausted means expanded.** A run is exhausted only if it computed the successors of every distinct
+//! state. A run that stops early is reported as truncated. The direct model uses the search in [`search`]. In
+//! small configurations a test requires stateright's checker to find the same states, transitions and depth.
+//! Stateright exhausts the other models.
 //!
-//! **Exhausted means expanded.** A run is called exhausted only if the successors of every distinct state were computed;
-//! whatever stopped a search early shows up as truncated. The direct model is exhausted by a search of its own (`search`), and in
-//! small configurations a test has stateright's checker find as many states and transitions, as deep; the others are exhausted by stateright
-//! ([`exhaust`]).
+//! **No vacuous passes.** Each configuration names the situations (witnesses) that it exists for. An
+//! exhausted run that misses one fails.
 //!
-//! **Nothing holds by default.** A situation that a configuration exists for has a name and must have
-//! been met; an exhausted run without it fails as vacuous.
+//! **Violations are states.** A step that breaks a property or panics leads to a state that records the
+//! violation and has no successors. Every counterexample is therefore a path that the Explorer can show.
 //!
-//! **Violations are states.** A step that breaks a property, or panics, leads to a state that says so
-//! and has no successors. So properties over steps cost nothing where they hold, and every
-//! counterexample is a path that the Explorer can show.
+//! **State identity.** States are compared by a 64-bit fingerprint, to which each part contributes its own
+//! 64-bit hash. Among n distinct states the expected number of collisions is about n²/2⁶⁵, or 3·10⁻⁶ for ten
+//! million. A member that is down consists of its disk alone.
 //!
-//! **Identity.** A state is compared by a 64-bit fingerprint of all its content, each part of which
-//! enters by its own 64-bit hash ([`interned`]). With n distinct states the expected number of pairs that
-//! are taken for one is about n²/2⁶⁵: 3·10⁻⁶ for ten million. A member that is down is its disk and nothing else.
+//! **Each distinct step runs once.** Millions of states consist of a few hundred distinct replicas, so
+//! [`direct::memo`] caches steps and verdicts. A test explores without the cache and compares.
 //!
-//! **Every distinct step once.** What a replica does depends on the replica and its input, and millions of
-//! states are made of some hundred replicas. So steps and verdicts are remembered ([`memo`]), exactly and
-//! never across bugs, and a test explores without that and compares.
+//! **Symmetry.** After a cold start all members are equal. Configurations that declare this are explored up
+//! to renaming ([`cluster::symmetry`]), and each run verifies the symmetry for its own steps.
 //!
-//! **Up to renaming.** After a cold start all members are equal; configurations that say so are explored up to
-//! [`symmetry`], which each run shows for its own steps.
-//!
-//! **Why the replica and not the bare node.** The numbers of states and transitions are equal, since what a
-//! leader's replica remembers of its clients follows from its log. So the answers to clients are
-//! checked, and what is explored is all that a server decides.
-//!
-//! Left out: more than five members, and five but in small worlds and on random walks ([`simulate`]); faults of disks beyond the loss of what was
-//! not synced; single-step changes of members (the core has none). A bug in what nothing here has is found by tests
-//! or not at all.
+//! Left out: more than five members; five members, except in small configurations and random walks; disk
+//! faults other than the loss of unsynced writes; single-step membership changes, which the core does not
+//! have.
 
 pub mod actors;
 pub mod bug_search;

@@ -1,17 +1,16 @@
-//! The hunt: looks for every injected bug by the searches that the code without a bug passes.
+//! Searches for every injected bug with the checks that the production code passes.
 //!
 //! ```text
-//!   quick configurations ─► simulated worlds ─► large configurations ─► more simulated worlds
+//!   quick configurations ─► simulation runs ─► large configurations ─► more simulation runs
 //! ```
 //!
-//! Cheap searches come first, the same for every bug, so what finds a bug was not chosen for it. The
-//! configurations are exhausted without a bug by `cargo model check`; the worlds are those of `dkv sim`, from
-//! seed 0 on.
+//! Cheap searches come first and the order is the same for every bug, so no search is tailored to a bug. The
+//! configurations are those of `cargo model check`. The simulation runs are those of `dkv sim`, from seed 0.
 //!
-//! What is found is kept as short as a breadth-first search makes it: a [`Trace`] of a configuration, or a
-//! scenario shrunk from a simulated world.
+//! A finding is saved as a [`Trace`] shortened by breadth-first search, or as a scenario shrunk from a
+//! simulation run.
 //!
-//! Left out: bugs that break no promise ([`Bug::killed_by`] names nobody). They cost messages or time.
+//! Left out: bugs that violate no guarantee ([`Bug::killed_by`] is empty). They only cost messages or time.
 
 pub mod table;
 

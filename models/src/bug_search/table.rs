@@ -1,4 +1,4 @@
-//! What a hunt came to: a line per bug for people, an object per bug for programs, a file per bug to keep.
+//! The results of the bug search: a table row, a JSON object and a saved file for each bug.
 
 use std::fmt::Write as _;
 use std::fs;

@@ -1,6 +1,6 @@
-//! Exhausting configurations, one or several side by side.
+//! Exhausts one configuration of the direct model on one thread.
 //!
-//! Left out: several threads in one run. Configurations are independent, and run side by side.
+//! Configurations are independent, so [`crate::suite`] runs several in parallel.
 
 use std::num::NonZeroUsize;
 use std::ops::ControlFlow;

@@ -1,15 +1,15 @@
-//! What can happen now and could not before: one configuration under two versions of the code.
+//! Compares the reachable states of one configuration under two versions of the code.
 //!
-//! Counts that changed say that the code does something else, and not what. So one version writes down which states it reaches,
-//! and the other is searched, breadth first, for the nearest state that is not among them.
+//! Changed counts show that the code behaves differently, but not how. So one version writes its states to a
+//! file, and a breadth-first search of the other finds the nearest state that is not in the file.
 //!
 //! ```text
-//!   the code as it was ──► every state ──► a file ──► the code as it is ──► the shortest path to a new state
+//!   old code ──► every state ──► a file ──► new code ──► the shortest path to a new state
 //! ```
 //!
-//! States are known by their fingerprints, eight bytes for each. The search needs about 150 bytes for each. Left out: versions
-//! that differ in what a state consists of, to whom all states of each other are new; and what is not reached any more, of which
-//! only the number is known here. For that the versions change places.
+//! The file holds an eight-byte fingerprint per state. The search needs about 150 bytes per state. If the
+//! layout of a state differs between the versions, every state is new. States that are no longer reached are
+//! only counted. To find one, swap the versions.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};

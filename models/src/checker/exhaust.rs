@@ -1,7 +1,8 @@
-//! Exhausting the models beside the direct one, by the rules of [`check`](mod@crate::checker::check): depth first on one
-//! thread, no limit of the checker, exhausted only if every distinct state was expanded.
+//! Exhausts an auxiliary model with stateright's checker.
 //!
-//! Left out: convergence by running on, which these models judge in their own way or not at all.
+//! The rules are those of [`check`](mod@super::check): depth first on one thread, no depth limit, and
+//! exhausted only if every distinct state was expanded. These models check convergence in their own way, or
+//! not at all.
 
 use std::fmt::Debug;
 use std::hash::Hash;

@@ -1,27 +1,28 @@
-//! What clients asked and were told along a path, for stateright's search for an order: a second opinion on the
-//! oracle (`src/cluster/oracle.rs`).
+//! Checks the client history of a path with stateright's linearizability tester, as a cross-check of the
+//! oracle.
 //!
-//! The oracle knows the log of everything committed and so needs no search. [`LinearizabilityTester`] knows what
-//! clients see and nothing else: it looks for an order of the operations, one that respects who had an answer before
-//! who asked, in which the shipped store gives these answers. That takes exponential time, so a history has
-//! at most [`CLIENTS_MAX`] clients with [`OPERATIONS_MAX`] operations each, and is cut off before the first
-//! that does not fit.
+//! The oracle knows the committed log and needs no search. [`LinearizabilityTester`] sees only what clients
+//! see. It searches for an order of the operations that respects real time and in which the production store
+//! gives the same answers. That takes exponential time, so a history has at most [`CLIENTS_MAX`] clients with
+//! [`OPERATIONS_MAX`] operations each, and ends before the first operation that does not fit.
 //!
-//! **An operation** is a proposal with all its retries, or a read. It returns with the first answer that says
-//! what it came to. It stays open if an answer may still come or nobody can know (a session refuses a request
-//! that it has left behind, whatever became of it), and is no part of the history if every attempt was
-//! refused or lost, since then it had no effect; whether that is true, the oracle judges.
+//! **An operation** is a read, or a proposal with all its retries. It returns with the first definite answer.
+//! It stays open while an answer may still come or the outcome is unknowable (a session refuses an outdated
+//! request whatever its outcome was). It is omitted if every attempt was refused or lost. The oracle checks
+//! that such an operation had no effect.
 //!
-//! **Where the two may differ.** A history that the tester refuses was judged wrong by the oracle too. The
-//! converse does not hold, since the oracle asks for more than clients can see: a read must see what was
-//! committed when it was asked for, whether or not anybody had been told. That difference goes away if the
-//! tester is told of every write as soon as it is committed ([`Knowledge::Committed`]). What is left: a read must
-//! not miss what changes nothing either, such as the no-op of a new leader ([`History::misses_nothing`]); what it
-//! sees must be committed, where the tester lets an open write take effect early; a store must be right even if
-//! nobody reads it; and refused must mean without effect. An answer in the step that breaks another property
-//! is judged by neither.
+//! **Where the two differ.** The oracle rejects every history that the tester rejects. The converse does not
+//! hold, because the oracle requires a read to see everything committed before it began, acknowledged or not.
+//! [`Knowledge::Committed`] removes that difference by telling the tester of each write when it commits. The
+//! oracle still requires more:
 //!
-//! Left out: changes of members and transfers, which no client reads back.
+//! - a read must not miss an entry without effect, such as a new leader's no-op ([`History::misses_nothing`]);
+//! - a read must see only committed writes, while the tester lets an open write take effect early;
+//! - a store must be correct even if no client reads it;
+//! - a refused request must have no effect.
+//!
+//! Neither checks an answer given in a step that breaks another property. Left out: membership changes and
+//! leadership transfers, which no client reads back.
 
 use std::collections::BTreeMap;
 

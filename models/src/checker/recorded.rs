@@ -1,16 +1,16 @@
-//! A window of what real members recorded, as a model: every order in which its steps can have happened.
+//! A model of a window of recorded server steps: every order in which the steps can have happened.
 //!
-//! `dkv serve --record` writes down what the replica of one member takes. The recordings of all members say what each of them
-//! did and in which order, and of steps of different members only that a message arrives after it left. So there are many
-//! runs that no member can tell from the real one. An action of this model is the next step of one member; its states are all
-//! moments of all these runs, with the very replicas of the servers, and each is held to the invariants of
-//! [`dkv::cluster`] ([`Together`]). A path is one run, and the Explorer shows it.
+//! `dkv serve --record` records the inputs of one replica. The recordings fix each member's own order. Across
+//! members they show only that a message arrives after it was sent, so many runs are indistinguishable from
+//! the real one. An action of this model is the next step of one member. Each state holds the servers' actual
+//! replicas and is checked against the invariants of [`dkv::cluster`] ([`Together`]). The Explorer can show
+//! any of these runs.
 //!
-//! It is not a world of [`Replication`](crate::direct::model::Replication): commands are a client's bytes and not letters, members
-//! take them by the hundred, and what the environment does next is known and not chosen within budgets. Hence no witnesses,
-//! no sequence diagrams, and no convergence.
+//! This is not a configuration of the direct model. Commands are real client bytes and arrive by the hundred,
+//! and the environment's next step is recorded, not chosen. So there are no witnesses, diagrams or
+//! convergence checks.
 //!
-//! Left out: steps outside of the window. What was before is run once, by the clocks of the members.
+//! The steps before the window run once, in the order of the members' clocks. Later steps are ignored.
 
 use std::fmt;
 use std::fs::File;

@@ -1,6 +1,4 @@
-//! The report of a run: what it came to, as a line, as JSON, as an exit status.
-//!
-//! Left out: how a run is made ([`check`](crate::checker::check)).
+//! The result of an exhaustive run, as a table row, as JSON and as an exit status.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,5 @@
-//! A path through a configuration as a text: what `cargo model bugs` saves and `cargo model replay` plays.
+//! Traces: paths through a configuration as text. `cargo model bugs` saves them and `cargo model replay`
+//! plays them.
 //!
 //! ```text
 //! # A vote goes to disk only together with a new term.
@@ -9,11 +10,12 @@
 //! deliver PreVote n0→n1
 //! ```
 //!
-//! One action per line, as the Explorer names them. A line `budget crashes=2` changes how often something may happen from where a run
-//! begins, one that begins with `#` is a remark. A path names actions and not states, so it says the same after a change of what states hold, and
-//! says where it stops when an action has become impossible.
+//! Each line is one action, named as in the Explorer. A line such as `budget crashes=2` changes a budget,
+//! counted from the start of the run. A line that starts with `#` is a comment. A trace names actions and not
+//! states, so it survives changes to the state's layout. A replay stops at the first action that is no longer
+//! enabled.
 //!
-//! Left out: paths of the simulation, which are scenarios ([`dkv::cluster::scenario`]).
+//! The simulation saves its paths as scenarios instead ([`dkv::cluster::scenario`]).
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;

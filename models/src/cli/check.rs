@@ -1,7 +1,4 @@
-//! `cargo model check`, `difference` and `bench`: configurations are exhausted, and what came of it is told.
-//!
-//! Left out: random walks (`cargo model simulate`) and the search for injected bugs (`cargo model bugs`), which have bounds of
-//! their own.
+//! `cargo model check`, `difference` and `bench`: exhausts configurations and prints the results.
 
 use std::fs::{self, File};
 use std::num::NonZeroUsize;

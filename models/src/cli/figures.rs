@@ -1,9 +1,8 @@
-//! What the tables of README.md say of configurations, from runs of one each: `cargo model figures` prints it, and `cargo model
-//! accept` writes there what has changed.
+//! Generates the table rows of `models/README.md`. `cargo model figures` prints them and `cargo model accept`
+//! writes them.
 //!
-//! Each run has a process of its own, so that the memory by which that grows is that of its states.
-//!
-//! Left out: the totals of the sets. A test says what they are.
+//! Each configuration runs in its own process, so the growth of that process measures the memory of its
+//! states. The totals of the sets are not generated. A test checks them.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};

@@ -1,5 +1,6 @@
-//! Arguments as people write them: names of configurations, layers and bugs, and counts. A name that there is not is
-//! answered with the nearest ones.
+//! Parses arguments: counts, and the names of configurations, auxiliary models and bugs.
+//!
+//! The error for an unknown name suggests the closest names.
 
 use std::num::NonZeroUsize;
 

@@ -1,9 +1,7 @@
-//! `cargo model replay`: what was kept of a bug or of a random walk is played again.
+//! `cargo model replay`: plays a saved trace, a scenario, or the recordings of real members.
 //!
-//! A path goes through a configuration of the models (`NAME.trace`), a scenario is a simulated world, written out
-//! (`NAME.scn`). The bug is in the path, and in the name of the scenario. Recordings are of real members.
-//!
-//! Left out: the Explorer of scenarios, since it shows paths only.
+//! A trace (`NAME.trace`) is a path through a configuration and names its bug. A scenario (`NAME.scn`) is a
+//! simulation run whose file name is its bug. The Explorer cannot show scenarios.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};

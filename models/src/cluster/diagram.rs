@@ -1,7 +1,7 @@
-//! A path as a sequence diagram: a line of life per member, an arrow from where a packet left to where it
-//! arrived, time from top to bottom.
+//! Draws a path as a sequence diagram: one lifeline per member, one arrow per packet, time from top to
+//! bottom.
 //!
-//! Left out: what is on disk; the state's text says it.
+//! Disk contents are not drawn. The text of a state shows them.
 
 use std::fmt::{Display, Write as _};
 

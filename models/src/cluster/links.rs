@@ -1,7 +1,6 @@
-//! What is on its way between two members.
+//! The packets in flight between two members, and sets of links.
 //!
-//! Left out: who may lose, double or overtake what ([`environment`](crate::direct::environment)), and remembering what becomes of a
-//! queue ([`memo`](crate::direct::memo)).
+//! [`crate::direct::environment`] decides which packets may be lost, duplicated or reordered.
 
 use std::hash::{Hash, Hasher};
 

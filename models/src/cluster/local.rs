@@ -1,17 +1,17 @@
-//! One member takes one event: the shipped code, the shipped executor around it, and nothing else.
+//! Runs one event on one member, using the production replica and the executor of [`dkv::cluster::Member`].
 //!
-//! What [`run`] does follows from the member and the event, and the [`memo`](crate::direct::memo) may remember it. An event is one
-//! step of the cluster: receipts of an instant disk and what the executor reports at once belong to it. The
-//! executor is that of the simulated cluster, [`dkv::cluster::Member`].
+//! The result of [`run`] depends only on the member and the event, so it can be cached. An event is one step
+//! of the cluster. The step includes the receipts of an instant disk and whatever the executor reports at
+//! once.
 //!
-//! The cluster is judged at the end of a step. What an instant disk makes one step of, two commits of which the first
-//! ends a joint phase, is judged at its end: the joint phase by both majorities, what follows by the new one. To judge between
-//! would take a verdict for every receipt of every step, which the configurations about the network would pay for. Changes of
-//! members are explored with explicit disks as well, where each receipt is a step of its own.
+//! This file checks what one member can show alone: the step invariants between any two inputs, and that
+//! nothing is sent or applied before it is durable. `invariants.rs` checks the whole cluster at the end of
+//! the step.
 //!
-//! What one member can be judged by is judged here: the step invariants, between any two inputs, and
-//! that nothing leaves or is applied before it is durable. Left out: whatever needs the other members or
-//! the past of the cluster ([`properties`](crate::properties)).
+//! With an instant disk, one step can hold two commits of which the first ends a joint phase. Both are
+//! checked at the end of the step: the joint phase against both majorities, and the rest against the new one.
+//! A check after each receipt would slow down the network configurations. Membership changes are also
+//! explored with explicit disks, where each receipt is its own step.
 
 use dkv::cluster::Shipped;
 use dkv::cluster::invariants::{Before, applies_only_durable, leaves_only_durable};

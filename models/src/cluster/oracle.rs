@@ -1,13 +1,11 @@
-//! The oracle of clients: what they are told against the ghost log of everything committed.
+//! The client oracle: checks each answer against the ghost log of all committed entries.
 //!
-//! The log is the one order in which everything takes effect, so whether an answer is right needs no search:
-//! the log is applied to the store once more, under the rules that ship, and compared; and what the store makes of it
-//! is compared with what the commands [mean](crate::properties::reference). A read is right
-//! if it saw what the log holds up to some entry, and that entry is at or after the last that was committed
-//! when the read was asked for. That is linearizability with the log as witness (dissertation §6.4).
+//! The log is the order in which all commands take effect, so no search is needed. The oracle applies the log
+//! to the store under the production rules and compares, and also compares that store with the reference
+//! model. A read is correct if it saw the log up to some entry at or after the last one committed when the
+//! read began. This is linearizability with the log as its witness (dissertation §6.4).
 //!
-//! Left out: the order of writes in time. A command enters the log after it was asked for, so it cannot
-//! take effect before.
+//! The real-time order of writes needs no check: a command enters the log only after it was requested.
 
 use std::any::{Any, TypeId};
 

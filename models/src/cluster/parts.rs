@@ -1,11 +1,8 @@
-//! The parts of a state: members, what is on the links, and the ledger.
+//! The large parts of a state: members, link queues and the ledger.
 //!
-//! Where steps are remembered ([`memo`](crate::direct::memo)), every part is [interned](crate::support::interned). There are far fewer members,
-//! queues and ledgers than states, and a step replaces two or three of them; so a state is a row of addresses, which costs
-//! little to copy and nothing to drop. Where steps are computed, as on random walks, a state has its parts to itself and they
-//! are changed where they are.
-//!
-//! Left out: everything else of a state ([`state`](crate::cluster::state)).
+//! When steps are cached, every part is interned. There are far fewer distinct parts than states, and a step
+//! replaces two or three of them. A state is then a row of pointers that is cheap to copy and free to drop.
+//! When steps are computed, as in random walks, a state owns its parts and changes them in place.
 
 use dkv::cluster::invariants::Ledger;
 

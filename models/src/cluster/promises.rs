@@ -1,7 +1,6 @@
-//! Ghost: what clients were promised, which no member remembers and later steps must keep.
+//! Ghost state: the guarantees given to clients, which no member stores and later steps must keep.
 //!
-//! A state has it in a word. Left out: what follows from the answer alone, which is judged when it is
-//! given (`oracle`).
+//! They fit in one word of the state. `oracle.rs` checks what follows from an answer alone, when it is given.
 
 use dkv::cluster::invariants::Ledger;
 use dkv::raft::{Entry, EntryId, Message, Payload};

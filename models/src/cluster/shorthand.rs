@@ -1,4 +1,4 @@
-//! Packets and entries in a few characters, for people who read states.
+//! Short text forms of packets, entries and answers, for people who read states.
 
 use std::fmt;
 

@@ -1,9 +1,6 @@
-//! One moment of the whole cluster: replicas with their disks, links, the ghost ledger, what is spent.
+//! The state of the whole cluster: replicas with their disks, links, the ghost ledger and the spent budgets.
 //!
-//! What it consists of is in `src/cluster/parts.rs`, so that copying a state copies addresses.
-//!
-//! Left out: what to do with it ([`environment`](crate::direct::environment)) and what must hold of it
-//! ([`properties`](crate::properties)).
+//! The large parts are in `parts.rs`, so copying a state copies pointers.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;

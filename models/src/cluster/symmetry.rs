@@ -1,30 +1,28 @@
-//! Symmetry: states that differ only in who is who count as one.
+//! Symmetry reduction: states that differ only in the ids of their members count as one.
 //!
-//! No decision of the protocol compares two ids for order. So where all members begin equal, after a cold start, every
-//! run has a twin under every renaming of the members, and one of them need be followed. A configuration with
-//! [`symmetry`](crate::configurations::Configuration::symmetry) is explored up to renaming: all states of an orbit
-//! have one fingerprint, the least of the hashes of their images, and the search goes on from whichever it met first.
+//! The protocol never compares two ids for order. When all members start equal, every run has a twin under
+//! each renaming, and only one twin needs exploring. All states of an orbit share one fingerprint, the least
+//! hash of their images. The search continues from the first state of an orbit that it meets.
 //!
-//! **Images are run, not rewritten.** A member is shipped code with ids all over it. To rewrite them from outside
-//! would need access to everything in it, and would take for granted that the code does not care. Instead an
-//! image is *computed*: the members of the first state are each other's images, and when a member takes an event
-//! for the first time, its image under every renaming takes the renamed event, in the shipped code. What comes of
-//! it is the image of what came of the first, provided that
+//! **Images are computed, not rewritten.** A member is production code with ids throughout. Rewriting them
+//! would need access to all its fields and would assume that the code treats all ids alike. Instead, the
+//! members of the initial state are each other's images. When a member takes an event for the first time,
+//! each of its images takes the renamed event in the production code. The results are images of each other
+//! if:
 //!
-//! - it sent the same to everybody and told clients the same, renamed, and shows and breaks the same;
-//! - whatever led to a member, it has one image under each renaming;
-//! - the verdict over the cluster was reached over all images too, and the ledgers correspond.
+//! - they sent the same packets and answers after renaming, and show the same witnesses and violations;
+//! - each member has one image per renaming, whichever path led to it;
+//! - the cluster-wide check ran on all images too, and the ledgers correspond.
 //!
-//! If not, the property [`SYMMETRY`] is broken, and the run ends with the path. So a run that ends well has shown of
-//! every step it took that renaming commutes with it, and rests on no assumption about the code. Only packets and
-//! answers, whose fields are public, are rewritten.
+//! Otherwise the run ends with a violation of [`SYMMETRY`] and its path. A passing run has thus shown that
+//! renaming commutes with every step it took. Only packets and answers, whose fields are public, are
+//! rewritten.
 //!
-//! **How many states that stands for** is counted: an orbit has as many states as there are renamings,
-//! divided by those that change nothing. The sum over all orbits is the number of distinct states of the full
-//! run, and a test compares.
+//! An orbit's size is the number of renamings divided by the number that leave the state unchanged. The sum
+//! over all orbits is the state count of the unreduced run, and a test compares the two.
 //!
-//! Left out: configurations in which members are told apart, by a founding leader or by an operator who names
-//! one. They break [`SYMMETRY`] at the first step that shows it.
+//! Left out: configurations that distinguish members, by a bootstrap leader or an operator who names a
+//! member. They violate [`SYMMETRY`] at the first step that shows the difference.
 
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;

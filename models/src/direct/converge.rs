@@ -1,28 +1,31 @@
-//! Convergence: healed, started again and left alone, the replicas become equal and go on.
+//! Checks convergence: once the cluster is healed, restarted and left alone, replicas become equal and make
+//! progress.
 //!
-//! A checker of states cannot judge "eventually" on a graph with joins and cycles. So from a state one
-//! fair run is made: all links are restored and all members started, then in rounds every disk completes and
-//! every packet arrives in a fixed order. When all is quiet time passes: with a leader to the next heartbeat,
-//! without one to the next election timeout, of one member after the other. Within a few rounds there is a
-//! leader, everything in its log is committed, and every member of its configuration holds that, applied,
-//! and nothing else; no change of members is under way; and then one more command is proposed, the same holds of it, and a
-//! read is served. By then no client waits for anything but what others have to tell it, and if nothing was ever lost not for that.
+//! A state checker cannot decide "eventually" on a graph with joins and cycles, so this check makes one fair
+//! run from a state. It restores all links and starts all members. Then, in rounds, every disk completes and
+//! every packet arrives in a fixed order. When the cluster is quiescent, time advances to the leader's next
+//! heartbeat or, without a leader, to the election timeout of one member after another. Within a few rounds:
 //!
-//! **From every state.** Healing, starting, syncing, working and delivering cost no budget. So whatever they make of a state of an
-//! exhausted configuration is one too, and in whatever order they happen, they end in one that is healed and quiet, or go round a
-//! cycle. A [check](mod@crate::checker::check) makes the run from each that is healed and quiet, and fails at any cycle: that judges all
-//! states. The runs from a sample of the others are for what this leaves out: messages that multiply, so that no search ends, and the
-//! member that stays deaf.
+//! - there is a leader, its whole log is committed, and no membership change is in progress;
+//! - every member of its configuration holds exactly that log and has applied it;
+//! - one more command commits in the same way, and a read is served;
+//! - a client waits only for an answer from another member, and only if a message was lost.
 //!
-//! **Nothing waits for a timer** while the first leader leads and nothing was ever lost: all are equal as soon as everything has
-//! arrived.
+//! **Every state is covered.** Healing, restarting, syncing, working and delivering spend no budget. They
+//! therefore lead from a state of an exhausted configuration to other such states, and in any order they end
+//! in a healed, quiescent state or in a cycle. The checker makes the fair run from every healed, quiescent
+//! state and fails at any cycle. It also runs from a sample of the other states, to catch messages that
+//! multiply without end and to check the deaf member.
 //!
-//! **One stays deaf.** Where a configuration asks for it, the same holds of the others if one member alone goes on
-//! hearing nobody, whom all others hear: for a majority is connected both ways. If it leads it must step down. Its own
-//! clients are not judged, since it cannot know what became of their requests.
+//! **No timer is needed** while the first leader leads and nothing was lost. All members must be equal as
+//! soon as all packets have arrived.
 //!
-//! Where steps are remembered ([`memo`](crate::direct::memo)), so is from where such runs came to a good end. States that
-//! are near each other meet after a message or two, and the rest of the way is followed once.
+//! **One deaf member.** If the configuration asks for it, the others must also converge while one member can
+//! send but not receive. If that member leads, it must step down. Its own clients are not checked, because it
+//! cannot learn the outcome of their requests.
+//!
+//! When steps are cached, so are the states from which a fair run succeeded. Runs from nearby states merge
+//! after a message or two, and the rest is followed once.
 
 use dkv::cluster::invariants::healed_replicas_converge;
 use dkv::raft::{Index, NodeId, Timer};

@@ -1,8 +1,7 @@
-//! The world around the replicas: links, clients, operators, timers, power. It is the only logic here; what
-//! a replica does is decided by the shipped code.
+//! The environment of the replicas: links, clients, operators, timers and crashes.
 //!
-//! Left out: how a member steps ([`local`](crate::cluster::local)), how that is remembered
-//! ([`memo`](crate::direct::memo)), and time: a timer that is set may fire at any moment.
+//! This file decides which actions are enabled and carries them out. The production code decides what a
+//! replica does. There is no clock: a timer that is set may fire at any moment.
 
 use std::ops::BitOr;
 use std::sync::Arc;

@@ -1,14 +1,14 @@
-//! The stateright model: actions and steps of the [`environment`], and properties by name. It is what the Explorer shows, and what
-//! is searched breadth first for a shorter path; [`check`](mod@crate::checker::check) exhausts the same states by a search of its own.
+//! The direct model as a stateright [`Model`].
 //!
-//! Stateright checks in threads of its own, so a model keeps the [memo](crate::direct::memo) of its steps, with the
-//! bug that was active where it was made.
+//! The Explorer shows this model, and a breadth-first search over it shortens counterexamples. Stateright
+//! checks in its own threads, so the model owns its step cache and the bug that was active when it was
+//! created.
 //!
-//! **One property for all invariants.** At every state the checker looks up every property's name among
-//! its discoveries. One for all is faster. Which invariant broke is in the state that broke
-//! it. The Explorer gets them [one by one](Replication::itemised).
+//! The checker looks up every property's name at every state, so all invariants are combined into one
+//! property. The violating state records which invariant broke. The Explorer gets them [one by
+//! one](Replication::itemised).
 //!
-//! Left out: a boundary; whatever bounds a run is in the state.
+//! The model has no boundary, because all bounds are part of the state.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};

@@ -1,9 +1,7 @@
-//! The direct model step by step, with what each member was given: for whoever explains its steps to somebody else.
+//! Steps through the direct model and exposes each member's input, for the conformance checker.
 //!
-//! A step of the model gives at most one member one event. [`MemberInput`] is which, with the member before it; so
-//! [`MemberInput::observe`] can run the shipped code on it once more and show every input of the replica by itself.
-//!
-//! Left out: the order in which states are visited, and what is made of them.
+//! A step gives at most one member one event. [`MemberInput::observe`] runs the production code on that event
+//! again and shows each input of the replica separately. The caller chooses the order of the states.
 
 use crate::cluster::input::MemberInput;
 use crate::cluster::member::Subject;

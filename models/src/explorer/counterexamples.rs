@@ -1,7 +1,7 @@
-//! The kept path of every bug in one Explorer: each begins in a world of its own, whose replicas have its bug.
+//! The counterexample browser: the saved trace of every bug in one Explorer.
 //!
-//! Left out: searching, since each of these worlds is exhausted by itself; and bugs of which a scenario is kept, which
-//! have no path.
+//! Each trace starts in its own configuration, whose replicas have its bug. The browser does not search. Bugs
+//! that are saved as scenarios have no trace and do not appear.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};

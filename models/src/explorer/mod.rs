@@ -1,7 +1,7 @@
-//! Stateright's Explorer over a configuration or the actor model: states as text, verdicts at the state shown, a
-//! sequence diagram of the path, and links to saved paths.
+//! Serves a configuration or the actor model in stateright's Explorer.
 //!
-//! Left out: exhausting a configuration there; `cargo model check` does that a hundred times as fast.
+//! The Explorer shows states as text, the verdicts at each state, a sequence diagram of the path, and links
+//! to saved traces. To exhaust a configuration use `cargo model check`, which is a hundred times faster.
 
 pub mod counterexamples;
 pub mod walkthrough;

@@ -1,10 +1,7 @@
-//! A path told to a person: where it begins, what happens, and what is wrong in the end.
+//! Describes a trace in text: the initial state, each step, and the violation.
 //!
-//! Where a cluster does not converge, nothing is wrong at the end of the path yet. What is comes
-//! later, when all is healed and left alone; so that is told as well, up to where it ends. A path may also break
-//! something before its first step, while the cluster is prepared: then the preparations say how.
-//!
-//! Left out: pictures; the Explorer draws them ([`explorer`](crate::explorer)).
+//! A convergence violation appears only in the fair run after the trace, so that run is described too. If the
+//! violation occurs in the configuration's prelude, the prelude's steps are described.
 
 use std::fmt::Write as _;
 

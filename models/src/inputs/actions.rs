@@ -1,6 +1,6 @@
-//! What the world may do next, each action in a few words that can be read back.
+//! The actions of the direct model, with a short text form that can be parsed back.
 //!
-//! Left out: when an action is possible and what it does ([`environment`](crate::direct::environment)).
+//! [`crate::direct::environment`] decides when an action is enabled and what it does.
 
 use std::fmt;
 use std::str::FromStr;

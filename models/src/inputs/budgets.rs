@@ -1,8 +1,7 @@
-//! How often what may happen: the bounds of a configuration, and what of them a run has used.
+//! Budgets: how often a configuration allows each kind of action, and how much of that a run has spent.
 //!
-//! Both are one row of small numbers. What is used is part of the state, so that the bounds cut off no path
-//! that another order of the same actions would reach. Left out: bounds on what follows from these by
-//! itself, such as deliveries, syncs, restarts and heals.
+//! The spent amounts are part of the state, so a bound never cuts off a state that another order of the same
+//! actions reaches. Deliveries, syncs, restarts and heals follow from other actions and have no budget.
 
 use std::fmt;
 use std::str::FromStr;

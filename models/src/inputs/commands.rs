@@ -1,19 +1,18 @@
-//! What the replicas of a model replicate: the store that ships, behind commands of one byte.
+//! The replicated state machine of the models: the production store behind one-byte commands.
 //!
-//! A byte stands for a command of the store by a fixed dictionary. So entries and packets stay small, and
-//! what is applied, answered, read and put into snapshots is the shipped [`Store`] with its sessions:
+//! A fixed dictionary maps each byte to a store command. Entries and packets stay small, while applying,
+//! reading and snapshots run the production [`Store`] with its sessions.
 //!
 //! | byte | command |
 //! |---|---|
 //! | 1 to 26 | put the letter `a` to `z` under the key `k` |
 //! | [`DELETE`] | delete the key `k` |
-//! | [`NESTED`] | put `x` under the key `k`, and in a nested transaction `y` under `l` if there was no `k` before |
+//! | [`NESTED`] | put `x` under `k`, and in a nested transaction `y` under `l` if `k` did not exist |
 //! | [`OPEN_SESSION`] | open a session, named after the index of its entry |
-//! | [`tagged`]`(n)` | put under the key `k`, as request `n` of the session that entry 1 opened |
+//! | [`tagged`]`(n)` | put under `k`, as request `n` of the session that entry 1 opened |
 //!
-//! [`Subject`] says which rules a model runs under: those that ship, or those with a bug.
-//!
-//! Left out: leases and everything else of the store that consensus does not see: [`sequences`](crate::store::sequences) has it.
+//! Left out: leases and other store features that consensus does not see. [`crate::store::sequences`] covers
+//! them.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! How clients' requests are numbered: the number says what was asked, so no state has to remember it.
+//! Request ids. An id encodes what was requested, so no state has to store that.
 //!
-//! Every request of a run has a number of its own, across crashes too. Members know it by [another](known_to), as if each
-//! numbered its own clients' requests. Left out: that numbers rise over time, which replicas need only to forget old ones
-//! after thousands.
+//! Every request of a run has its own id, across crashes too. Members see a [local id](known_to), as if each
+//! numbered its own clients' requests. Left out: ids that grow over time, which replicas need only to forget
+//! old requests after thousands of new ones.
 
 pub use dkv::cluster::{known_as, known_to};
 use dkv::raft::{NodeId, RequestId};

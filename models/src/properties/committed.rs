@@ -1,9 +1,7 @@
-//! The committed log, applied to a store once more.
+//! Replays the committed log on a separate store.
 //!
-//! All members apply one log, and it only grows. So each entry is applied here once, however many members are judged
-//! by what comes of it. Another log is applied from where it differs.
-//!
-//! Left out: what the commands mean ([`meaning`](crate::properties::reference)).
+//! All members apply the same log, and it only grows. Each entry is therefore applied here once, however many
+//! members are compared with the result. A different log is replayed from the first entry that differs.
 
 use std::cell::Cell;
 

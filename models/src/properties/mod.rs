@@ -1,15 +1,8 @@
-//! What must hold, and what must have been seen.
+//! The names of the properties that the models check, and the type that reports a violation.
 //!
-//! The definitions are those of [`dkv::raft::invariants`] and [`dkv::cluster::invariants`]; here they are
-//! applied to a state of the model. Every step changes one member, so that member is judged against every
-//! other member and against the ghost ledger, and against its own past where it [steps](crate::cluster::local); by
-//! induction that covers every pair in every state. A broken property becomes part of the state that the
-//! step leads to, and stateright finds it there.
-//!
-//! What is judged here reads of each member its [`Standing`], and of one that answers whom it takes for the
-//! leader, which is why the [`memo`](crate::direct::memo) may remember the verdict under these.
-//!
-//! Left out: convergence ([`converge`](crate::direct::converge)).
+//! [`dkv::raft::invariants`] and [`dkv::cluster::invariants`] define the invariants. `cluster/invariants.rs`
+//! applies them after each step, and [`crate::direct::converge`] checks convergence. A violation becomes part
+//! of the state that the step leads to, where the checker finds it.
 
 pub(crate) mod committed;
 pub mod reference;

@@ -1,12 +1,10 @@
-//! What the store's commands mean, said without the store that carries them out.
+//! The reference model of the store: what each command means, written without the store's code.
 //!
-//! The oracle (`oracle.rs`) applies the committed log to the shipped store once more, which shows that replicas agree
-//! with the log, and nothing of what the store itself gets wrong: that would be wrong both times. So what the store
-//! made of the log is compared with this: maps of keys and sessions and a revision, by etcd's rules. Of the store it
-//! knows the words in which commands and responses are said. The other models have few commands;
-//! [`sequences`](crate::store::sequences) has the others.
-//!
-//! Left out: nothing that a client can say.
+//! The oracle applies the committed log to the production store a second time. That shows that replicas agree
+//! with the log, but a bug in the store would occur both times. So the result is also compared with this
+//! model, which has maps of keys and sessions and a revision, and follows etcd's rules. It shares only the
+//! command and response types with the store, and covers every client command. [`crate::store::sequences`]
+//! exercises the commands that the consensus models do not use.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

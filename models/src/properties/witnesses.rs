@@ -1,9 +1,7 @@
-//! What must have been seen: situations that a configuration exists for.
+//! Witnesses: situations that a run must reach, or it has passed vacuously.
 //!
-//! Some are told by a state, some by one step of one member. The second kind is noted where the member
-//! [steps](crate::cluster::local), so it is remembered with the step and costs nothing.
-//!
-//! Left out: which configuration must show what ([`configurations`](crate::configurations)).
+//! Each configuration lists the witnesses that it exists for. `cluster/coverage.rs` detects those that a step
+//! shows, and `direct/coverage.rs` those that a state shows.
 
 /// Declares the witnesses, each with its meaning and its name.
 macro_rules! witnesses {

@@ -1,13 +1,13 @@
-//! Whether real replicas do what the [abstract cluster](crate::refinement::spec) may do: each step of theirs is one of its
-//! steps or none.
+//! Checks that real replicas refine the [abstract cluster](spec): each real step is an abstract step or a
+//! stutter.
 //!
-//! A member's log projects to the part that agrees with the committed sequence, the rest, and its commit index;
-//! for a member that is down the log is the one on its disk. From the difference of two moments follows which
-//! [`Action`] it must have been, since only a leader commits or appends what is new, and only a member that is
-//! down has lost something. The abstract cluster carries that action out, by its own guards, and must end where the
-//! real one did. What was ever proposed is remembered there and nowhere else: it is a history variable.
+//! A member's log projects to the prefix that agrees with the committed sequence, the remaining tail, and the
+//! commit index. A member that is down is projected from its disk. The difference between two states
+//! determines the [`Action`], because only a leader commits or appends new entries and only a crashed member
+//! loses any. The abstract cluster runs that action under its own guards and must reach the projected state.
+//! It also keeps the set of proposed values as a history variable.
 //!
-//! Left out: answers to clients, and reads, which the abstract cluster does not have.
+//! Left out: client answers and reads, which the abstract cluster does not have.
 
 pub mod spec;
 

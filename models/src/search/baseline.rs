@@ -1,13 +1,12 @@
-//! How fast a checker is when there is nothing to compute: the ceiling of every model under it. There is that of
-//! stateright's depth-first checker, and that of the search (`src/search/mod.rs`) which the direct model has instead.
+//! The baseline model, which measures a checker's speed when the model computes nothing.
 //!
-//! Five counters, any of which may grow. Like the large configurations it has millions of states, five
-//! transitions out of each, and nearly every order of two actions leads to the same state; a state is
-//! eight bytes and a step is one addition. What is left is the checker: its set of states, which is far
-//! larger than a cache and is asked once per transition, and a path for each state. The larger that set, the longer
-//! it takes to answer, so there are about as many states as in the largest configuration.
+//! The model is five counters, any of which may grow. Like the large configurations it has millions of states
+//! and five transitions per state, and most pairs of actions commute. A state is eight bytes and a step is
+//! one addition, so the time goes to the checker's visited set and paths. A larger set is slower, so the
+//! baseline has about as many states as the largest configuration. It runs under stateright's checker and
+//! under [`search`](super).
 //!
-//! Left out: a state of realistic size, so that no model can be expected to reach this.
+//! Real states are larger, so no real model can be expected to reach this speed.
 
 use std::fmt;
 use std::hash::Hash;

@@ -1,15 +1,18 @@
-//! Depth first through every state that can be reached: the checker of the large runs.
+//! Single-threaded search through every reachable state. The large runs use it instead of stateright's
+//! checker.
 //!
-//! Stateright's own checker keeps for each state that waits the path to it, asks a concurrent set, and is shown a new
-//! state for each step. In a search on one thread none of that is needed. There is one path, and a successor is made of a
-//! state that nobody needs any more: what the two have in common is not copied. Whether it was met before is asked at once
-//! and looked at when it is its turn, since the answer comes from far away.
+//! Stateright stores the path to each pending state, uses a concurrent set, and allocates a state for each
+//! step. A single thread needs none of that. This search keeps one path and builds each successor in a
+//! recycled state. It prefetches the visited-set entry of a successor and reads it when that successor's turn
+//! comes.
 //!
-//! The last action is taken first, as by stateright. But a state counts as met when it is expanded, and not when it is made. Only so
-//! every cycle has a step back onto the path (Tarjan, 1972), and the space [learns of it](Space::closes_a_cycle). Both checkers meet as
-//! many states and transitions, which `tests/it/gate.rs` compares.
+//! Like stateright, it takes the last action first. A state counts as visited when it is expanded, not when
+//! it is generated. Only then does every cycle have an edge back onto the path (Tarjan, 1972), which the
+//! search reports to the state space. `tests/it/gate.rs` checks that both checkers count the same states and
+//! transitions.
 //!
-//! Left out: several threads, since configurations run side by side; and properties, which are the [space](Space)'s.
+//! Left out: multiple threads, because configurations run in parallel; and properties, which the state space
+//! checks.
 
 pub mod baseline;
 pub mod progress;

@@ -1,6 +1,6 @@
-//! What is going on: who runs, how far, how fast, with how much memory; and how to end it.
+//! Progress reports for running searches (position, speed, memory), and the flag that stops them.
 //!
-//! Left out: the rate of a moment; what is told is the average since a run began.
+//! The reported speed is the average since the run began.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,13 +1,13 @@
-//! The fingerprints of the states that a search has met.
+//! The set of fingerprints that a search has visited.
 //!
-//! A table of words and nothing else: eight bytes for each state, and room. The place of a word is in proportion to it, so
-//! they are nearly sorted, and a table that grows is read and written from one end to the other.
+//! The set is an open-addressed table with eight bytes per slot. A fingerprint's slot is proportional to its
+//! value, so the table is nearly sorted and grows by one sequential pass.
 //!
-//! Depth first, four of five successors were met before, most of them a moment ago: two actions commute, and both orders
-//! are taken. The table is far larger than any cache, and asking it is waiting for memory. The last few fingerprints are
-//! therefore kept a second time, close to the core, and answer most of these questions.
+//! In a depth-first search four of five successors were visited before, most of them very recently, because
+//! two actions commute. The table is far larger than any CPU cache. A small second table holds the latest
+//! fingerprints and answers most of these lookups.
 //!
-//! Left out: telling apart two states of one fingerprint. What that means is said in `docs/verification.md`.
+//! Left out: distinguishing two states with one fingerprint. `docs/verification.md` discusses the risk.
 
 use prefetch_index::prefetch_index;
 

@@ -1,21 +1,21 @@
-//! The store by itself: every short sequence of its commands.
+//! A model of the store alone: every short sequence of its commands.
 //!
-//! To consensus commands are opaque, so the other models have few of them; and a store that is wrong is as wrong on
-//! every replica, so that comparing replicas shows nothing. Here the store alone is explored. It begins with two keys,
-//! a lease and two sessions, of which one is never used, and is told every sequence of commands of a list: puts that
-//! keep the value or the lease and ask for what was there, deletes of ranges, nested transactions, retries, sessions
-//! that end or expire. After each
+//! Consensus treats commands as opaque, so the other models use few of them. A store bug also affects all
+//! replicas alike, so comparing replicas cannot find it. This model starts with two keys, a lease and two
+//! sessions, one of them unused. It applies every sequence from a list of commands: puts that keep the value
+//! or lease or return the previous value, range deletes, nested transactions, retries, and sessions that
+//! close or expire. After each command:
 //!
-//! - the answer is what the command [means](crate::properties::reference);
-//! - the store answers questions as the meaning does: every relation of compares to everything that can be compared,
-//!   of one key, of a missing one and of several, and reads with every option;
-//! - what is noted of members is what was said last by somebody who knew the note before it;
-//! - no session is kept that is over;
-//! - its snapshot, as bytes, restores it, where nothing was and where only the last command is missing.
+//! - the response equals that of the [reference model](crate::properties::reference);
+//! - queries agree with the reference model: every compare relation and target, on one key, a missing key and a
+//!   range, and reads with every option;
+//! - member metadata is the last update whose author knew the previous one;
+//! - no ended session remains;
+//! - the snapshot's bytes restore the store, both into an empty store and into one that lacks the last command.
 //!
-//! Commands come as bytes, as they do from a log. Between them are entries that are not for the store, which age its sessions.
+//! Commands arrive as bytes, as they do from a log. Other entries between them age the sessions.
 //!
-//! Left out: numbers at the ends of their types.
+//! Left out: numbers at the limits of their types.
 
 use dkv::codec::to_bytes;
 use dkv::kv::{

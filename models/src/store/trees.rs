@@ -1,16 +1,17 @@
-//! The ordered map of keys by itself: every two changes of trees whose nodes are about to split or to join.
+//! A model of the store's B+tree alone: every pair of changes to trees whose nodes are about to split or
+//! merge.
 //!
-//! The sequences of the [store](crate::store::sequences) have four keys, and a node holds 64: splits, joins and a growing root are
-//! nowhere in them. Here trees begin as large as it takes, and then every key near the edges of their nodes is put or removed,
-//! whether it is there or not, and after that every other. After each change
+//! The [store model](super::sequences) has four keys and a node holds 64, so it never splits, merges or grows
+//! a root. Here the trees start large enough. Every key near a node boundary is inserted or removed, whether
+//! present or not, followed by every other such change. After each change:
 //!
-//! - what was removed is what was there;
-//! - every key has its value, and ranges from and to the changed key have what lies there;
-//! - the tree's own invariants hold.
+//! - a removal returns the value that was stored;
+//! - every key has its value, and ranges that start or end at the changed key are correct;
+//! - the tree's invariants hold.
 //!
-//! A tree is known by how it came about, since its shape is not part of its value.
+//! A tree is identified by its history, because its shape is not part of its value.
 //!
-//! Left out: keys of all kinds, which `cargo test -p dkv --test it tree` draws at random.
+//! Left out: arbitrary keys, which `cargo test -p dkv --test it tree` samples at random.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};

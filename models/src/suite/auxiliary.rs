@@ -1,9 +1,7 @@
-//! The models beside the direct one, by name: the abstract cluster, the actor model that refines it, and the store and
-//! its map of keys by themselves.
+//! The auxiliary models by name: the abstract cluster, the actor model, the store and its B+tree.
 //!
-//! They are exhausted and reported as the [configurations](crate::configurations) of the direct model are.
-//!
-//! Left out: bugs and the Explorer for any of them but the actor model, whose states show the abstract cluster too.
+//! They are exhausted and reported like the [configurations](crate::configurations) of the direct model. Only
+//! the actor model supports injected bugs and the Explorer. Its states show the abstract cluster too.
 
 use std::num::NonZeroUsize;
 

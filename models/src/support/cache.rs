@@ -1,9 +1,10 @@
-//! What a pure function has returned so far, for the [layers](crate::suite::auxiliary).
+//! Caches the results of a pure function, for the auxiliary models.
 //!
-//! Their models are stateright's, which are asked through a shared reference; hence the lock. The direct model has
-//! a [`memo`](crate::direct::memo) of its own.
+//! Stateright calls a model through a shared reference, so the cache has a lock. The direct model has its own
+//! cache.
 //!
-//! Left out: forgetting; and noticing two arguments with one hash, which is an accident like two states with one fingerprint.
+//! Left out: eviction, and detecting hash collisions, which are as unlikely as two states with one
+//! fingerprint.
 
 use std::hash::Hash;
 use std::sync::{Mutex, MutexGuard};

@@ -1,8 +1,7 @@
-//! Panics as values: a step of the shipped code that fails an assertion is a finding, and its path must
-//! not be lost with the thread.
+//! Turns panics into values. A failed assertion in production code is a finding, and its path must survive.
 //!
-//! Only shipped code and its judgement run guarded. What the tables of the models assert is not a
-//! finding about the protocol, and stops the run. Left out: aborts and endless loops.
+//! Only production code and its checks run guarded. An assertion in the models' own tables says nothing about
+//! the protocol, so it stops the run. Left out: aborts and endless loops.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,9 +1,10 @@
-//! A value that is hashed when it is made, and shared instead of copied.
+//! A value that is hashed once, when it is created, and shared instead of copied.
 //!
-//! Stateright copies and hashes a whole state for each transition, of which a step changes little. Unlike what is
-//! [interned](crate::support::interned), such a value is in no table: it is freed with its last state, and nothing is ever looked up.
+//! Stateright copies and hashes a whole state for each transition, although a step changes little of it.
+//! Unlike an [interned](super::interned) value, this one is in no table and is freed with the last state that
+//! holds it.
 //!
-//! Left out: noticing two contents with one hash. That is an accident like two states with one fingerprint.
+//! Left out: detecting hash collisions. They are as unlikely as two states with one fingerprint.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};

@@ -1,19 +1,17 @@
-//! A value of which there is one in a run, with the hash of its content, and tables that hold every such value once.
+//! Interned values: each distinct value is stored once per run, together with the hash of its content.
 //!
-//! A state of the model is a few of these. Copying it copies addresses, its hash follows from theirs,
-//! and a part is hashed once, when it is made. Equality and hash are those of the
-//! content and never of who came first, so that two states are equal exactly if everything in them is,
-//! in another thread and another run too.
+//! A model state consists of a few interned values. Copying the state copies pointers, and its hash follows
+//! from theirs. Equality and hash depend only on content, so they agree across threads and runs.
 //!
-//! A [`Table`] makes content and hash the same thing: it compares what it is given with what it has
-//! under that hash, and stops the run if they differ. Within one table a hash may therefore stand for the
-//! value, which is what [`memo`](crate::direct::memo) builds its keys of.
+//! A [`Table`] compares each new value with the one stored under the same hash, and stops the run if they
+//! differ. Within one table a hash therefore identifies a value. The step cache builds its keys from such
+//! hashes.
 //!
-//! **Nothing is counted, so nothing is freed.** What a table was given stays until the process ends. States are copied and
-//! dropped a hundred million times a minute, and counting who has what would take a fifth of that time; the values are
-//! hundreds of thousands. Random walks meet ever new ones; so they intern up to a bound, or nothing.
+//! **Values are never freed.** States are copied and dropped a hundred million times a minute, and reference
+//! counts would take a fifth of that time. A run has a few hundred thousand values. Random walks keep meeting
+//! new values, so they intern up to a limit or not at all.
 //!
-//! Left out: a table for all runs of a process, which would make them wait for each other.
+//! Left out: one table for all runs of a process, which would make the runs wait for each other.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

@@ -1,33 +1,31 @@
-//! Random walks through the direct model, for what is too large to be exhausted: five members, more terms,
+//! Random walks through the direct model, for configurations too large to exhaust: five members, more terms,
 //! more faults, hundreds of steps.
 //!
 //! ```text
 //!   seed, number ─► walk ─► batch of walks ─► tally of all batches in order ─► report
-//!                    │ breaks something                                          │
-//!                    └──────────────► shorten ──────────► a path to be replayed ─┘
+//!                    │ violation                                                 │
+//!                    └──────────────► shorten ──────────► a trace to replay ─────┘
 //! ```
 //!
-//! A walk starts at the founded cluster, takes one of the possible actions after the other, and ends when nothing
-//! is left that would change anything; budgets see to that. Actions, steps and properties are those of the
-//! exhausted runs: [`environment`](crate::direct::environment) steps and judges, and convergence is judged from
-//! a sample of the states, as many as the configuration says, and of the last ones.
+//! A walk starts at the bootstrapped cluster and takes enabled actions until none changes the state. The
+//! budgets guarantee that it ends. Actions, steps and properties are those of the exhaustive runs.
+//! Convergence is checked from a sample of the states and from the last ones.
 //!
-//! **The same seed makes the same walks**, on any number of threads. A walk draws from a stream of its own, seeded
-//! with the name of the configuration, the seed and its number. Threads take batches of walks; what counts are
-//! batches 0 to n without a gap, up to the one that reaches the bound, or up to the first walk that breaks
-//! something; what others have done beyond is dropped. Only a bound in seconds leaves open how many batches that is.
+//! **A seed gives the same walks on any number of threads.** Each walk has its own random stream, seeded with
+//! the configuration's name, the seed and the walk's number. Threads take batches of walks. The result counts
+//! batches 0 to n without a gap, up to the bound or the first violation, and drops later batches. Only a
+//! bound in seconds leaves n open.
 //!
-//! **Why not stateright's simulation.** Its checker gives each thread a stream of seeds, so one seed makes
-//! other walks with other threads; threads overwrite each other's discoveries; a bound on depth or states ends a run
-//! without a word; choices are uniform; and it hashes every state of every walk to notice cycles, of which these
-//! models have none. It also steps through [`Replication`](crate::direct::model::Replication), whose one memo all threads
-//! would wait for. A walker is a page, and has none of that.
+//! **Why not stateright's simulation.** Its walks depend on the thread count, and threads overwrite each
+//! other's discoveries. Its bounds end a run silently and its choices are uniform. It hashes every state to
+//! detect cycles, which these models do not have. All its threads would also wait for the model's one step
+//! cache.
 //!
-//! **Memory.** Walks of three members meet the same steps again, and a walker remembers them as the exhausted runs do
-//! ([`memo`](crate::direct::memo)); once they are too many, it computes each anew. Of five members most steps
-//! are new, and all are computed. Both change the speed and nothing else.
+//! **Memory.** Walks of three members repeat steps, so a walker caches them until the cache is full and then
+//! computes each step. With five members most steps are new, and all are computed. This affects only the
+//! speed.
 //!
-//! Left out: distinct states are not counted, and nothing is ever called exhausted.
+//! A walk does not count distinct states and never reports a configuration as exhausted.
 
 mod report;
 mod shorten;

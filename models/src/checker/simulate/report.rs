@@ -1,4 +1,4 @@
-//! What a simulation came to, as a line, as JSON, as an exit status, as a file to replay.
+//! The result of random walks, as a table row, as JSON, as an exit status and as a trace file.
 
 use std::fmt::Write as _;
 use std::io;

@@ -1,8 +1,7 @@
-//! A violation in fewer actions: what can be left out of a path is left out (delta debugging; Zeller and
-//! Hildebrandt, 2002).
+//! Shortens a counterexample by removing actions (delta debugging; Zeller and Hildebrandt, 2002).
 //!
-//! What has become impossible without what was left out is skipped. Left out: other ways to the same violation,
-//! for which an exhausted configuration is searched breadth first ([`hunt`](crate::bug_search)).
+//! Actions that a removal has disabled are skipped. This finds no other route to the violation. The bug
+//! search does that with a breadth-first search of an exhaustible configuration.
 
 use super::walk::Failure;
 use crate::cluster::member::Subject;

@@ -1,4 +1,4 @@
-//! What walks add up to.
+//! The totals of a set of walks.
 
 use crate::inputs::actions::Action;
 use crate::properties::witnesses::WitnessSet;

@@ -1,9 +1,7 @@
-//! One random walk: from the founded cluster until nothing can happen any more.
+//! One random walk, from the bootstrapped cluster until no action is left.
 //!
-//! Everything that a walk does follows from its configuration, its seed and its number. So it can be made
-//! again alone, and is the same whoever makes it.
-//!
-//! Left out: walks that learn from each other. Each is drawn by itself.
+//! A walk depends only on its configuration, seed and number. It can be repeated alone and on any thread.
+//! Walks do not learn from each other.
 
 use dkv::cluster::random::Random;
 

@@ -1,4 +1,4 @@
-//! Steps that are computed whenever they are taken, on parts that a state has to itself.
+//! Uncached steps, computed each time on parts that the state owns.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What is computed for all images at once, where a configuration has [symmetry](crate::cluster::symmetry).
+//! Computes a step for all renamings at once, in configurations with symmetry.
 
 use super::*;
 

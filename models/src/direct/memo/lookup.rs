@@ -1,10 +1,10 @@
-//! A map in which a lookup waits for memory once.
+//! A hash map whose lookups take one cache miss.
 //!
-//! The standard one keeps a byte for each entry apart from the entries, which is good for keys that are not there, and makes two waits of
-//! a lookup that finds its key. Here nearly all do, and the set of visited states has pushed both out of the cache. So an entry
-//! is at the place that its hash names, or soon after.
+//! The standard map keeps a control byte apart from each entry. That helps with absent keys, but a hit takes
+//! two misses. Here nearly every lookup is a hit, and the visited set has evicted both lines. So each entry
+//! is stored in the slot that its hash names, or shortly after it.
 //!
-//! Left out: removing, and keys with a pattern.
+//! Left out: removal, and keys that are not uniformly distributed.
 
 use std::hash::{Hash, Hasher};
 

@@ -1,31 +1,30 @@
-//! Every distinct step is computed once.
+//! The step cache: each distinct step is computed once.
 //!
-//! A cluster of three has far fewer distinct members than distinct states: in the largest configuration
-//! millions of states are made of thousands of members. So what was computed is remembered:
+//! In the largest configuration, millions of states consist of a few thousand distinct members. The cache
+//! stores:
 //!
-//! | what | depends on | remembered under |
-//! |---|---|---|
-//! | a member's [step](crate::cluster::local::run), what it sends and tells, the invariants over it alone | the member, the event, when its disk syncs | exactly these |
-//! | the verdict over the cluster, and the next *context* | the context: the ledger and the [standings](crate::cluster::member::MemberSummary) of all; the *move*: who steps, its new standing, what it answers, whom it takes for the leader then; what clients were [promised](crate::cluster::promises) | a word for each of the three |
-//! | a queue with one more packet | the queue, the packet | exactly these |
+//! | result | key |
+//! |---|---|
+//! | a member's step, with its packets, answers and local checks | the member, the event, when its disk syncs |
+//! | the cluster-wide verdict and the next check context | the context (the ledger and all member summaries); the move (who steps, its new summary, its answers, the leader it believes in); the guarantees given to clients |
+//! | a queue with one more packet | the queue, the packet |
 //!
-//! A member that moved and whose standing did not change, and who told nobody anything, needs no verdict:
-//! what would be judged is what was judged before.
+//! A step that leaves the member's summary unchanged and answers no client needs no new verdict.
 //!
-//! **Why a key of hashes is exact.** Everything that enters a key is [interned](crate::support::interned) here,
-//! and a table stops the run when two contents have one hash. So an equal key means equal content.
+//! **Keys of hashes are exact.** Every part of a key is interned, and a table stops the run when two values
+//! have one hash. Equal keys therefore mean equal content.
 //!
-//! **Bugs.** A memo has the [bug](crate::bugs) that was active where it was made and makes it active
-//! wherever it computes, so nothing computed under one bug is ever answered under another.
+//! **Bugs.** A cache keeps the bug that was active when it was created, and activates it whenever it
+//! computes. A result computed under one bug is never used under another.
 //!
-//! **Plain.** [`Stepping::Plain`] computes everything anew, with the same code behind it and neither
-//! tables nor maps. It is what the memo is tested against. [`Stepping::Once`] is that without the verdicts that would be
-//! what was judged before: for walks on which few steps are met again. Both change a state's parts where they are (`src/cluster/parts.rs`).
+//! **Without the cache.** [`Stepping::Plain`] runs the same code without any table, and tests compare the
+//! cache with it. [`Stepping::Once`] also skips the verdicts that cannot have changed. It suits walks that
+//! rarely repeat a step. Both change a state's parts in place.
 //!
-//! **Symmetry.** Where a configuration has it, what is computed for the first time is computed under every renaming of
-//! the members and compared ([`symmetry`](crate::cluster::symmetry)), and remembered for all of them.
+//! **Symmetry.** In a symmetric configuration each new step is computed under every renaming of the members.
+//! The results are compared and all of them are cached.
 //!
-//! Left out: sharing between models, since a bug, a limit or a policy may differ; and forgetting.
+//! Left out: eviction, and sharing between models, whose bugs, limits or policies may differ.
 
 mod computed;
 mod followed;

@@ -1,7 +1,7 @@
-//! Steps that are looked up: the inner loop of every exhausted run.
+//! Cached steps: the inner loop of every exhaustive run.
 //!
-//! Nearly all lookups find what they look for. Whatever follows from a key is therefore worked out when it is first
-//! met, in functions that are marked cold, and keys and entries are a few words, so that the tables stay close to the core.
+//! Nearly all lookups are hits. Cold functions compute everything that follows from a key at its first use.
+//! Keys and entries are a few words, so the tables stay in the CPU cache.
 
 use super::*;
 

@@ -1,12 +1,11 @@
-//! The abstract cluster explored by itself: every state of a few replicas and values, and what holds in it.
+//! Exhausts the abstract cluster alone, with a few replicas and values.
 //!
-//! The state space is finite because the values are: no budget and no limit of the checker is needed. Tails are
-//! every arrangement of what is proposed, so what a replica may take is limited by the guards of the
-//! [`Cluster`] alone. A partition parts the replicas in two; parts may be parted again, and healing restores all
-//! links.
+//! The values are finite, so the state space is finite without budgets. A tail may be any arrangement of
+//! proposed values, so only the guards of [`Cluster`] limit what a replica accepts. A partition splits the
+//! replicas in two, parts may split again, and healing restores all links.
 //!
-//! Left out: one-way cuts, joining and leaving, electorates that change, several values proposed at once. Their
-//! guards have tests of their own (`tests/it/refinement/spec.rs`), and the simulated clusters take all of these steps.
+//! Left out: one-way cuts, joining and leaving, changing electorates, and proposing several values at once.
+//! `tests/it/refinement/spec.rs` tests their guards, and simulated clusters take all of these steps.
 
 use std::collections::BTreeSet;
 

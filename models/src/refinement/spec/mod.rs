@@ -1,11 +1,12 @@
-//! The abstract cluster: a replicated log as its users may imagine it, without a line of the code that ships.
+//! The abstract cluster: a replicated log as its users think of it, without any production code.
 //!
-//! There is one committed sequence. A replica holds a prefix of it, knows some of that to be committed, and has a
-//! tail that nobody acknowledged. Replicas are stateright [`Actor`]s that do as they are told; [`Cluster`] calls them and says
-//! what they may be told. Whoever holds everything committed may lead. Any log of proposed values may reach any replica
-//! that a link leads to, if it keeps what that replica knows to be committed and a majority keeps everything.
+//! There is one committed sequence. A replica holds a prefix of it, knows part of that prefix to be
+//! committed, and has an unacknowledged tail. Replicas are passive stateright [`Actor`]s, and [`Cluster`]
+//! holds the guards. Any replica that holds all committed values may lead. Any log of proposed values may
+//! reach a connected replica, if it keeps what that replica knows to be committed and a majority keeps all
+//! committed values.
 //!
-//! Left out: terms, messages, disks; who leads and why; what a crash brings back, which may be any log.
+//! Left out: terms, messages, disks and elections. After a crash a replica may come back with any log.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
