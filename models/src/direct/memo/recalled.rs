@@ -10,7 +10,7 @@ pub(super) struct Tables<P: Subject> {
     /// Under which images of everything new are computed as well.
     pub(super) renamings: Option<&'static Renamings>,
     pub(super) members: Table<Member<P>>,
-    pub(super) standings: Table<Standing<P>>,
+    pub(super) standings: Table<MemberSummary<P>>,
     pub(super) packets: Table<Packet>,
     pub(super) queues: Table<Queue>,
     pub(super) ledgers: Table<Ledger<Command>>,
@@ -61,7 +61,7 @@ pub(super) struct Known<P: Subject> {
     /// Unless nobody else sees a difference.
     pub(super) moved: Option<Interned<Move<P>>>,
     pub(super) broken: Option<Box<Broken>>,
-    pub(super) noted: Noted,
+    pub(super) noted: WitnessSet,
 }
 
 /// All of a step that its verdict depends on.
@@ -81,7 +81,7 @@ pub(super) struct Move<P: Subject> {
 pub(super) type VerdictKey = (u64, u64);
 
 /// The context after a step that breaks nothing.
-pub(super) type Learned = Result<Scene, Broken>;
+pub(super) type Learned = Result<CheckContext, Broken>;
 
 impl<P: Subject> Default for Tables<P> {
     fn default() -> Tables<P> {
@@ -104,7 +104,7 @@ impl<P: Subject> Default for Tables<P> {
 
 impl<P: Subject> Tables<P> {
     pub(super) fn member(&mut self, mut member: Member<P>) -> Interned<Member<P>> {
-        member.standing = self.standings.intern(Standing::clone(&member.standing)).into();
+        member.standing = self.standings.intern(MemberSummary::clone(&member.standing)).into();
         self.members.intern(member)
     }
 
@@ -112,10 +112,10 @@ impl<P: Subject> Tables<P> {
         &mut self,
         members: impl Iterator<Item = Interned<Member<P>>>,
         ledger: Interned<Ledger<Command>>,
-    ) -> Scene {
+    ) -> CheckContext {
         let mut standings = [0; MEMBERS_MAX];
         standings.iter_mut().zip(members).for_each(|(hash, member)| *hash = member.standing.content_hash());
-        Scene { hash: self.contexts.intern((ledger.content_hash(), standings)).content_hash(), ledger }
+        CheckContext { hash: self.contexts.intern((ledger.content_hash(), standings)).content_hash(), ledger }
     }
 
     /// The move by which the member `id` became `after`.
