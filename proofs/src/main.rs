@@ -1,5 +1,6 @@
 //! `cargo prove`: proves the protocol, and shows that the proof has teeth.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,7 +10,6 @@ use std::thread;
 use std::time::Instant;
 
 use clap::{Args, Parser, Subcommand};
-use dkv_proofs::Theory;
 use dkv_proofs::conditions::{Goal, goals};
 use dkv_proofs::hints::Hints;
 use dkv_proofs::output::{Progress, is_read, print};
@@ -17,8 +17,9 @@ use dkv_proofs::prove::{Outcome, Report, Settings, Verdict, prove};
 use dkv_proofs::solver::Solver;
 use dkv_proofs::spec::Spec;
 use dkv_proofs::teeth::{Teeth, witness};
-use dkv_proofs::{executions, executions_file};
-use serde_json::json;
+use dkv_proofs::{Theory, executions, executions_file};
+use serde::Serialize;
+use serde_json::Value;
 
 /// Proves the protocol for any number of nodes, terms and entries. Exit status: 0 all is proved, 1 something is refuted or nobody
 /// could tell, 2 bad arguments or no solver, 3 interrupted, or nobody reads the output any more.
@@ -314,9 +315,7 @@ fn run_proof(
             .map_err(|error| format!("the hints are not written: {error}"))?;
     }
     if arguments.how.json {
-        let mut object = report.json(&settings);
-        object["theory"] = json!(theory.name());
-        print(object);
+        print_json(&Output::Proof { theory: theory.name(), report: report.json(&settings) });
     } else {
         print_report(&report, &settings, arguments.list);
     }
@@ -436,9 +435,14 @@ fn run_searches(
     progress.end();
     let good = found.iter().filter(|(_, result, _)| result.is_ok()).count();
     if as_json {
-        let one = |(name, result, seconds): &(&str, Result<String, String>, f64)| json!({ "name": name, "model": result.as_ref().ok(), "error": result.as_ref().err(), "seconds": seconds });
-        let results: Vec<_> = found.iter().map(one).collect();
-        print(json!({ what.replace(' ', "_"): good, "results": results }));
+        let results = found.iter().map(|(name, result, seconds)| ResultJson {
+            name,
+            model: result.as_ref().ok(),
+            error: result.as_ref().err(),
+            seconds: *seconds,
+        });
+        let count = BTreeMap::from([(what.replace(' ', "_"), good)]);
+        print_json(&Output::Searches { count, results: results.collect() });
     } else {
         print(format_args!("{good} of {} {what}, in {:.1} s", wanted.len(), begun.elapsed().as_secs_f64()));
     }
@@ -448,4 +452,33 @@ fn run_searches(
         (false, true) => 1,
         (false, false) => 0,
     })
+}
+
+/// What `--json` prints.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Output<'a> {
+    Proof {
+        theory: &'a str,
+        #[serde(flatten)]
+        report: Value,
+    },
+    Searches {
+        /// The number of searches that succeeded, under a key that names their kind.
+        #[serde(flatten)]
+        count: BTreeMap<String, usize>,
+        results: Vec<ResultJson<'a>>,
+    },
+}
+
+#[derive(Serialize)]
+struct ResultJson<'a> {
+    name: &'a str,
+    model: Option<&'a String>,
+    error: Option<&'a String>,
+    seconds: f64,
+}
+
+fn print_json(output: &Output) {
+    print(serde_json::to_string(output).expect("every key is a string"));
 }

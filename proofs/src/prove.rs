@@ -12,7 +12,8 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Instant;
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::conditions::{Goal, condition, goals};
 use crate::fragment::{Edges, edges, order};
@@ -136,28 +137,51 @@ impl Report {
     /// For programs.
     #[must_use]
     pub fn json(&self, settings: &Settings) -> Value {
-        let outcome = |outcome: &Outcome| {
-            json!({
-                "group": outcome.goal.group(),
-                "kind": outcome.goal.kind(),
-                "name": outcome.goal.name(),
-                "verdict": outcome.verdict.words(),
-                "seconds": outcome.seconds,
-                "attempts": outcome.attempts,
-            })
+        let conditions = self.outcomes.iter().map(|outcome| ConditionJson {
+            group: outcome.goal.group(),
+            kind: outcome.goal.kind(),
+            name: outcome.goal.name(),
+            verdict: outcome.verdict.words(),
+            seconds: outcome.seconds,
+            attempts: outcome.attempts,
+        });
+        let report = ReportJson {
+            solver: settings.solver.version(),
+            seed: settings.seed,
+            seconds: self.seconds,
+            conditions_in_all: self.conditions,
+            proved: self.proved(),
+            not_proved: self.failures().count(),
+            by_frame: self.by_frame.len(),
+            order_of_sorts: self.order.as_deref().ok(),
+            conditions: conditions.collect(),
         };
-        json!({
-            "solver": settings.solver.version(),
-            "seed": settings.seed,
-            "seconds": self.seconds,
-            "conditions_in_all": self.conditions,
-            "proved": self.proved(),
-            "not_proved": self.failures().count(),
-            "by_frame": self.by_frame.len(),
-            "order_of_sorts": self.order.as_ref().ok(),
-            "conditions": self.outcomes.iter().map(outcome).collect::<Vec<_>>(),
-        })
+        serde_json::to_value(report).expect("every key is a string")
     }
+}
+
+/// The schema of [`Report::json`].
+#[derive(Serialize)]
+struct ReportJson<'a> {
+    solver: &'a str,
+    seed: u32,
+    seconds: f64,
+    conditions_in_all: usize,
+    proved: usize,
+    not_proved: usize,
+    by_frame: usize,
+    order_of_sorts: Option<&'a [String]>,
+    conditions: Vec<ConditionJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct ConditionJson<'a> {
+    group: &'a str,
+    kind: &'a str,
+    name: &'a str,
+    verdict: String,
+    seconds: f64,
+    attempts: usize,
 }
 
 /// Proves the goals of a spec that `wanted` names. `seen` is told of every outcome, with how many there

@@ -1,11 +1,11 @@
 //! The results of the bug search: a table row, a JSON object and a saved file for each bug.
 
 use std::fmt::Write as _;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use super::{Evidence, Found, Method, Verdict, scenario};
 use crate::bugs::Bug;
@@ -63,35 +63,67 @@ pub fn summary(verdicts: &[(Bug, Verdict)], seconds: f64) -> String {
 #[must_use]
 pub fn json(verdicts: &[(Bug, Verdict)], seconds: f64) -> Value {
     let is_truncated = verdicts.iter().any(|(_, verdict)| matches!(verdict, Verdict::Unknown));
-    let bugs: Vec<Value> = verdicts.iter().map(|(bug, verdict)| json_of(*bug, verdict)).collect();
-    json!({ "seconds": seconds, "truncated": is_truncated, "bugs": bugs })
+    let bugs = verdicts.iter().map(|(bug, verdict)| json_of(*bug, verdict)).collect();
+    serde_json::to_value(SearchJson { seconds, truncated: is_truncated, bugs })
+        .expect("every key is a string")
 }
 
-fn json_of(bug: Bug, verdict: &Verdict) -> Value {
-    let is_found = match verdict {
+/// The schema of [`json`].
+#[derive(Serialize)]
+struct SearchJson<'a> {
+    seconds: f64,
+    truncated: bool,
+    bugs: Vec<BugJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct BugJson<'a> {
+    name: &'a str,
+    summary: &'a str,
+    seen_in: &'a [&'a str],
+    found: Option<bool>,
+    #[serde(flatten)]
+    finding: Option<FindingJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct FindingJson<'a> {
+    property: &'a str,
+    detail: &'a str,
+    searched: u64,
+    steps: u64,
+    seconds: f64,
+    total_seconds: f64,
+    #[serde(flatten)]
+    method: MethodJson<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum MethodJson<'a> {
+    Configuration(&'a str),
+    Seed(u64),
+}
+
+fn json_of(bug: Bug, verdict: &Verdict) -> BugJson<'_> {
+    let found = match verdict {
         Verdict::Found(_) => Some(true),
         Verdict::NotFound => Some(false),
         Verdict::Unknown => None,
     };
-    let mut object = json!({
-        "name": bug.name(),
-        "summary": bug.summary(),
-        "seen_in": bug.seen_in(),
-        "found": is_found,
+    let finding = verdict.found().map(|found| FindingJson {
+        property: &found.property,
+        detail: &found.detail,
+        searched: found.searched,
+        steps: found.evidence.steps(),
+        seconds: found.duration.as_secs_f64(),
+        total_seconds: found.total.as_secs_f64(),
+        method: match found.method {
+            Method::Exhaustive(name) => MethodJson::Configuration(name),
+            Method::Simulation(seed) => MethodJson::Seed(seed),
+        },
     });
-    if let Some(found) = verdict.found() {
-        object["property"] = json!(found.property);
-        object["detail"] = json!(found.detail);
-        object["searched"] = json!(found.searched);
-        object["steps"] = json!(found.evidence.steps());
-        object["seconds"] = json!(found.duration.as_secs_f64());
-        object["total_seconds"] = json!(found.total.as_secs_f64());
-        match found.method {
-            Method::Exhaustive(name) => object["configuration"] = json!(name),
-            Method::Simulation(seed) => object["seed"] = json!(seed),
-        }
-    }
-    object
+    BugJson { name: bug.name(), summary: bug.summary(), seen_in: bug.seen_in(), found, finding }
 }
 
 /// Sees to it that evidence can be kept in a folder, before hours are spent on it.

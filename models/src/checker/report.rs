@@ -1,8 +1,10 @@
 //! The result of an exhaustive run, as a table row, as JSON and as an exit status.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::checker::trace::Trace;
 use crate::direct::memo::Sizes;
@@ -153,47 +155,75 @@ impl Report {
     /// One JSON object.
     #[must_use]
     pub fn json(&self) -> Value {
-        let actions: Map<String, Value> =
-            self.actions.iter().map(|(kind, count)| ((*kind).to_owned(), json!(count))).collect();
-        let (verdict, more) = match &self.verdict {
-            Verdict::Holds => ("holds", json!({})),
-            Verdict::Vacuous(unseen) => ("vacuous", json!({ "unseen": unseen })),
-            Verdict::Changed { pinned: (states, transitions) } => {
-                ("changed", json!({ "pinned": { "distinct_states": states, "transitions": transitions } }))
+        let verdict = match &self.verdict {
+            Verdict::Holds => VerdictJson::Holds,
+            Verdict::Vacuous(unseen) => VerdictJson::Vacuous { unseen },
+            &Verdict::Changed { pinned: (distinct_states, transitions) } => {
+                VerdictJson::Changed { pinned: PinnedJson { distinct_states, transitions } }
             }
-            Verdict::Truncated => ("truncated", json!({})),
+            Verdict::Truncated => VerdictJson::Truncated,
             Verdict::Violated { broken, path, .. } => {
-                ("violated", json!({ "property": broken.property, "detail": broken.detail, "path": path }))
+                VerdictJson::Violated { property: broken.property, detail: &broken.detail, path }
             }
         };
-        let mut object = json!({
-            "name": self.name,
-            "distinct_states": self.distinct_states,
-            "represented_states": self.represented_states,
-            "transitions": self.transitions,
-            "depth": self.depth,
-            "seconds": self.seconds,
-            "core_seconds": self.core_seconds,
-            "states_per_second": self.states_per_second(),
-            "exhausted": self.is_exhausted(),
-            "truncated": self.verdict == Verdict::Truncated,
-            "actions": actions,
-            "convergence_runs": self.convergence.0,
-            "convergence_rounds_max": self.convergence.1,
-            "bytes": self.bytes,
-            "never_possible": self.unspent,
-            "memo": {
-                "members": self.memo.members,
-                "standings": self.memo.standings,
-                "queues": self.memo.queues,
-                "steps": self.memo.steps,
-                "verdicts": self.memo.verdicts,
-            },
-            "verdict": verdict,
-        });
-        if let (Some(object), Value::Object(more)) = (object.as_object_mut(), more) {
-            object.extend(more);
-        }
-        object
+        let report = ReportJson {
+            name: self.name,
+            distinct_states: self.distinct_states,
+            represented_states: self.represented_states,
+            transitions: self.transitions,
+            depth: self.depth,
+            seconds: self.seconds,
+            core_seconds: self.core_seconds,
+            states_per_second: self.states_per_second(),
+            exhausted: self.is_exhausted(),
+            truncated: self.verdict == Verdict::Truncated,
+            actions: self.actions.iter().copied().collect(),
+            convergence_runs: self.convergence.0,
+            convergence_rounds_max: self.convergence.1,
+            bytes: self.bytes,
+            never_possible: &self.unspent,
+            memo: self.memo,
+            verdict,
+        };
+        serde_json::to_value(report).expect("every key is a string")
     }
+}
+
+/// The schema of [`Report::json`].
+#[derive(Serialize)]
+struct ReportJson<'a> {
+    name: &'a str,
+    distinct_states: usize,
+    represented_states: u64,
+    transitions: usize,
+    depth: usize,
+    seconds: f64,
+    core_seconds: f64,
+    states_per_second: Option<f64>,
+    exhausted: bool,
+    truncated: bool,
+    actions: BTreeMap<&'a str, u64>,
+    convergence_runs: u64,
+    convergence_rounds_max: u64,
+    bytes: Option<u64>,
+    never_possible: &'a [String],
+    memo: Sizes,
+    #[serde(flatten)]
+    verdict: VerdictJson<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "verdict", rename_all = "lowercase")]
+enum VerdictJson<'a> {
+    Holds,
+    Vacuous { unseen: &'a [&'a str] },
+    Changed { pinned: PinnedJson },
+    Truncated,
+    Violated { property: &'a str, detail: &'a str, path: &'a [String] },
+}
+
+#[derive(Serialize)]
+struct PinnedJson {
+    distinct_states: usize,
+    transitions: usize,
 }

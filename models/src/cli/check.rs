@@ -21,7 +21,8 @@ use dkv_models::search::baseline::{self, Baseline};
 use dkv_models::search::progress::{Watch, peak_bytes, per_second, process_seconds, speed_text};
 use dkv_models::suite::auxiliary::{self, AuxiliaryModel};
 use dkv_models::suite::{Order, check_all};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use super::names;
 use super::process::{cores, prepare, say, stop_when_interrupted};
@@ -126,6 +127,19 @@ struct Run {
     core_seconds: f64,
 }
 
+/// What `check --json` prints.
+#[derive(Serialize)]
+struct RunJson<'a> {
+    distinct_states: usize,
+    seconds: f64,
+    core_seconds: f64,
+    states_per_second: Option<f64>,
+    peak_bytes: Option<u64>,
+    truncated: bool,
+    not_begun: &'a [&'a str],
+    configurations: Vec<Value>,
+}
+
 impl Run {
     fn states(&self) -> usize {
         self.reports.iter().map(|report| report.distinct_states).sum()
@@ -158,16 +172,17 @@ impl Run {
     }
 
     fn json(&self) -> Value {
-        json!({
-            "distinct_states": self.states(),
-            "seconds": self.seconds,
-            "core_seconds": self.core_seconds,
-            "states_per_second": self.speed(),
-            "peak_bytes": peak_bytes(),
-            "truncated": self.is_truncated(),
-            "not_begun": self.not_begun,
-            "configurations": self.reports.iter().map(Report::json).collect::<Vec<_>>(),
-        })
+        let run = RunJson {
+            distinct_states: self.states(),
+            seconds: self.seconds,
+            core_seconds: self.core_seconds,
+            states_per_second: self.speed(),
+            peak_bytes: peak_bytes(),
+            truncated: self.is_truncated(),
+            not_begun: &self.not_begun,
+            configurations: self.reports.iter().map(Report::json).collect(),
+        };
+        serde_json::to_value(run).expect("every key is a string")
     }
 
     fn is_truncated(&self) -> bool {

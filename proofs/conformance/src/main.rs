@@ -22,7 +22,8 @@ use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::search::progress::Watch;
 use dkv_models::suite::auxiliary;
 use dkv_proofs::output::print;
-use serde_json::json;
+use serde::Serialize;
+use serde_json::Value;
 
 /// Steps make and drop members all the time.
 #[global_allocator]
@@ -173,7 +174,7 @@ fn run(arguments: &Arguments, watch: &Watch) -> Result<u8, String> {
             };
             let walks = side_by_side(how, &names, walk, |walks| print(walks.line()))?;
             if how.json {
-                print(json!({ "walks": walks.iter().map(|walks| walks.json()).collect::<Vec<_>>() }));
+                print_json(&Output::Walks { walks: walks.iter().map(|walks| walks.json()).collect() });
             }
             Ok(status(walks.iter().map(|walks| &walks.verdict)))
         }
@@ -234,8 +235,12 @@ fn run_bugs(bugs: &[Bug], as_json: bool) -> u8 {
     let is_refused = |told: &Objection| told.finding.as_ref().is_some_and(Finding::is_objection);
     let text = |finding: &Option<Finding>| finding.as_ref().map(Finding::to_string);
     if as_json {
-        let one = |(bug, objection): &(&Bug, Objection)| json!({ "bug": bug.name(), "finding": text(&objection.finding), "path": objection.path });
-        print(json!({ "bugs": told.iter().map(one).collect::<Vec<_>>() }));
+        let bugs = told.iter().map(|(bug, objection)| BugJson {
+            bug: bug.name(),
+            finding: text(&objection.finding),
+            path: &objection.path,
+        });
+        print_json(&Output::Bugs { bugs: bugs.collect() });
     } else {
         for (bug, objection) in &told {
             let found = text(&objection.finding);
@@ -300,7 +305,7 @@ fn run_exhaustive(arguments: &Exhaustive, watch: &Watch) -> Result<u8, String> {
     let distinct = reports.iter().flat_map(|report| &report.explained).collect::<HashSet<_>>().len();
     if how.json {
         let configurations: Vec<_> = reports.iter().map(Report::json).collect();
-        print(json!({ "steps": steps, "distinct_steps": distinct, "configurations": configurations }));
+        print_json(&Output::Exhaustive { steps, distinct_steps: distinct, configurations });
     } else {
         let open = reports.iter().filter(|report| report.verdict != Verdict::Explained);
         let open: Vec<_> = open.map(|report| report.name).collect();
@@ -351,4 +356,24 @@ fn side_by_side<T: Sync, U: Send>(
     let mut done = done.into_inner().expect("nobody panics with it");
     done.sort_by_key(|(at, _)| *at);
     done.into_iter().map(|(_, result)| result).collect()
+}
+
+/// What `--json` prints, for the commands that combine several reports.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Output<'a> {
+    Exhaustive { steps: usize, distinct_steps: usize, configurations: Vec<Value> },
+    Walks { walks: Vec<Value> },
+    Bugs { bugs: Vec<BugJson<'a>> },
+}
+
+#[derive(Serialize)]
+struct BugJson<'a> {
+    bug: &'a str,
+    finding: Option<String>,
+    path: &'a [String],
+}
+
+fn print_json(output: &Output) {
+    print(serde_json::to_string(output).expect("every key is a string"));
 }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::course::Finding;
 
@@ -85,14 +86,12 @@ impl Verdict {
     /// As a part of a report.
     #[must_use]
     pub fn json(&self) -> Value {
-        match self {
-            Verdict::Explained => json!({ "verdict": "explained" }),
-            Verdict::Truncated => json!({ "verdict": "truncated" }),
-            Verdict::Incomplete { states } => json!({ "verdict": "incomplete", "states": states }),
-            Verdict::Found { finding, path } => {
-                json!({ "verdict": "found", "finding": finding.to_string(), "path": path })
-            }
-        }
+        to_json(match self {
+            Verdict::Explained => VerdictJson::Explained,
+            Verdict::Truncated => VerdictJson::Truncated,
+            Verdict::Incomplete { states } => VerdictJson::Incomplete { states: *states },
+            Verdict::Found { finding, path } => VerdictJson::Found { finding: finding.to_string(), path },
+        })
     }
 }
 
@@ -125,16 +124,45 @@ impl Report {
     /// One JSON object.
     #[must_use]
     pub fn json(&self) -> Value {
-        json!({
-            "name": self.name,
-            "clusters": self.clusters,
-            "pairs": self.pairs,
-            "steps": self.steps,
-            "member_steps": self.member_steps,
-            "distinct_steps": self.explained.len(),
-            "actions": self.actions,
-            "seconds": self.seconds,
-            "outcome": self.verdict.json(),
+        to_json(ReportJson {
+            name: self.name,
+            clusters: self.clusters,
+            pairs: self.pairs,
+            steps: self.steps,
+            member_steps: self.member_steps,
+            distinct_steps: self.explained.len(),
+            actions: &self.actions,
+            seconds: self.seconds,
+            outcome: self.verdict.json(),
         })
     }
+}
+
+/// The schema of [`Verdict::json`].
+#[derive(Serialize)]
+#[serde(tag = "verdict", rename_all = "lowercase")]
+enum VerdictJson<'a> {
+    Explained,
+    Truncated,
+    Incomplete { states: usize },
+    Found { finding: String, path: &'a [String] },
+}
+
+/// The schema of [`Report::json`].
+#[derive(Serialize)]
+struct ReportJson<'a> {
+    name: &'a str,
+    clusters: usize,
+    pairs: usize,
+    steps: usize,
+    member_steps: usize,
+    distinct_steps: usize,
+    actions: &'a BTreeMap<&'a str, u64>,
+    seconds: f64,
+    outcome: Value,
+}
+
+/// Converts one of the report schemas to JSON.
+pub(crate) fn to_json(report: impl Serialize) -> Value {
+    serde_json::to_value(report).expect("every key is a string")
 }

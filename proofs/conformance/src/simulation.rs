@@ -31,13 +31,14 @@ use dkv_models::search::progress::Progress;
 use dkv_models::support::guard::guarded;
 use dkv_proofs::Theory;
 use dkv_proofs::finite::Sizes;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::abstraction::{Cause, Kept, Memory, Moment, Names, Record, small};
 use crate::course::{Explainer, Explains, Finding, LEADER};
 use crate::members::{Change, Members};
 use crate::protocol::Protocol;
-use crate::report::Verdict;
+use crate::report::{Verdict, to_json};
 use crate::structure::{Element, NODES_MAX, Structure};
 
 const MEMBERS_MIN: u64 = 2;
@@ -203,17 +204,19 @@ impl Worlds {
     /// One JSON object.
     #[must_use]
     pub fn json(&self) -> Value {
-        let left: BTreeMap<String, usize> =
-            self.left.iter().map(|(bound, count)| (bound.to_string(), *count)).collect();
-        json!({
-            "worlds": self.worlds,
-            "steps": self.steps,
-            "judged": self.judged,
-            "properties": self.properties,
-            "complete": self.complete,
-            "left": left,
-            "outcome": self.verdict.json(),
-        })
+        #[derive(Serialize)]
+        struct Json {
+            worlds: usize,
+            steps: u64,
+            judged: u64,
+            properties: usize,
+            complete: usize,
+            left: BTreeMap<String, usize>,
+            outcome: Value,
+        }
+        let Worlds { worlds, steps, judged, properties, complete, .. } = *self;
+        let left = self.left.iter().map(|(bound, count)| (bound.to_string(), *count)).collect();
+        to_json(Json { worlds, steps, judged, properties, complete, left, outcome: self.verdict.json() })
     }
 }
 

@@ -12,11 +12,10 @@
 //! (`cargo model check --config store`).
 
 use std::collections::HashSet;
-use std::fmt;
-use std::iter;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::{fmt, iter};
 
 use dkv::kv::{BTreeEngine, ClientId, Command, Op, Put, Rules, Shipped, Store};
 use dkv::raft::{EntryId, Term};
@@ -24,11 +23,12 @@ use dkv_models::bugs::{Injected, active};
 use dkv_models::search::progress::{Progress, Watch};
 use dkv_proofs::Theory;
 use dkv_proofs::finite::Sizes;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::course::Finding;
 use crate::protocol::Protocol;
-use crate::report::Verdict;
+use crate::report::{Verdict, to_json};
 use crate::structure::{Element, Structure, Table};
 
 /// A session that this many entries do not name is over with the next.
@@ -108,7 +108,13 @@ impl Logs {
     /// One JSON object.
     #[must_use]
     pub fn json(&self) -> Value {
-        json!({ "logs": self.logs, "steps": self.steps, "outcome": self.verdict.json() })
+        #[derive(Serialize)]
+        struct Json {
+            logs: u64,
+            steps: u64,
+            outcome: Value,
+        }
+        to_json(Json { logs: self.logs, steps: self.steps, outcome: self.verdict.json() })
     }
 }
 

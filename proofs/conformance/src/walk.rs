@@ -21,11 +21,12 @@ use dkv_models::configurations::Configuration;
 use dkv_models::inputs::actions::Action;
 use dkv_models::search::progress::{Progress, Watch};
 use dkv_models::support::interned::content_hash;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::course::Finding;
 use crate::follow::{Follower, Pair};
-use crate::report::Verdict;
+use crate::report::{Verdict, to_json};
 
 /// Explanations that are remembered, beyond which a walker starts over with empty tables.
 const REMEMBERED_MAX: usize = 200_000;
@@ -69,15 +70,27 @@ impl Walks {
     /// One JSON object.
     #[must_use]
     pub fn json(&self) -> Value {
-        json!({
-            "name": self.name,
-            "walks": self.walks,
-            "steps": self.steps,
-            "judged": self.judged,
-            "properties": self.properties,
-            "actions": self.actions,
-            "seconds": self.seconds,
-            "outcome": self.verdict.json(),
+        #[derive(Serialize)]
+        struct Json<'a> {
+            name: &'a str,
+            walks: u64,
+            steps: u64,
+            judged: u64,
+            properties: usize,
+            actions: &'a BTreeMap<&'a str, u64>,
+            seconds: f64,
+            outcome: Value,
+        }
+        let Walks { name, walks, steps, judged, properties, ref actions, seconds, .. } = *self;
+        to_json(Json {
+            name,
+            walks,
+            steps,
+            judged,
+            properties,
+            actions,
+            seconds,
+            outcome: self.verdict.json(),
         })
     }
 }

@@ -1,10 +1,12 @@
 //! The result of random walks, as a table row, as JSON, as an exit status and as a trace file.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use super::{Tally, Violation};
 use crate::inputs::actions::Action;
@@ -98,39 +100,36 @@ impl Report {
     /// One JSON object.
     #[must_use]
     pub fn json(&self) -> Value {
-        let Tally { walks, steps, depth, cut_short, .. } = self.tally;
-        let counts = Action::KINDS.into_iter().zip(self.tally.actions).filter(|(_, count)| *count > 0);
-        let actions: Map<String, Value> =
-            counts.map(|(kind, count)| (kind.to_owned(), json!(count))).collect();
+        let Tally { walks, steps, depth, cut_short, convergence_runs, convergence_rounds, .. } = self.tally;
+        let actions = Action::KINDS.into_iter().zip(self.tally.actions).filter(|(_, count)| *count > 0);
         let met = Witness::ALL.iter().copied().filter(|witness| self.tally.noted.has(*witness));
-        let mut object = json!({
-            "name": self.name,
-            "seed": self.seed,
-            "walks": walks,
-            "steps": steps,
-            "depth": depth,
-            "cut_short": cut_short,
-            "seconds": self.seconds,
-            "core_seconds": self.core_seconds,
-            "steps_per_second": self.steps_per_second(),
-            "convergence_runs": self.tally.convergence_runs,
-            "convergence_rounds": self.tally.convergence_rounds,
-            "actions": actions,
-            "met": met.map(Witness::name).collect::<Vec<_>>(),
-            "not_met": self.unseen,
-            "interrupted": self.is_interrupted,
-            "violation": null,
-        });
-        if let Some(Violation { walk, steps, broken, trace }) = &self.violation {
-            object["violation"] = json!({
-                "property": broken.property,
-                "detail": broken.detail,
-                "walk": walk,
-                "steps": steps,
-                "path": trace.actions.iter().map(Action::to_string).collect::<Vec<_>>(),
+        let violation =
+            self.violation.as_ref().map(|Violation { walk, steps, broken, trace }| ViolationJson {
+                property: broken.property,
+                detail: &broken.detail,
+                walk: *walk,
+                steps: *steps,
+                path: trace.actions.iter().map(Action::to_string).collect(),
             });
-        }
-        object
+        let report = ReportJson {
+            name: self.name,
+            seed: self.seed,
+            walks,
+            steps,
+            depth,
+            cut_short,
+            seconds: self.seconds,
+            core_seconds: self.core_seconds,
+            steps_per_second: self.steps_per_second(),
+            convergence_runs,
+            convergence_rounds,
+            actions: actions.collect(),
+            met: met.map(Witness::name).collect(),
+            not_met: &self.unseen,
+            interrupted: self.is_interrupted,
+            violation,
+        };
+        serde_json::to_value(report).expect("every key is a string")
     }
 
     /// Keeps the path of the violation, if there is one, in a folder.
@@ -164,13 +163,56 @@ pub fn summary(reports: &[Report]) -> String {
 pub fn json(reports: &[Report]) -> Value {
     let sum = |of: fn(&Report) -> f64| reports.iter().map(of).sum::<f64>();
     let (steps, core_seconds) = (sum(|report| report.tally.steps as f64), sum(|report| report.core_seconds));
-    json!({
-        "steps": reports.iter().map(|report| report.tally.steps).sum::<u64>(),
-        "seconds": sum(|report| report.seconds),
-        "core_seconds": core_seconds,
-        "steps_per_second": per_second(steps, core_seconds),
-        "peak_bytes": peak_bytes(),
-        "interrupted": reports.iter().any(|report| report.is_interrupted),
-        "configurations": reports.iter().map(Report::json).collect::<Vec<_>>(),
-    })
+    let run = RunJson {
+        steps: reports.iter().map(|report| report.tally.steps).sum(),
+        seconds: sum(|report| report.seconds),
+        core_seconds,
+        steps_per_second: per_second(steps, core_seconds),
+        peak_bytes: peak_bytes(),
+        interrupted: reports.iter().any(|report| report.is_interrupted),
+        configurations: reports.iter().map(Report::json).collect(),
+    };
+    serde_json::to_value(run).expect("every key is a string")
+}
+
+/// The schema of [`json`].
+#[derive(Serialize)]
+struct RunJson {
+    steps: u64,
+    seconds: f64,
+    core_seconds: f64,
+    steps_per_second: Option<f64>,
+    peak_bytes: Option<u64>,
+    interrupted: bool,
+    configurations: Vec<Value>,
+}
+
+/// The schema of [`Report::json`].
+#[derive(Serialize)]
+struct ReportJson<'a> {
+    name: &'a str,
+    seed: u64,
+    walks: u64,
+    steps: u64,
+    depth: usize,
+    cut_short: u64,
+    seconds: f64,
+    core_seconds: f64,
+    steps_per_second: Option<f64>,
+    convergence_runs: u64,
+    convergence_rounds: u32,
+    actions: BTreeMap<&'a str, u64>,
+    met: Vec<&'a str>,
+    not_met: &'a [&'a str],
+    interrupted: bool,
+    violation: Option<ViolationJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct ViolationJson<'a> {
+    property: &'a str,
+    detail: &'a str,
+    walk: u64,
+    steps: usize,
+    path: Vec<String>,
 }

@@ -38,6 +38,7 @@ use dkv::cluster::invariants::Ledger;
 use dkv::cluster::links::LinkRules;
 use dkv::kv;
 use dkv::raft::{Configuration as Members, NodeId};
+use serde::Serialize;
 
 use self::followed::Followed;
 use self::lookup::Lookup;
@@ -95,7 +96,7 @@ pub struct Memo<P: Subject> {
 }
 
 /// How much a memo holds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Sizes {
     /// Distinct members.
     pub members: usize,
