@@ -8,7 +8,7 @@ use tonic::Request;
 use super::request::{KeyValueJson, Keys, revision, run};
 use crate::api::LEAST_REVISION;
 use crate::api::messages::{RangeRequest, RangeResponse};
-use crate::client::{ClientError, ask};
+use crate::client::{ClientError, submit};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Get {
@@ -38,7 +38,7 @@ pub(super) fn get(Get { keys, serializable, at_least }: &Get) -> ExitCode {
             request.metadata_mut().insert(LEAST_REVISION, (*revision).into());
         }
         let members = &keys.options.endpoints;
-        let found = ask::<RangeRequest, RangeResponse>(members, "/etcdserverpb.KV/Range", request).await?;
+        let found = submit::<RangeRequest, RangeResponse>(members, "/etcdserverpb.KV/Range", request).await?;
         let lines = found.kvs.iter().flat_map(|kv| [&kv.key[..], b"\n", &kv.value, b"\n"]);
         let kvs = found.kvs.iter().map(KeyValueJson::from).collect();
         let object = GetJson { kvs, revision: revision(found.header.as_ref()) };

@@ -13,7 +13,7 @@ use crate::api::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
     MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
-use crate::client::{ClientError, Endpoints, ask};
+use crate::client::{ClientError, Endpoints, submit};
 use crate::tools::json;
 
 const LIST: &str = "/etcdserverpb.Cluster/MemberList";
@@ -168,7 +168,7 @@ impl Cluster {
     }
 
     async fn list(&self, linearizable: bool) -> Result<MemberListResponse, ClientError> {
-        ask(&self.endpoints, LIST, MemberListRequest { linearizable }).await
+        submit(&self.endpoints, LIST, MemberListRequest { linearizable }).await
     }
 
     /// Finds a member by name, or else by id.
@@ -206,7 +206,7 @@ fn name(member: &Member) -> String {
 }
 
 async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
-    let status: Result<StatusResponse, _> = ask(&cluster.endpoints, STATUS, StatusRequest {}).await;
+    let status: Result<StatusResponse, _> = submit(&cluster.endpoints, STATUS, StatusRequest {}).await;
     let leader = status.map_or(0, |status| status.leader);
     // Whoever sees no leader would wait for one first.
     let confirmed = if leader == 0 { None } else { cluster.members().await.ok() };
@@ -253,7 +253,7 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
     let peer_url = peer_url(address, &running)?;
     let request = MemberAddRequest { peer_urls: vec![peer_url.clone()], is_learner: *learner };
     let added: MemberAddResponse =
-        ask(&cluster.endpoints, "/etcdserverpb.Cluster/MemberAdd", request).await?;
+        submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberAdd", request).await?;
     let member = added.member.ok_or(MemberCommandError::IncompleteResponse)?;
     let others = added.members.iter().filter(|other| other.id != member.id && !other.name.is_empty());
     let places = others.flat_map(|other| other.peer_urls.iter().map(move |url| (&other.name, url)));
@@ -287,7 +287,7 @@ async fn promote(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommand
     let found = cluster.find(member).await?;
     let request = MemberRequest { id: found.id };
     let _: MemberListResponse =
-        ask(&cluster.endpoints, "/etcdserverpb.Cluster/MemberPromote", request).await?;
+        submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberPromote", request).await?;
     Ok(cluster.output(&OutputJson::Promote { promoted: hex_id(&found) }, &format!("{} votes", name(&found))))
 }
 
@@ -295,7 +295,7 @@ async fn remove(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommandE
     let found = cluster.find(member).await?;
     let request = MemberRequest { id: found.id };
     let _: MemberListResponse =
-        ask(&cluster.endpoints, "/etcdserverpb.Cluster/MemberRemove", request).await?;
+        submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberRemove", request).await?;
     Ok(cluster
         .output(&OutputJson::Remove { removed: hex_id(&found) }, &format!("{} is removed", name(&found))))
 }
@@ -305,7 +305,7 @@ async fn update(Update { member, address, cluster }: &Update) -> Result<Vec<u8>,
     let peer_url = peer_url(address, &cluster.members().await?)?;
     let request = MemberUpdateRequest { id: found.id, peer_urls: vec![peer_url.clone()] };
     let _: MemberListResponse =
-        ask(&cluster.endpoints, "/etcdserverpb.Cluster/MemberUpdate", request).await?;
+        submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberUpdate", request).await?;
     let sentence = format!("the others look for {} at {address}", name(&found));
     Ok(cluster.output(&OutputJson::Update { updated: hex_id(&found), peer_url }, &sentence))
 }
@@ -319,12 +319,12 @@ async fn transfer_leadership(
     // Only who leads can hand over.
     for endpoint in cluster.endpoints.endpoints.iter().chain(advertised) {
         let endpoint = cluster.endpoints.only(endpoint);
-        let asked = ask(&endpoint, STATUS, StatusRequest {}).await;
+        let asked = submit(&endpoint, STATUS, StatusRequest {}).await;
         let Ok(StatusResponse { header: Some(header), leader, .. }) = asked else { continue };
         if header.member_id == leader {
             let request = MoveLeaderRequest { target_id: to.id };
             let _: MoveLeaderResponse =
-                ask(&endpoint, "/etcdserverpb.Maintenance/MoveLeader", request).await?;
+                submit(&endpoint, "/etcdserverpb.Maintenance/MoveLeader", request).await?;
             return Ok(cluster
                 .output(&OutputJson::MoveLeader { leader: hex_id(&to) }, &format!("{} leads", name(&to))));
         }

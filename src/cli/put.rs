@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::request::{RequestOptions, revision, run};
 use super::{FAILED, fail};
 use crate::api::messages::{PutRequest, PutResponse};
-use crate::client::{ClientError, ask};
+use crate::client::{ClientError, submit};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Put {
@@ -37,7 +37,7 @@ pub(super) fn put(Put { key, value: argument, options }: &Put) -> ExitCode {
     }
     run(async {
         let request = PutRequest { key: key.clone().into_bytes(), value, ..PutRequest::default() };
-        let put: PutResponse = ask(&options.endpoints, "/etcdserverpb.KV/Put", request).await?;
+        let put: PutResponse = submit(&options.endpoints, "/etcdserverpb.KV/Put", request).await?;
         Ok::<_, ClientError>(options.output(&PutJson { revision: revision(put.header.as_ref()) }, "OK\n"))
     })
 }

@@ -15,7 +15,7 @@ use super::initial_cluster::{self, InitialClusterError};
 use super::request::run as run_request;
 use super::{FAILED, USAGE, fail, print};
 use crate::api::messages::{SnapshotResponse, StatusRequest, StatusResponse};
-use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, ask, stream};
+use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, stream, submit};
 use crate::kv::{EngineError, KeyRange, View};
 use crate::node::SharedEngine;
 use crate::node::backup::{self, Backup};
@@ -173,7 +173,7 @@ async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError
         let saved = open(&writing)?;
         fs::rename(&writing, file).and_then(|()| sync_beside(file)).map_err(here)?;
         let status: Result<StatusResponse, _> =
-            ask(&members.only(address), "/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+            submit(&members.only(address), "/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
         let alone = if status.is_ok_and(|status| status.leader != 0) {
             ""
         } else {

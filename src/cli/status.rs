@@ -8,7 +8,7 @@ use tokio::task::JoinError;
 use super::FAILED;
 use super::request::{RequestOptions, leader_id, run};
 use crate::api::messages::{StatusRequest, StatusResponse};
-use crate::client::ask;
+use crate::client::submit;
 
 /// One element of the `--json` output.
 #[derive(Serialize)]
@@ -39,9 +39,9 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
         let mut objects = Vec::new();
         let tasks = members.endpoints.iter().map(|address| {
             let member = members.only(address);
-            tokio::spawn(
-                async move { ask(&member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await },
-            )
+            tokio::spawn(async move {
+                submit(&member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await
+            })
         });
         for (address, task) in members.endpoints.iter().zip(tasks.collect::<Vec<_>>()) {
             match task.await? {

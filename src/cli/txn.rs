@@ -25,7 +25,7 @@ use crate::api::messages::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp,
     Response, TargetUnion, TxnRequest, TxnResponse,
 };
-use crate::client::{ClientError, Endpoints, ask, prefix_range};
+use crate::client::{ClientError, Endpoints, prefix_range, submit};
 use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
@@ -67,7 +67,7 @@ pub(super) fn txn(arguments: &Arguments) -> ExitCode {
         Err(error) => return fail(USAGE, &error),
     };
     run(async {
-        let answer: TxnResponse = ask(&arguments.endpoints, "/etcdserverpb.KV/Txn", request).await?;
+        let answer: TxnResponse = submit(&arguments.endpoints, "/etcdserverpb.KV/Txn", request).await?;
         Ok::<_, ClientError>(if arguments.json {
             json::line(&object(&answer)).into_bytes()
         } else {

@@ -154,7 +154,7 @@ impl<'a> Reachable<'a> {
 }
 
 /// Sends a request to the first member that answers. A write that times out is not retried.
-pub(crate) async fn ask<I, O>(
+pub(crate) async fn submit<I, O>(
     members: &Endpoints,
     method: &'static str,
     request: impl IntoRequest<I>,

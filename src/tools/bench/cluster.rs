@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::Error;
 use crate::api::messages::{StatusRequest, StatusResponse};
-use crate::client::{Endpoints, ask};
+use crate::client::{Endpoints, submit};
 use crate::tools::supervisor::ports::{self, MemberPorts};
 use crate::tools::supervisor::{self, MemberFlags, Process};
 
@@ -94,7 +94,7 @@ impl Cluster {
 
     pub(super) async fn status(&self, member: usize) -> Result<StatusResponse, Error> {
         let endpoint = Endpoints::plain(vec![self.addresses[member].clone()]);
-        Ok(ask(&endpoint, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?)
+        Ok(submit(&endpoint, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?)
     }
 
     /// Waits until every member knows a leader and one of them is that leader. Returns the leader.

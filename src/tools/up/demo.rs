@@ -33,7 +33,7 @@ use super::Error;
 use crate::api::messages::{PutRequest, PutResponse};
 use crate::api::page::events::{self, Viewers};
 use crate::api::page::{PAGE, file, files};
-use crate::client::{Endpoints, ask};
+use crate::client::{Endpoints, submit};
 use crate::node::disk::Directory;
 use crate::node::member::Record;
 use crate::tools::proxy::{LinkFaults, Proxy};
@@ -255,7 +255,7 @@ impl Demo {
         let value = self.writes.fetch_add(1, Ordering::Relaxed).to_string().into_bytes();
         let request = PutRequest { key: KEY.into(), value, ..PutRequest::default() };
         let endpoint = Endpoints::plain(vec![self.endpoints[member].clone()]);
-        match ask::<_, PutResponse>(&endpoint, "/etcdserverpb.KV/Put", request).await {
+        match submit::<_, PutResponse>(&endpoint, "/etcdserverpb.KV/Put", request).await {
             Ok(answer) => {
                 let revision = answer.header.unwrap_or_default().revision;
                 text(StatusCode::OK, format!("revision {revision}"))
