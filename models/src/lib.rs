@@ -69,6 +69,10 @@
 //! **Symmetry.** After a cold start all members are equal. Configurations that declare this are explored up
 //! to renaming ([`cluster::symmetry`]), and each run verifies the symmetry for its own steps.
 //!
+//! **Compile time.** An optimised build compiles a generic function again in every crate that calls it, unless
+//! the function is `#[inline(never)]` and an upstream crate has instantiated it. The generic entry points here
+//! carry that attribute, so the binary, the tests and `proofs/conformance` reuse this crate's copies.
+//!
 //! Left out: more than five members; five members, except in small configurations and random walks; disk
 //! faults other than the loss of unsynced writes; single-step membership changes, which the core does not
 //! have.

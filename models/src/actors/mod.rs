@@ -363,6 +363,7 @@ impl<R: Rules + Send + Sync + 'static> Model for Actors<R> {
     type State = State<R>;
     type Action = Action;
 
+    #[inline(never)]
     fn init_states(&self) -> Vec<State<R>> {
         with_bug(self.bug, || self.inner.init_states()).into_iter().map(State).collect()
     }
@@ -393,6 +394,7 @@ impl<R: Rules + Send + Sync + 'static> Model for Actors<R> {
         }
     }
 
+    #[inline(never)]
     fn next_state(&self, state: &State<R>, action: Action) -> Option<State<R>> {
         self.counters.count(action.kind());
         let next = with_bug(self.bug, || guarded(|| self.act(state, action)));
@@ -411,6 +413,7 @@ impl<R: Rules + Send + Sync + 'static> Model for Actors<R> {
         Some(diagram::svg(&path.into_vec()))
     }
 
+    #[inline(never)]
     fn properties(&self) -> Vec<Property<Self>> {
         fn node<R: Rules>(state: &State<R>, id: usize) -> &dkv::raft::Node<Command, R> {
             state.actor_states[id].node()

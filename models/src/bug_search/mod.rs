@@ -158,6 +158,11 @@ pub fn detectable_bugs() -> Vec<Bug> {
 /// Looks for a bug. `is_stopped` is asked between searches.
 #[must_use]
 pub fn search(bug: Bug, is_stopped: impl Fn() -> bool) -> Verdict {
+    search_dyn(bug, &is_stopped)
+}
+
+/// The body of [`search`]. It is not generic, so only this crate compiles it.
+fn search_dyn(bug: Bug, is_stopped: &dyn Fn() -> bool) -> Verdict {
     let (start, mut is_truncated) = (Instant::now(), false);
     let mut searches = SEARCHES.into_iter().flat_map(|search| match search {
         Search::Configurations(set) => {
@@ -182,7 +187,7 @@ pub fn search(bug: Bug, is_stopped: impl Fn() -> bool) -> Verdict {
                     None
                 })
             }
-            Attempt::Worlds(seeds) => simulate(bug, seeds, &is_stopped),
+            Attempt::Worlds(seeds) => simulate(bug, seeds, is_stopped),
         })?;
         Some(Found { total: start.elapsed(), ..found })
     });
@@ -280,7 +285,7 @@ impl Path {
 }
 
 /// Simulates worlds until one fails.
-fn simulate(bug: Bug, seeds: Range<u64>, is_stopped: impl Fn() -> bool) -> Option<Found> {
+fn simulate(bug: Bug, seeds: Range<u64>, is_stopped: &dyn Fn() -> bool) -> Option<Found> {
     let start = Instant::now();
     let mut steps = 0;
     for seed in seeds {
@@ -327,7 +332,7 @@ pub fn scenario(bug: Bug, seed: u64, failure: &Failure) -> Result<String, String
         if result.is_ok() {
             break;
         }
-        let found = with_bug(Some(bug), || simulate(bug, next..next + WORLDS_MAX, || false));
+        let found = with_bug(Some(bug), || simulate(bug, next..next + WORLDS_MAX, &|| false));
         let Some(Evidence::World { seed, failure }) = found.map(|found| found.evidence) else { break };
         next = seed + 1;
         result = shrunk(bug, seed, &failure);

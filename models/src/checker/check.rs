@@ -48,6 +48,7 @@ pub fn check_by<P: Subject>(
     run::<P>(configuration, states_max, stepping, &Watch::default())
 }
 
+#[inline(never)]
 pub(crate) fn run<P: Subject>(
     configuration: &Configuration,
     states_max: Option<NonZeroUsize>,
@@ -295,6 +296,7 @@ fn endless<P: Subject>(
 
 /// Looks breadth first for the shortest way to break a property. One that a step breaks is looked for
 /// without runs to judge convergence, which would meet it ahead of the path.
+#[inline(never)]
 pub(crate) fn shorten<P: Subject>(
     configuration: &Configuration,
     property: &str,

@@ -131,6 +131,7 @@ where
 
 /// A shortest path to where this invariant breaks, or any if none is named. It is looked for breadth first, and not far: that
 /// there is none proves nothing.
+#[inline(never)]
 pub(crate) fn nearest_violation<M>(model: M, only: Option<&str>) -> Option<Path<M::State, M::Action>>
 where
     M: Model + Send + Sync + 'static,
@@ -151,16 +152,17 @@ where
     M::State: Debug + Hash + Send + Sync + Clone + PartialEq,
     M::Action: Debug + Send + Sync + Clone + PartialEq,
 {
-    watched(name, None, states_max, &Watch::default(), make)
+    watched(name, None, states_max, &Watch::default(), &make)
 }
 
 /// [`exhaust`], while somebody watches and may end it. `expected` is how many states there are.
+#[inline(never)]
 pub(crate) fn watched<M>(
     name: &'static str,
     expected: Option<usize>,
     states_max: Option<NonZeroUsize>,
     watch: &Watch,
-    make: impl Fn() -> M,
+    make: &dyn Fn() -> M,
 ) -> Report
 where
     M: Explored + Send + Sync + 'static,

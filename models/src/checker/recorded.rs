@@ -172,6 +172,11 @@ impl Window {
     /// # Errors
     /// Nothing can listen there.
     pub fn serve(self, address: &str, say: impl Fn(&str)) -> io::Result<()> {
+        self.serve_dyn(address, &say)
+    }
+
+    /// The body of [`Window::serve`]. It is not generic, so only this crate compiles it.
+    fn serve_dyn(self, address: &str, say: &dyn Fn(&str)) -> io::Result<()> {
         // The server of the Explorer panics if it cannot listen, and keeps to itself which port it was given.
         let address = TcpListener::bind(address)?.local_addr()?;
         let (_, fragment) = self.path();

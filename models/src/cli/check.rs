@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use clap::Args;
 use dkv::cluster::Shipped;
-use dkv_models::bugs::{Bug, Injected, with_bug};
+use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::checker::difference::{Difference, States};
 use dkv_models::checker::report::{Report, Verdict, program};
 use dkv_models::checker::trace;
@@ -20,7 +20,7 @@ use dkv_models::properties::BEGINS;
 use dkv_models::search::baseline::{self, Baseline};
 use dkv_models::search::progress::{Watch, peak_bytes, per_second, process_seconds, speed_text};
 use dkv_models::suite::auxiliary::{self, AuxiliaryModel};
-use dkv_models::suite::{Order, check_all};
+use dkv_models::suite::{Order, check_all_under_active_bug};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -395,10 +395,8 @@ fn run(
         }
     };
     let reports = watch.narrating(|| {
-        let check = || match selection.bug {
-            None => check_all::<Shipped>(wanted, &layers, order, states_max, threads, &watch, on_report),
-            Some(_) => check_all::<Injected>(wanted, &layers, order, states_max, threads, &watch, on_report),
-        };
+        let check =
+            || check_all_under_active_bug(wanted, &layers, order, states_max, threads, &watch, &on_report);
         with_bug(selection.bug, check)
     });
     let seconds = start.elapsed().as_secs_f64();

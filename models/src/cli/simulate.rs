@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use dkv::cluster::Shipped;
-use dkv_models::bugs::{Bug, Injected, with_bug};
+use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::checker::report::program;
-use dkv_models::checker::simulate::{self, Bound, simulate};
+use dkv_models::checker::simulate::{self, Bound, simulate_under_active_bug};
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::search::progress::Watch;
 
@@ -74,12 +73,8 @@ impl Simulation {
             if watch.is_stopped() {
                 break;
             }
-            let report = match self.bug {
-                None => simulate::<Shipped>(&configuration, self.seed, bound, threads, &watch),
-                bug => {
-                    with_bug(bug, || simulate::<Injected>(&configuration, self.seed, bound, threads, &watch))
-                }
-            };
+            let walks = || simulate_under_active_bug(&configuration, self.seed, bound, threads, &watch);
+            let report = with_bug(self.bug, walks);
             if !self.json {
                 say(&report.line());
             }

@@ -90,6 +90,7 @@ pub fn observe<P: Subject>(
     outcome.verdict
 }
 
+#[inline(never)]
 fn run_observed<P: Subject>(
     configuration: &Configuration,
     sync: DiskSync,

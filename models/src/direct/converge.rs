@@ -62,6 +62,7 @@ pub(crate) fn is_checked<P: Subject>(state: &State<P>, number: u64) -> bool {
 ///
 /// # Errors
 /// They are not equal in time, or a step on the way broke a property.
+#[inline(never)]
 pub fn healed<P: Subject>(memo: &mut Memo<P>, state: &State<P>) -> Result<u32, Broken> {
     // What these runs show is beyond the bounds, and shows nothing of what is within.
     let (most, _) = memo.ahead(|memo| {
@@ -86,6 +87,7 @@ pub(crate) fn runs<P: Subject>(state: &State<P>) -> impl Iterator<Item = Option<
 }
 
 /// Runs on from a state, up to where all are equal or to what is wrong.
+#[inline(never)]
 pub(crate) fn run_on<P: Subject>(
     memo: &mut Memo<P>,
     state: &mut State<P>,

@@ -18,6 +18,7 @@ use crate::properties::{CONVERGENCE, STEPWISE};
 /// The Explorer shows this text: what a person wants to see of a state, with the verdicts at this very
 /// state.
 impl<P: Subject> fmt::Debug for State<P> {
+    #[inline(never)]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (id, member) in self.members().enumerate() {
             match member.node() {

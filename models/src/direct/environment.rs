@@ -29,6 +29,7 @@ pub(crate) const STEPS_MAX: u32 = 1000;
 
 /// The cluster as a run begins: as it was founded, with genesis disks and member 0 leading term 1, and after
 /// the configuration's prelude and opening. What that shows is not what the run has shown.
+#[inline(never)]
 pub(crate) fn found<P: Subject>(memo: &mut Memo<P>, configuration: &'static Configuration) -> State<P> {
     with_bug(memo.bug(), || memo.ahead(|memo| founded(memo, configuration)).0)
 }
@@ -263,6 +264,7 @@ fn counted(writes: usize) -> u32 {
 }
 
 /// The state that an action leads to, as [`go_on`] makes it.
+#[inline(never)]
 pub(crate) fn step<P: Subject>(memo: &mut Memo<P>, state: &State<P>, action: Action) -> State<P> {
     let mut next = state.clone();
     go_on(memo, state, action, &mut next);
@@ -300,6 +302,7 @@ fn note_broken<P: Subject>(state: &State<P>, broken: Broken, next: &mut State<P>
 }
 
 /// Carries out one action on a state.
+#[inline(never)]
 pub(crate) fn act<P: Subject>(
     memo: &mut Memo<P>,
     sync: DiskSync,

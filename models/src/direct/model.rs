@@ -48,6 +48,7 @@ pub struct Replication<P: Subject> {
 impl<P: Subject> Replication<P> {
     /// The model of a configuration. Replicas have the bug that is active now, if `P` has bugs.
     #[must_use]
+    #[inline(never)]
     pub fn new(configuration: Configuration, stepping: Stepping) -> Replication<P> {
         Replication {
             configuration: configuration.kept(),
@@ -129,16 +130,22 @@ fn everything_holds<P: Subject>(model: &Replication<P>, state: &State<P>) -> boo
 
 /// The condition of a witness: this state shows it, or a step from it does.
 fn shows<P: Subject, const W: usize>(model: &Replication<P>, state: &State<P>) -> bool {
-    let is_reported = model.reported.load(Ordering::Relaxed) & (1 << (FIRST_WITNESS + W)) != 0;
+    shows_witness(model, state, W)
+}
+
+/// The body of [`shows`], compiled once instead of once for each witness.
+#[inline(never)]
+fn shows_witness<P: Subject>(model: &Replication<P>, state: &State<P>, number: usize) -> bool {
+    let is_reported = model.reported.load(Ordering::Relaxed) & (1 << (FIRST_WITNESS + number)) != 0;
     if state.violated.is_some() || is_reported {
         return false;
     }
-    let (mut memo, witness) = (model.memo(), Witness::ALL[W]);
+    let (mut memo, witness) = (model.memo(), Witness::ALL[number]);
     let is_shown = with_bug(memo.bug(), || match coverage::predicate::<P>(witness) {
         Some(shows) => shows(&mut memo, state),
         None => is_shown_by_a_step(&mut memo, witness, state),
     });
-    is_shown && model.reports(FIRST_WITNESS + W)
+    is_shown && model.reports(FIRST_WITNESS + number)
 }
 
 fn is_shown_by_a_step<P: Subject>(memo: &mut Memo<P>, witness: Witness, state: &State<P>) -> bool {
@@ -154,6 +161,7 @@ impl<P: Subject> Model for Replication<P> {
     type State = State<P>;
     type Action = Action;
 
+    #[inline(never)]
     fn init_states(&self) -> Vec<State<P>> {
         vec![environment::found(&mut self.memo(), self.configuration)]
     }
@@ -163,6 +171,7 @@ impl<P: Subject> Model for Replication<P> {
         environment::enabled(state, actions);
     }
 
+    #[inline(never)]
     fn next_state(&self, state: &State<P>, action: Action) -> Option<State<P>> {
         // It is made where it is returned: to move it would take as long as to look up what becomes of it.
         let mut next = Some(state.clone());
@@ -184,6 +193,7 @@ impl<P: Subject> Model for Replication<P> {
         Some(diagram::svg(&path.into_vec()))
     }
 
+    #[inline(never)]
     fn properties(&self) -> Vec<Property<Self>> {
         if !self.is_itemised {
             return vec![Property::always(HOLDS, everything_holds::<P>)];

@@ -65,10 +65,20 @@ pub fn serve(
     address: &str,
     say: impl Fn(&str),
 ) -> io::Result<()> {
+    serve_dyn(configuration, bug, address, &say)
+}
+
+/// The body of [`serve`]. It is not generic, so only this crate compiles it.
+fn serve_dyn(
+    configuration: Configuration,
+    bug: Option<Bug>,
+    address: &str,
+    say: &dyn Fn(&str),
+) -> io::Result<()> {
     let address = free(address)?;
     match bug {
         None => {
-            show_saved_paths(address, &say)?;
+            show_saved_paths(address, say)?;
             guide(&configuration, bug, address).iter().for_each(|line| say(line));
             run::<Shipped>(configuration, address);
         }
@@ -95,6 +105,16 @@ pub fn serve_actors(
     bug: Option<Bug>,
     address: &str,
     say: impl Fn(&str),
+) -> io::Result<()> {
+    serve_actors_dyn(layer, bug, address, &say)
+}
+
+/// The body of [`serve_actors`]. It is not generic, so only this crate compiles it.
+fn serve_actors_dyn(
+    layer: &AuxiliaryModel,
+    bug: Option<Bug>,
+    address: &str,
+    say: &dyn Fn(&str),
 ) -> io::Result<()> {
     let name = layer.name;
     let Some(bug) = bug else {

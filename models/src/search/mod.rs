@@ -119,6 +119,7 @@ pub(crate) type End<S> = (<S as Space>::State, Vec<<S as Space>::Action>);
 
 /// Searches everything that can be reached from `start`, and has met it afterwards. Returns how much that was, and where it ended
 /// if the space ended it.
+#[inline(never)]
 pub(crate) fn depth_first<S: Space>(
     space: &mut S,
     start: S::State,

@@ -147,14 +147,16 @@ impl AuxiliaryModel {
         let (name, expected) = (self.name, Some(self.frozen.0));
         match self.bounds {
             Bound::Abstract(replicas, values) => {
-                watched(name, expected, states_max, watch, || Bounds::new(replicas, values))
+                watched(name, expected, states_max, watch, &|| Bounds::new(replicas, values))
             }
             Bound::Actors(..) => match bugs::active() {
-                None => watched(name, expected, states_max, watch, || self.actors::<Raft>()),
-                Some(_) => watched(name, expected, states_max, watch, || self.actors::<Injected>()),
+                None => watched(name, expected, states_max, watch, &|| self.actors::<Raft>()),
+                Some(_) => watched(name, expected, states_max, watch, &|| self.actors::<Injected>()),
             },
-            Bound::Sequences(length) => watched(name, expected, states_max, watch, || Sequences::new(length)),
-            Bound::Trees(changes) => watched(name, expected, states_max, watch, || Trees::new(changes)),
+            Bound::Sequences(length) => {
+                watched(name, expected, states_max, watch, &|| Sequences::new(length))
+            }
+            Bound::Trees(changes) => watched(name, expected, states_max, watch, &|| Trees::new(changes)),
         }
     }
 }

@@ -5,7 +5,9 @@ pub mod auxiliary;
 use std::num::NonZeroUsize;
 use std::sync::Mutex;
 
-use crate::bugs::{active, with_bug};
+use dkv::cluster::Shipped;
+
+use crate::bugs::{Injected, active, with_bug};
 use crate::checker::check::run;
 use crate::checker::report::Report;
 use crate::cluster::member::Subject;
@@ -74,4 +76,23 @@ pub fn check_all<P: Subject>(
     let mut reports = reports.into_inner().expect("nobody panics with it");
     reports.sort_by_key(|(at, _)| *at);
     reports.into_iter().map(|(_, report)| report).collect()
+}
+
+/// [`check_all`] under the production rules, or under the injected rules if a bug is active.
+#[must_use]
+pub fn check_all_under_active_bug(
+    configurations: &[Configuration],
+    layers: &[AuxiliaryModel],
+    order: Order,
+    states_max: Option<NonZeroUsize>,
+    threads: NonZeroUsize,
+    watch: &Watch,
+    on_report: &(dyn Fn(&Report) + Sync),
+) -> Vec<Report> {
+    match active() {
+        None => check_all::<Shipped>(configurations, layers, order, states_max, threads, watch, on_report),
+        Some(_) => {
+            check_all::<Injected>(configurations, layers, order, states_max, threads, watch, on_report)
+        }
+    }
 }

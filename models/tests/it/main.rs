@@ -20,4 +20,5 @@ mod paths;
 mod refinement;
 mod simulation;
 mod symmetry;
+mod trace_format;
 mod traces;

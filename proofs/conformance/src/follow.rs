@@ -136,6 +136,7 @@ impl<P: Subject> Follower<P> {
     ///
     /// # Errors
     /// The spec cannot be read, or a change breaks an axiom of it.
+    #[inline(never)]
     pub fn new(configuration: &Configuration, changes: &[Change]) -> Result<Follower<P>, String> {
         let sizes = sizes(configuration);
         let explainer: Box<dyn Explains> = if changes_members(configuration) {
@@ -171,6 +172,7 @@ impl<P: Subject> Follower<P> {
     ///
     /// # Errors
     /// What happened before that is none of the protocol's steps, or the founded members are not what it says.
+    #[inline(never)]
     pub fn found(&mut self) -> Result<Pair<P>, Finding> {
         let founded = self.explainer.founded()?;
         let mut spec = self.keep(founded);
@@ -214,6 +216,7 @@ impl<P: Subject> Follower<P> {
     ///
     /// # Errors
     /// It is no step of the protocol.
+    #[inline(never)]
     pub fn step(&mut self, pair: &Pair<P>, action: Action) -> Result<Pair<P>, Finding> {
         let (code, given) = self.steps.step(&pair.code, action);
         let spec = match &given {
@@ -230,6 +233,7 @@ impl<P: Subject> Follower<P> {
     ///
     /// # Errors
     /// It is no step of the protocol, or breaks what is proved of it.
+    #[inline(never)]
     pub fn judge(&mut self, pair: &Pair<P>, action: Action) -> Result<Vec<String>, Finding> {
         let (_, given) = self.steps.step(&pair.code, action);
         let Some(given) = given else { return Ok(Vec::new()) };

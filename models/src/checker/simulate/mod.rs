@@ -40,7 +40,9 @@ use std::time::{Duration, Instant};
 
 use walk::{Failure, Walker};
 
-use crate::bugs::{active, with_bug};
+use dkv::cluster::Shipped;
+
+use crate::bugs::{Injected, active, with_bug};
 use crate::checker::trace::Trace;
 use crate::cluster::member::Subject;
 use crate::configurations::Configuration;
@@ -201,6 +203,7 @@ impl<P: Subject> Walks<P> {
 /// Walks through a configuration at random, from walk 0 of a seed on, until the bound or a violation. Members have
 /// the bug that is active now, if `P` has bugs.
 #[must_use]
+#[inline(never)]
 pub fn simulate<P: Subject>(
     configuration: &Configuration,
     seed: u64,
@@ -251,5 +254,20 @@ pub fn simulate<P: Subject>(
         core_seconds,
         is_interrupted: watch.is_stopped() && violation.is_none(),
         violation,
+    }
+}
+
+/// [`simulate`] under the production rules, or under the injected rules if a bug is active.
+#[must_use]
+pub fn simulate_under_active_bug(
+    configuration: &Configuration,
+    seed: u64,
+    bound: Bound,
+    threads: NonZeroUsize,
+    watch: &Watch,
+) -> Report {
+    match active() {
+        None => simulate::<Shipped>(configuration, seed, bound, threads, watch),
+        Some(_) => simulate::<Injected>(configuration, seed, bound, threads, watch),
     }
 }

@@ -209,6 +209,7 @@ impl<P: Subject> Walker<P> {
     }
 
     /// Makes the walk of this number, and counts it.
+    #[inline(never)]
     pub(super) fn walk(&mut self, seed: u64, number: u64, tally: &mut Tally) -> Option<Failure> {
         let mut random = Random::new(content_hash(&(self.configuration.name, seed, number)));
         let inclination = Inclination::draw(&mut random, number);

@@ -120,6 +120,7 @@ impl Sizes {
 impl<P: Subject> Memo<P> {
     /// Nothing is computed yet. Members have the bug that is active now, if `R` has bugs.
     #[must_use]
+    #[inline(never)]
     pub fn new(stepping: Stepping) -> Memo<P> {
         Memo {
             stepping,

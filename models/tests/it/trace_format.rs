@@ -1,0 +1,46 @@
+//! The text format of traces: round trips, errors, and replays that cannot continue.
+
+use dkv_models::checker::trace::{End, Trace};
+use dkv_models::inputs::actions::Action;
+use dkv_models::inputs::budgets::Budget;
+
+const TEXT: &str = "# Acknowledged.\nconfiguration quick\nproperty no_panic\n\npropose at n0\n";
+
+#[test]
+fn a_trace_is_what_it_prints() {
+    let trace: Trace = TEXT.parse().expect("it is well formed");
+    assert_eq!(trace.actions, [Action::Propose { at: 0 }]);
+    assert_eq!(trace.to_string().parse(), Ok(trace));
+}
+
+#[test]
+fn a_trace_says_which_bounds_are_not_those_of_its_configuration() {
+    let text = TEXT.replace("property", "budget crashes=1\nproperty");
+    let trace: Trace = text.parse().expect("it is well formed");
+    assert_eq!(trace.configuration.budgets.get(Budget::Crashes), 1);
+    assert_eq!(trace.to_string().parse(), Ok(trace));
+}
+
+#[test]
+fn what_is_malformed_is_refused_with_its_line() {
+    let refused = |text: &str| text.parse::<Trace>().expect_err("it is malformed");
+    assert_eq!(refused(&TEXT.replace("quick", "slow")), "line 2: no configuration `slow`");
+    assert_eq!(refused(&TEXT.replace("no_panic", "no_fear")), "line 3: no property `no_fear`");
+    let budget = |text: &str| refused(&TEXT.replace("property", &format!("budget {text}\nproperty")));
+    assert_eq!(budget("crashes"), "line 3: it is a name and a number, as in `crashes=2`");
+    assert_eq!(budget("crashes=300"), "line 3: `300` is no number from 0 to 255");
+    assert!(budget("clashes=3").starts_with("line 3: there is no budget `clashes`, but proposals, "));
+    assert_eq!(budget("reads=5"), "line 3: there is room for 4 reads in quick");
+    assert_eq!(budget("crashes=101"), "line 3: there is room for 100 crashes in quick");
+    assert_eq!(refused(&TEXT.replace("propose", "dispose")), "line 5: `dispose at n0` is no action");
+    assert_eq!(refused("propose at n0"), "no line says `configuration NAME`");
+    assert_eq!(refused("configuration quick"), "no line says `property NAME`");
+}
+
+#[test]
+fn a_path_stops_at_what_is_impossible() {
+    let text = format!("{TEXT}propose at n1\n");
+    let trace: Trace = text.parse().expect("it is well formed");
+    let played = trace.play::<dkv::cluster::Shipped>();
+    assert_eq!((played.end, played.choices.len(), played.states.len()), (End::Impossible, 1, 2));
+}
