@@ -19,7 +19,7 @@ pub const NO_PANIC: &str = "no_panic";
 /// A client is told what is true: applied means committed with that response, refused and lost mean
 /// without effect.
 pub const ANSWERS_ARE_TRUE: &str = "answers_are_true";
-/// [`invariants::Invariant::HealedReplicasConverge`], which is judged by running on from a state.
+/// [`dkv::raft::invariants::Invariant::HealedReplicasConverge`], checked by a fair run from a state.
 pub const CONVERGENCE: &str = "healed_replicas_converge";
 /// The steps with which a configuration begins are possible, and each changes something. Where one does not, the code does
 /// something else than when they were chosen, and what the configuration exists for is not looked at.
