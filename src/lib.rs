@@ -41,6 +41,8 @@ pub mod codec;
 #[cfg(any(feature = "std", loom, shuttle, threads))]
 #[doc(hidden)]
 pub mod handoff;
+#[doc(hidden)]
+pub mod host;
 pub mod kv;
 #[cfg(feature = "std")]
 pub mod node;

@@ -8,8 +8,8 @@ use prost::{Enumeration, Message};
 
 use super::Api;
 use super::messages::StatusResponse;
-use crate::node::OTHER_CLUSTER;
 use crate::node::quota::Filling;
+use crate::node::{OTHER_CLUSTER, PeerRefusal};
 
 /// The gRPC method. Its request is empty.
 pub(crate) const METHOD: &str = "/dkv.Diagnostics/Problems";
@@ -91,10 +91,12 @@ pub fn read_refusal(error: &str) -> Option<(u64, &str)> {
 
 impl Api {
     pub(super) fn problems(&self) -> Problems {
-        let refused_peers = self.client.refused().into_iter().map(|(member, message)| {
-            let kind =
-                if message == OTHER_CLUSTER { RefusalKind::OtherCluster } else { RefusalKind::NotAdmitted };
-            RefusedPeer { member_id: member.0, kind: kind.into(), message }
+        let refused_peers = self.client.refusals().into_iter().map(|(member, refusal)| {
+            let kind = match refusal {
+                PeerRefusal::OtherCluster => RefusalKind::OtherCluster,
+                PeerRefusal::Admission(_) => RefusalKind::NotAdmitted,
+            };
+            RefusedPeer { member_id: member.0, kind: kind.into(), message: refusal.to_string() }
         });
         Problems {
             is_disk_full: !self.client.has_room(),

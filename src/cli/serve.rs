@@ -25,11 +25,11 @@ use crate::node::founding;
 use crate::node::links::Links;
 use crate::node::member::Record;
 use crate::node::notes::Note;
-use crate::node::questions::{Introduction, join};
 use crate::node::quota;
 use crate::node::recorder;
-use crate::node::server::{Server, Settings};
+use crate::node::server::{Server, ServerError, Settings};
 use crate::node::tcp::Tcp;
+use crate::node::transport::rpc::{Introduction, JoinError, try_join};
 use crate::node::wal::SEGMENT_BYTES;
 use crate::raft::Raft;
 use crate::replica::{Rules, SnapshotPolicy};
@@ -143,9 +143,9 @@ enum ServeError {
     #[error("{}: it holds a member of a larger cluster: pass --initial-cluster, as at the first start", .0.display())]
     MissingInitialCluster(PathBuf),
     #[error("{}: no member of --initial-cluster lets {name} join: {reasons}", directory.display())]
-    Join { directory: PathBuf, name: String, reasons: String },
+    Join { directory: PathBuf, name: String, reasons: JoinError },
     #[error("stops: {0}")]
-    Stopped(String),
+    Stopped(ServerError),
 }
 
 /// The validated configuration of a member.
@@ -335,7 +335,7 @@ async fn resolve_identity(
     let (name, own) = (&settings.note.name, &settings.note.told);
     let others = settings.addresses.iter().filter(|(other, _)| *other != name);
     let others: Vec<_> = others.map(|(_, address)| address.clone()).collect();
-    let Introduction { identity, members } = join(links, own, &others, 2 * settings.pace.patience)
+    let Introduction { identity, members } = try_join(links, own, &others, 2 * settings.pace.patience)
         .await
         .map_err(|reasons| ServeError::Join { directory, name: name.clone(), reasons })?;
     settings.identity = identity;
@@ -428,8 +428,7 @@ where
         Level::INFO => tracing::info!("{line}"),
         _ => tracing::warn!("{line}"),
     };
-    let failure = server.run(tell, stops).await;
-    failure.map_or(Ok(()), |reason| Err(ServeError::Stopped(reason)))
+    server.try_run(tell, stops).await.map_err(ServeError::Stopped)
 }
 
 async fn input_ends() {

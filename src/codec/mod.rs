@@ -22,7 +22,7 @@
 //!
 //! # What this leaves out
 //!
-//! Framing and checksums of records belong to whoever stores or sends them; [`crc32c`] is here for
+//! Framing and checksums of records belong to whoever stores or sends them; [`crc32c()`] is here for
 //! them. Compression and encryption are left out. Versions are explicit where bytes outlive a process
 //! (see [`kv`]); the primitives below have none and never change. The byte formats of the exams are
 //! separate projections and do not use this module.

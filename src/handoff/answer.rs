@@ -42,6 +42,11 @@ impl<T, R: Rules> Responder<T, R> {
         self.settle(Ok(answer));
     }
 
+    /// Whether the [`Pending`] is dropped, so that no answer is needed.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.shared.as_ref().is_none_or(|shared| Arc::strong_count(shared) == 1)
+    }
+
     fn settle(&mut self, outcome: Result<T, Closed>) {
         if let Some(shared) = self.shared.take() {
             R::change(&shared, |state| state.outcome = Some(outcome), |state| state.sleeper.take());

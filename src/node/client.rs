@@ -1,4 +1,4 @@
-//! What may be asked of a server, from any task.
+//! The handle through which any task sends requests to a server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,147 +6,105 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
+use super::group::driver::Call;
+use super::membership::admission::Refusals;
+use super::monitor::metrics::Metrics;
+use super::monitor::quota::Filling;
+use super::monitor::status::Status;
+use super::storage::engine::SharedEngine;
 use crate::codec::to_bytes;
-use crate::handoff::{Refused, Responder, Sender, Watch, answer};
+use crate::handoff::{Refused, Sender, Watch, answer};
+use crate::host::metadata::{Metadata, Roster};
+use crate::host::{Outcome, Reply, Request};
 use crate::kv::{Command, Response, Revision, View};
 use crate::raft::{Bytes, Configuration, EntryId, Index, Node, NodeId, Refusal, Rules, Term};
 use crate::replica::Failure;
 
-use crate::node::group::driver::Asked;
-use crate::node::membership::metadata::{Note, Roster};
-use crate::node::monitor::metrics::Metrics;
-use crate::node::monitor::quota::Filling;
-use crate::node::monitor::status::Status;
-use crate::node::storage::engine::SharedEngine;
-
-/// What became of a command: its entry and the store's response, or why there is none.
+/// The outcome of a proposal: its entry and the store's response, or the failure.
 pub type Proposed = Result<(EntryId, Response), Failure>;
 
-/// How a server sees its cluster.
+/// A summary of a member's Raft state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
-    /// Its own id.
+pub struct RaftStatus {
+    /// The member's id.
     pub id: NodeId,
     /// Its term.
     pub term: Term,
-    /// Whom it follows, itself if it leads.
+    /// The leader, which may be this member.
     pub leader: Option<NodeId>,
-    /// The end of its log.
+    /// The last index in its log.
     pub last: Index,
-    /// What it knows to be committed.
+    /// Its commit index.
     pub commit: Index,
-    /// Who takes part.
+    /// The latest configuration in its log.
     pub configuration: Configuration,
 }
 
-/// A way to a server; clones lead to the same one.
+pub use self::RaftStatus as Standing;
+
+/// A handle to a server. Clones lead to the same server.
 #[derive(Clone)]
 pub struct Client {
-    /// Who takes part, and what is noted of them.
     pub(super) roster: Watch<Index, Roster>,
-    /// What was known of members when this server started, for as long as nothing is noted of them.
-    pub(super) founders: Arc<BTreeMap<NodeId, Note>>,
-    /// How long a request waits for somebody who leads.
-    pub(super) patience: Duration,
-    pub(super) asked: Sender<Asked>,
+    /// The metadata of the initial members, used until they have announced themselves.
+    pub(super) initial_members: Arc<BTreeMap<NodeId, Metadata>>,
+    pub(super) request_timeout: Duration,
+    pub(super) calls: Sender<Call>,
     pub(super) view: Watch<Index, SharedEngine>,
-    pub(super) standing: Watch<u64, Standing>,
-    /// Whether there is room on the disk for more than what is under way.
-    pub(super) room: Watch<u64, bool>,
-    /// How much memory its keys may take.
+    pub(super) status: Watch<u64, RaftStatus>,
+    pub(super) has_space: Watch<u64, bool>,
     pub(super) quota_bytes: u64,
-    /// Who may not take part, and why.
-    pub(super) refused: Watch<u64, BTreeMap<NodeId, String>>,
+    pub(super) refusals: Watch<u64, Refusals>,
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// Whether a request had no effect because of who leads, or leads no more, or has something to finish first.
-fn is_about_leaders(failure: Failure) -> bool {
-    let refusals = matches!(
-        failure,
-        Failure::Refused(
-            Refusal::NotLeader { .. }
-                | Refusal::TermChanged { .. }
-                | Refusal::Transferring
-                | Refusal::ChangeInProgress
-        )
-    );
-    refusals || failure == Failure::Lost
-}
-
-/// A server that takes no more, because too much waits or because it stops.
-fn not_taken<T>(refused: Refused<T>) -> Failure {
-    match refused {
-        Refused::Full(_) => Failure::Refused(Refusal::Busy),
-        Refused::Closed(_) => Failure::Refused(Refusal::NotLeader { hint: None }),
-    }
-}
-
 impl Client {
-    /// Has a command applied, wherever the leader is.
+    /// Proposes a command and waits until it is applied on this member. A follower forwards it to the leader.
     ///
     /// # Errors
-    /// The failure says what that means for its effect. A server that stops meanwhile leaves it unknown.
+    /// The failure says whether the command may still take effect. It is unknown if the server stops meanwhile.
     pub async fn propose(&self, command: &Command) -> Proposed {
         let _pending = self.metrics.begin_proposal();
-        let fits = || !command.op.may_put() || self.filling() < Filling::Full;
-        let outcome = if fits() {
-            let command = Bytes::from(to_bytes(command));
-            self.ask(|responder| Asked::Propose(command.clone(), responder)).await
-        } else {
+        let outcome = if command.op.may_put() && self.filling() == Filling::Full {
             Err(Failure::Refused(Refusal::NoRoom))
+        } else {
+            self.request(Request::Propose(Bytes::from(to_bytes(command)))).await
         };
         self.metrics.proposals_failed.add(u64::from(outcome.is_err()));
-        outcome
+        outcome.map(|reply| match reply {
+            Reply::Applied(id, response) => (id, response),
+            other => unreachable!("a proposal is answered with {other:?}"),
+        })
     }
 
-    /// The store with everything that was committed when this was called, wherever the leader is.
+    /// A linearizable read: a view with everything that was committed before the call.
     ///
     /// # Errors
-    /// Nobody confirmed what is committed.
+    /// No leader confirmed the commit index in time.
     pub async fn read(&self) -> Result<SharedEngine, Failure> {
-        self.ask(Asked::Read).await?;
+        self.request(Request::Read).await?;
         Ok(self.view())
     }
 
-    /// Asks once.
-    ///
-    /// # Errors
-    /// The server takes no more.
-    pub(super) fn push(&self, asked: Asked) -> Result<(), Failure> {
-        self.asked.push(asked).map_err(not_taken)
+    /// Hands a request to the host and waits for its outcome.
+    pub(crate) async fn request(&self, request: Request) -> Outcome {
+        let (responder, outcome) = answer();
+        self.calls.push(Call::Request(request, responder)).map_err(|refused| match refused {
+            Refused::Full(_) => Failure::Refused(Refusal::Busy),
+            Refused::Closed(_) => Failure::Refused(Refusal::NotLeader { hint: None }),
+        })?;
+        outcome.await.unwrap_or(Err(Failure::Unknown))
     }
 
-    /// Asks, and again whenever somebody else may lead: what was refused or lost has no effect and never will.
-    pub(super) async fn ask<T>(
-        &self,
-        ask: impl Fn(Responder<Result<T, Failure>>) -> Asked,
-    ) -> Result<T, Failure> {
-        let end = Instant::now() + self.patience;
-        loop {
-            let seen = self.standing.latest().version;
-            let (responder, outcome) = answer();
-            self.push(ask(responder))?;
-            let failure = match outcome.await.unwrap_or(Err(Failure::Unknown)) {
-                Err(failure) if is_about_leaders(failure) => failure,
-                outcome => return outcome,
-            };
-            if !matches!(timeout_at(end, self.standing.reached(seen + 1)).await, Ok(Ok(_))) {
-                return Err(failure);
-            }
-        }
-    }
-
-    /// The store as far as this server has come, which may be behind.
+    /// A view of this member's store, which may be behind the cluster.
     #[must_use]
     pub fn view(&self) -> SharedEngine {
         self.view.latest().value
     }
 
-    /// The store as far as this server has come, once that is at least this revision. Nothing if that takes longer than a
-    /// request may.
+    /// A view of this member's store once it has reached a revision. Returns nothing after the request timeout.
     pub async fn view_after(&self, least: Revision) -> Option<SharedEngine> {
-        let end = Instant::now() + self.patience;
+        let end = Instant::now() + self.request_timeout;
         let mut seen = self.view.latest();
         while seen.value.position().revision < least {
             seen = timeout_at(end, self.view.reached(seen.version.next())).await.ok()?.ok()?;
@@ -154,56 +112,61 @@ impl Client {
         Some(seen.value)
     }
 
-    /// Whether there is room on the disk of this server for what clients want written. If not, it does not lead for long.
+    /// Whether this member's disk has space for new writes. A leader without space resigns.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.room.latest().value
+        self.has_space.latest().value
     }
 
-    /// How much the keys of this server take of what they may.
+    /// How much of its quota this member uses.
     #[must_use]
     pub fn filling(&self) -> Filling {
         Filling::of(self.view().size_bytes(), self.quota_bytes)
     }
 
-    /// How much memory the keys of this server may take.
+    /// How much memory this member's keys and values may take.
     #[must_use]
     pub fn quota_bytes(&self) -> u64 {
         self.quota_bytes
     }
 
-    /// The replica in detail. Nothing from a server that stops, or has too much to do.
+    /// The replica's state in detail. Returns nothing if the server is stopping or overloaded.
     pub async fn status(&self) -> Option<Status> {
         let (responder, status) = answer();
-        self.asked.push(Asked::Describe(responder)).ok()?;
+        self.calls.push(Call::Status(responder)).ok()?;
         status.await.ok()
     }
 
-    /// Members that this one does not let take part since they last tried, or in whose place it found one of another cluster, and
-    /// why.
-    #[must_use]
-    pub fn refused(&self) -> BTreeMap<NodeId, String> {
-        let (mut refused, roster) = (self.refused.latest().value, self.roster.latest().value);
-        refused.retain(|member, _| !roster.has_lost(*member));
-        refused
+    /// The peers that this member refused at their last attempt, or at whose address it found another cluster.
+    pub(crate) fn refusals(&self) -> Refusals {
+        let (mut refusals, roster) = (self.refusals.latest().value, self.roster.latest().value);
+        refusals.retain(|member, _| !roster.has_lost(*member));
+        refusals
     }
 
-    /// What the server has counted.
+    /// The peers that this member refused at their last attempt, or at whose address it found another cluster, each
+    /// with an explanation.
+    #[must_use]
+    pub fn refused(&self) -> BTreeMap<NodeId, String> {
+        self.refusals().into_iter().map(|(member, refusal)| (member, refusal.to_string())).collect()
+    }
+
+    /// The server's counters.
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
-    /// How the server sees its cluster.
+    /// A summary of this member's Raft state.
     #[must_use]
-    pub fn standing(&self) -> Standing {
-        self.standing.latest().value
+    pub fn standing(&self) -> RaftStatus {
+        self.status.latest().value
     }
 }
 
-impl Standing {
-    pub(super) fn of<R: Rules>(node: &Node<Bytes, R>) -> Standing {
-        Standing {
+impl RaftStatus {
+    pub(super) fn of<R: Rules>(node: &Node<Bytes, R>) -> RaftStatus {
+        RaftStatus {
             id: node.id(),
             term: node.term(),
             leader: node.leader(),
@@ -211,5 +174,18 @@ impl Standing {
             commit: node.commit_index(),
             configuration: node.configuration().clone(),
         }
+    }
+
+    /// Whether this is still the node's status. Allocates nothing.
+    pub(super) fn describes<R: Rules>(&self, node: &Node<Bytes, R>) -> bool {
+        let RaftStatus { id: _, term, leader, last, commit, configuration } = self;
+        (*term, *leader, *last, *commit, configuration)
+            == (
+                node.term(),
+                node.leader(),
+                node.log().last().index,
+                node.commit_index(),
+                node.configuration(),
+            )
     }
 }

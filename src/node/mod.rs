@@ -1,63 +1,49 @@
-//! The shell: what runs a replica on a real machine. It moves bytes and time around a
-//! [`Replica`](crate::replica::Replica) and decides nothing.
+//! The server: it runs a [`Host`](crate::host::Host) with real disks, sockets and clocks.
 //!
-//! ```text
-//!   clients ──► client ──► consensus ──► persist (thread) ──► wal        term, vote, entries
-//!                              │    ──► apply   (thread) ──► engine     the store, and views of it
-//!                              │    ──► files   (thread) ──► snapshots
-//!                              │        spare   (thread)      the log's next segment
-//!                              │    ──► recorder (thread)     what the replica is given, if that is asked for
-//!   members ◄── tcp ◄── peers ◄┘         each reports back what it has done
-//!     greeting ──► roll    (thread)      who may take part
-//!     questions ─► membership            who joins, and who leaves
-//!                  observer              what its log says of the cluster
-//! ```
+//! | part | job |
+//! |---|---|
+//! | [`server`], [`client`] | start and stop a server; send requests to it |
+//! | `group` | one Raft group: its event loop and worker threads |
+//! | `storage` | the write-ahead log, snapshots and other files of a data directory |
+//! | [`transport`] | packets and RPCs between members |
+//! | [`membership`] | membership calls and the admission of peers |
+//! | `monitor` | metrics, status, log events and the quota |
 //!
-//! `consensus` is a task that owns the replica and waits for nothing else. Whatever goes from one thread or task to
-//! another does so through [`handoff`](crate::handoff).
-//!
-//! A member keeps all it has in one directory:
-//!
-//! ```text
-//! lock                        held while somebody works in the directory
-//! member                      whose it is, how often it has started, and with what the others came
-//! committed                   how much of the log was applied
-//! told                        what the others have told of their terms and logs
-//! log-00000000000000000001    segments of the write-ahead log, in order
-//! spare                       a segment that was written full and waits to be used (again)
-//! next, spare-writing         segments on their way to their names
-//! snapshot-TERM-INDEX         the state machine up to an entry
-//! arriving                    a snapshot that a leader is sending
-//! before-recovery             what was there before the member began a cluster of its own
-//! ```
-//!
-//! [`disk`] is all that these know of a disk, with a twin that breaks on purpose. `docs/storage.md` draws every byte.
+//! Threads and tasks exchange everything through [`handoff`](crate::handoff). `docs/architecture.md` lists the few
+//! decisions that are made here and not in the host. `docs/storage.md` describes the data directory.
 //!
 //! # Invariants
 //!
-//! * What is on disk is [`Durable`](crate::raft::Durable) after some prefix of the writes, no shorter than what was
-//!   acknowledged; or it is refused.
-//! * After a write or a sync that failed, nothing is written any more: the server stops, and what the disk holds is found
-//!   out when it starts again.
-//! * Whoever is told that an entry is applied finds it in the view.
+//! * The disk holds the [`Durable`](crate::raft::Durable) state after a prefix of the writes that includes every
+//!   acknowledged one. Otherwise the server refuses to start.
+//! * After a failed write or sync the server writes nothing more and stops.
+//! * A client that learns that an entry is applied finds it in the view.
 //!
-//! Left out: who a member is beyond what it says of itself, where members speak without certificates ([`tls`](crate::tls)).
+//! Left out: authentication of peers, unless they use [`tls`](crate::tls).
 
 pub mod client;
-pub(crate) mod group;
+mod error;
+mod group;
 pub mod membership;
 pub(crate) mod monitor;
+mod process;
 pub mod server;
 pub(crate) mod storage;
 pub mod transport;
 
-pub use self::group::driver::Pace;
+/// The metadata of members.
+pub mod notes {
+    pub use crate::host::metadata::{Listed, Metadata, Metadata as Note, Roster};
+}
+
 pub use self::group::recorder;
-pub use self::membership::{member_file as member, metadata as notes};
+pub(crate) use self::membership::admission::PeerRefusal;
+pub use self::membership::member_file as member;
 pub use self::monitor::{metrics, quota, status};
 pub use self::storage::engine::SharedEngine;
 pub use self::storage::{backup, disk};
 pub use self::transport::{links, tcp};
+pub use crate::host::{Timeouts, Timeouts as Pace};
 // Public in release 0.1.0 by accident. They keep working, but are not part of the supported library.
 #[doc(hidden)]
 pub use self::{

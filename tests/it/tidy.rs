@@ -6,19 +6,20 @@ use std::path::{Path, PathBuf};
 
 /// Which modules of the crate each one may use. The core never looks up.
 const ARROWS: &[(&str, &[&str])] = &[
-    ("handoff", &[]),
+    ("handoff", &["host"]),
     ("tls", &[]),
     ("raft", &[]),
     ("kv", &["raft"]),
     ("codec", &["raft", "kv", "replica"]),
     ("replica", &["raft", "kv", "codec"]),
+    ("host", &["raft", "kv", "codec", "replica"]),
     ("cluster", &["raft", "kv", "codec", "replica"]),
-    ("sim", &["raft", "kv", "codec", "replica", "cluster"]),
+    ("sim", &["raft", "kv", "codec", "replica", "host", "cluster"]),
     ("recording", &["raft", "kv", "codec", "replica", "cluster"]),
-    ("node", &["raft", "kv", "codec", "replica", "recording", "handoff", "tls"]),
+    ("node", &["raft", "kv", "codec", "replica", "host", "recording", "handoff", "tls"]),
     ("api", &["raft", "kv", "codec", "replica", "node", "tls"]),
     ("client", &["api", "tls"]),
-    ("tools", &["raft", "kv", "codec", "replica", "cluster", "sim", "node", "api", "tls", "client"]),
+    ("tools", &["raft", "kv", "codec", "replica", "host", "cluster", "sim", "node", "api", "tls", "client"]),
     (
         "cli",
         &[

@@ -1,140 +1,121 @@
-//! The thread that applies what is committed, and publishes what the store has become, and who takes part.
+//! The thread that applies committed entries, and publishes views of the store and the roster.
 
 use std::sync::Arc;
 
-use crate::codec::kv::{apply, read_snapshot};
+use super::snapshot_worker::Job;
+use crate::codec::kv::{ApplyError, read_snapshot};
 use crate::handoff::{Publisher, Receiver, Sender, block_on};
-use crate::kv::{Engine, Response, SESSION_TTL_ENTRIES, Shipped, Store};
-use crate::node::group::driver::Report;
-use crate::node::group::snapshot_worker::FileWork;
-use crate::node::membership::metadata::Roster;
-use crate::node::storage::applied_hint::Mark;
+use crate::host::metadata::Roster;
+use crate::host::{ApplyWork, Input, ReplicaInput, apply_entry};
+use crate::kv::{Engine, SESSION_TTL_ENTRIES, Shipped, Store};
+use crate::node::error::ServerError;
+use crate::node::storage::applied_hint::AppliedHint;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::SharedEngine;
 use crate::node::storage::snapshots::Snapshots;
-use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, Index, Payload, SnapshotMeta};
-
-/// What the store is to do, in this order.
-pub(crate) enum Work {
-    /// Apply entries, those of consensus too, and have a snapshot written if there is a configuration for it.
-    Apply { entries: Vec<Entry<Bytes>>, wants_responses: bool, snapshot: Option<Configuration> },
-    /// Become what an installed snapshot says.
-    Load(SnapshotMeta),
-}
+use crate::raft::{Bytes, Configuration, Durable, EntryId, Index, Payload, SnapshotMeta};
 
 /// The store of a server.
 pub(crate) type ServerStore = Store<SharedEngine, Shipped>;
 
-/// The store with which a member starts, and who takes part there: its latest snapshot, and the entries behind it up to one
-/// that is known to be committed.
+/// Restores the store from the latest snapshot and the entries up to `committed`. Also returns the configuration there.
 ///
 /// # Errors
-/// The snapshot is missing or damaged, or an entry cannot be applied.
-pub(crate) fn begin<D: Disk>(
-    snapshots: &Snapshots<D>,
+/// The snapshot is missing or corrupt, or an entry cannot be applied.
+pub(crate) fn restore<D: Disk>(
+    files: &Snapshots<D>,
     durable: &Durable<Bytes>,
     committed: EntryId,
-) -> Result<(ServerStore, Configuration), String> {
+) -> Result<(ServerStore, Configuration), ServerError> {
     let mut store: ServerStore = Store::open(SharedEngine::new(SESSION_TTL_ENTRIES));
     if durable.snapshot.last.index > Index::ZERO {
-        load(&mut store, snapshots, &durable.snapshot)?;
+        load(&mut store, files, &durable.snapshot)?;
     }
     for entry in durable.committed_up_to(committed) {
-        take(&mut store, entry)?;
+        apply_entry(&mut store, entry)?;
     }
     Ok((store, durable.configuration_after(committed).clone()))
 }
 
-/// Replaces the content of a store by that of a snapshot.
-///
-/// # Errors
-/// The snapshot is missing or damaged; the store is as it was.
-pub(crate) fn load<D: Disk>(
+/// Replaces the content of the store by a snapshot. After an error the store is unchanged.
+fn load<D: Disk>(
     store: &mut ServerStore,
-    snapshots: &Snapshots<D>,
+    files: &Snapshots<D>,
     snapshot: &SnapshotMeta,
-) -> Result<(), String> {
-    let content = snapshots
-        .load(snapshot, |more| read_snapshot(more))
-        .map_err(|error| format!("snapshot {}: {error}", snapshot.last))?;
-    store.restore(content).map_err(|error| error.to_string())
+) -> Result<(), ServerError> {
+    let content = files.load(snapshot, |more| read_snapshot(more));
+    let content = content.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })?;
+    Ok(store.restore(content).map_err(ApplyError::Engine)?)
 }
 
-/// Applies the command of an entry and returns the response to it, or passes over an entry of consensus.
-///
-/// # Errors
-/// The entry cannot be applied.
-pub(crate) fn take(store: &mut ServerStore, entry: &Entry<Bytes>) -> Result<Option<Response>, String> {
-    match &entry.payload {
-        Payload::Command(command) => {
-            apply(store, entry.id, command).map(Some).map_err(|error| error.to_string())
-        }
-        Payload::Noop | Payload::Configuration(_) => {
-            store.advance(entry.id).map(|()| None).map_err(|error| error.to_string())
-        }
-    }
+/// The state of the apply thread.
+pub(super) struct Applier<D: Disk> {
+    pub(super) store: ServerStore,
+    pub(super) hint: AppliedHint<D::File>,
+    pub(super) roster: Roster,
+    pub(super) files: Snapshots<Arc<D>>,
+    pub(super) views: Publisher<Index, SharedEngine>,
+    pub(super) rosters: Publisher<Index, Roster>,
+    pub(super) jobs: Sender<Job>,
+    pub(super) report: Sender<Input>,
 }
 
-/// Runs until the server stops.
-///
-/// # Errors
-/// An entry or a snapshot cannot be applied, which none of the others may skip either.
-pub(crate) fn run<D: Disk>(
-    (mut store, mut mark): (ServerStore, Mark<D::File>),
-    mut work: Receiver<Work>,
-    snapshots: &Snapshots<Arc<D>>,
-    (mut view, mut rosters): (Publisher<Index, SharedEngine>, Publisher<Index, Roster>),
-    mut roster: Roster,
-    files: &Sender<FileWork>,
-    reports: &Sender<Report>,
-) -> Result<(), String> {
-    let mut batch = Vec::new();
-    while block_on(work.take(&mut batch)).is_ok() {
-        let (mut done, mut taken, mut configuration) = (Vec::new(), Vec::new(), None);
-        for work in batch.drain(..) {
-            match work {
-                Work::Load(snapshot) => {
-                    load(&mut store, snapshots, &snapshot)?;
-                    configuration = Some(snapshot.configuration.clone());
-                    done.push(Report::Applied { last: snapshot.last.index, responses: Vec::new() });
-                }
-                Work::Apply { entries, wants_responses, snapshot } => {
-                    let mut responses = Vec::new();
-                    for entry in &entries {
-                        let response = take(&mut store, entry)?;
-                        responses.extend(
-                            response.filter(|_| wants_responses).map(|response| (entry.id, response)),
-                        );
-                        if let Payload::Configuration(next) = &entry.payload {
-                            configuration = Some(next.clone());
+impl<D: Disk> Applier<D> {
+    /// Runs until the server stops.
+    ///
+    /// # Errors
+    /// An entry or a snapshot cannot be applied. No member may skip one.
+    pub(super) fn run(mut self, mut work: Receiver<ApplyWork>) -> Result<(), ServerError> {
+        let mut batch = Vec::new();
+        while block_on(work.take(&mut batch)).is_ok() {
+            let (mut reports, mut snapshots, mut configuration) = (Vec::new(), Vec::new(), None);
+            for work in batch.drain(..) {
+                match work {
+                    ApplyWork::Load(snapshot) => {
+                        load(&mut self.store, &self.files, &snapshot)?;
+                        configuration = Some(snapshot.configuration.clone());
+                        reports
+                            .push(ReplicaInput::Applied { last: snapshot.last.index, responses: Vec::new() });
+                    }
+                    ApplyWork::Entries { entries, wants_responses, snapshot } => {
+                        let mut responses = Vec::new();
+                        for entry in &entries {
+                            let response = apply_entry(&mut self.store, entry)?.filter(|_| wants_responses);
+                            responses.extend(response.map(|response| (entry.id, response)));
+                            if let Payload::Configuration(next) = &entry.payload {
+                                configuration = Some(next.clone());
+                            }
                         }
-                    }
-                    if let Some(last) = entries.last() {
-                        done.push(Report::Applied { last: last.id.index, responses });
-                    }
-                    if let Some(configuration) = snapshot {
-                        taken.push(FileWork::Write(store.engine().view(), configuration));
+                        reports.extend(
+                            entries
+                                .last()
+                                .map(|last| ReplicaInput::Applied { last: last.id.index, responses }),
+                        );
+                        snapshots
+                            .extend(snapshot.map(|members| Job::Write(self.store.engine().view(), members)));
                     }
                 }
             }
-        }
-        mark.set(store.applied());
-        if configuration.is_some() || *store.members() != roster.members {
-            let configuration = configuration.map_or(roster.configuration, Arc::unwrap_or_clone);
-            roster = Roster { configuration, members: store.members().clone() };
-            rosters.publish(store.applied().index, roster.clone());
-        }
-        // Whoever is told that something is applied finds it in the view; and whoever finds it there, in the roster.
-        view.publish(store.applied().index, store.engine().view());
-        for report in done {
-            if reports.push(report).is_err() {
+            self.publish(configuration);
+            if reports.into_iter().any(|report| self.report.push(Input::Report(report)).is_err()) {
                 return Ok(());
             }
+            // The replica must learn that entries are applied before it learns of a snapshot that holds them.
+            snapshots.into_iter().for_each(|snapshot| drop(self.jobs.push(snapshot)));
         }
-        // Only now: a replica is told of no snapshot with entries that it does not know to be applied.
-        taken.into_iter().for_each(|snapshot| drop(files.push(snapshot)));
+        Ok(())
     }
-    Ok(())
+
+    /// Publishes the roster, then the view. A client that is told of an applied entry finds it in both.
+    fn publish(&mut self, configuration: Option<Arc<Configuration>>) {
+        let applied = self.store.applied();
+        self.hint.set(applied);
+        if self.roster.update(configuration.as_deref(), self.store.members()) {
+            self.rosters.publish(applied.index, self.roster.clone());
+            drop(self.report.push(Input::Roster(self.roster.clone())));
+        }
+        self.views.publish(applied.index, self.store.engine().view());
+    }
 }
 
 #[cfg(test)]
@@ -144,42 +125,44 @@ mod tests {
     use super::*;
     use crate::handoff::{queue, watch};
     use crate::node::storage::disk::simulated::SimulatedDisk;
-    use crate::raft::Term;
+    use crate::raft::{Entry, Term};
 
-    fn taken<T>(mut queue: Receiver<T>) -> Vec<T> {
+    fn count<T>(mut queue: Receiver<T>) -> usize {
         let mut all = Vec::new();
         let _ = queue.poll_take(&mut Context::from_waker(Waker::noop()), &mut all);
-        all
+        all.len()
     }
 
-    /// Does this work as one batch. Returns how it ended, how many reports there were, and how many snapshots to write.
-    fn outcome(work: Vec<Work>) -> (Result<(), String>, usize, usize) {
+    /// Does this work as one batch. Returns whether it succeeded, the number of reports, and the number of snapshots.
+    fn outcome(work: Vec<ApplyWork>) -> (bool, usize, usize) {
         let disk = Arc::new(SimulatedDisk::new());
         let store: ServerStore = Store::open(SharedEngine::new(SESSION_TTL_ENTRIES));
-        let ((to_apply, batch), (files, to_files), (reports, reported)) =
-            (queue(usize::MAX), queue(usize::MAX), queue(usize::MAX));
-        work.into_iter().for_each(|work| assert!(to_apply.push(work).is_ok()));
-        drop(to_apply);
-        let views = (watch(Index::ZERO, store.engine().clone()).0, watch(Index::ZERO, Roster::default()).0);
-        let (mark, _) = Mark::open(&disk, 1).expect("the disk works");
-        let ended =
-            run((store, mark), batch, &Snapshots::new(disk), views, Roster::default(), &files, &reports);
-        (ended, taken(reported).len(), taken(to_files).len())
+        let ((apply, batch), (jobs, snapshots), (report, reports)) = (queue(9), queue(9), queue(9));
+        work.into_iter().for_each(|work| assert!(apply.push(work).is_ok()));
+        drop(apply);
+        let (views, rosters) =
+            (watch(Index::ZERO, store.engine().clone()).0, watch(Index::ZERO, Roster::default()).0);
+        let (hint, _) = AppliedHint::open(&disk, 1).expect("the disk works");
+        let (files, roster) = (Snapshots::new(disk), Roster::default());
+        let ended = Applier { store, hint, roster, files, views, rosters, jobs, report }.run(batch);
+        (ended.is_ok(), count(reports), count(snapshots))
     }
 
-    /// Otherwise the snapshot could be written, and the replica told, while later work of the batch is still being done.
+    /// Otherwise the replica could learn of the snapshot while later work of the batch is still being done.
     #[test]
     fn a_snapshot_is_written_when_its_entries_are_reported() {
         let first = EntryId::new(Term(1), Index(1));
-        let with_snapshot = || Work::Apply {
+        let with_snapshot = || ApplyWork::Entries {
             entries: vec![Entry { id: first, payload: Payload::Noop }],
             wants_responses: false,
             snapshot: Some(Configuration::default()),
         };
-        assert_eq!(outcome(vec![with_snapshot()]), (Ok(()), 1, 1));
-        let missing = Work::Load(SnapshotMeta { last: first, ..SnapshotMeta::default() });
-        let (ended, reports, snapshots) = outcome(vec![with_snapshot(), missing]);
-        assert!(ended.is_err());
-        assert_eq!((reports, snapshots), (0, 0), "what is not reported is not written");
+        assert_eq!(outcome(vec![with_snapshot()]), (true, 1, 1));
+        let missing = ApplyWork::Load(SnapshotMeta { last: first, ..SnapshotMeta::default() });
+        assert_eq!(
+            outcome(vec![with_snapshot(), missing]),
+            (false, 0, 0),
+            "what is not reported is not written"
+        );
     }
 }

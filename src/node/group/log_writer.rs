@@ -1,26 +1,26 @@
-//! The thread that writes the log: everything that waits becomes one batch, with one sync.
+//! The thread that writes the log: all waiting writes become one batch with one sync.
 
 use std::cell::RefCell;
 use std::io;
 use std::thread;
 
 use crate::handoff::{Receiver, Sender, commit_in_groups};
-use crate::node::group::driver::Report;
+use crate::host::{Input, ReplicaInput};
 use crate::node::monitor::metrics::Metrics;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::preallocator::FULL_DISK_PAUSE;
 use crate::node::storage::wal::{AppendError, Wal};
 use crate::raft::{Bytes, Write};
 
-/// Runs until the server stops. Asks for a spare segment whenever it has taken one. What has no room on the disk when the
-/// server stops is given up: nobody was told that it is durable.
+/// Runs until the server stops. Asks for a new preallocated segment whenever it has used one. Writes that wait for
+/// disk space at shutdown are dropped: none of them was reported as durable.
 ///
 /// # Errors
 /// The disk failed. Nothing more may be promised.
-pub(crate) fn run<D: Disk>(
+pub(super) fn run<D: Disk>(
     wal: Wal<D>,
     mut writes: Receiver<Write<Bytes>>,
-    reports: &Sender<Report>,
+    reports: &Sender<Input>,
     spares: &Sender<()>,
     metrics: &Metrics,
 ) -> io::Result<()> {
@@ -32,25 +32,26 @@ pub(crate) fn run<D: Disk>(
             match wal.append(batch) {
                 Ok(()) => break,
                 Err(AppendError::Full) if reports.is_abandoned() => return Err(None),
-                // What waits is not lost, and what is committed can be read meanwhile.
+                // The writes are kept, and reads go on meanwhile.
                 Err(AppendError::Full) => thread::sleep(FULL_DISK_PAUSE),
                 Err(AppendError::Failed(error)) => return Err(Some(error)),
             }
         }
         metrics.log_syncs.add(wal.last_sync());
         if wal.segment() != segment {
-            // One that is asked for already is enough.
+            // The queue is full if a request is already waiting.
             spares.push(()).ok();
         }
         Ok(())
     };
-    // If nobody is there to be told, the server ends, and nobody writes any more either.
+    // The push fails only when the server is stopping.
     let announce = |count| {
-        drop(reports.push(Report::Persisted(u32::try_from(count).expect("fewer writes are outstanding"))));
-        // Nobody waits for this. If it fails, the log takes no further batch, and says so then.
+        let count = u32::try_from(count).expect("fewer writes are outstanding");
+        drop(reports.push(Input::Report(ReplicaInput::Persisted(count))));
+        // No request waits for this. If it fails, the next append reports the error.
         drop(wal.borrow_mut().mark_end());
     };
-    // Without an error it is the end of the server that ended it.
+    // `None` means that the server stopped.
     commit_in_groups(&mut writes, sync, announce).or_else(|error| error.map_or(Ok(()), Err))
 }
 

@@ -1,7 +1,232 @@
-//! One Raft group on this machine: its event loop and worker threads.
+//! One Raft group on this machine: its [event loop](driver) and its worker threads.
+//!
+//! ```text
+//!   Client ──► driver ──► log_writer ──► wal          term, vote and entries
+//!               │  ▲           └──► preallocator      the next WAL segment
+//!               │  ├──── apply ──► engine             the store and its views
+//!               │  └──── snapshot_worker              snapshot files
+//!               ├──► recorder                         the replica's inputs, if asked for
+//!               └──► transport                        packets to peers
+//! ```
+//!
+//! Everything here exists once per group. What a process has once is in [`Process`].
 
 pub(crate) mod apply;
 pub(crate) mod driver;
-pub(crate) mod log_writer;
+mod log_writer;
 pub mod recorder;
-pub(crate) mod snapshot_worker;
+mod snapshot_worker;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::apply::{Applier, ServerStore};
+use self::driver::{Channels, Driver};
+use self::recorder::{Recorder, now_us};
+use super::client::{Client, RaftStatus};
+use super::error::ServerError;
+use super::membership::admission::{self, Refusals};
+use super::process::Process;
+use super::server::Settings;
+use super::storage::applied_hint::{self, AppliedHint};
+use super::storage::corruption::REPLACE;
+use super::storage::disk::Disk;
+use super::storage::preallocator;
+use super::storage::snapshots::Snapshots;
+use super::storage::wal::{OpenError, Wal};
+use super::transport::GroupQueues;
+use super::transport::peers::Peers;
+use crate::handoff::{Sender, Watch, queue, watch};
+use crate::host::admission::LogPosition;
+use crate::host::metadata::Roster;
+use crate::host::{self, Host, Output, ReplicaEffects};
+use crate::kv::Response;
+use crate::raft::{Bytes, Configuration, Durable, Limits, Node, SnapshotMeta};
+use crate::recording::format::Start;
+use crate::replica::{Replica, Rules};
+
+/// How many client requests may wait for the event loop. More are refused.
+const WAITING_REQUESTS_MAX: usize = 1 << 14;
+
+/// How many packets may wait for the event loop. More are dropped.
+const WAITING_PACKETS_MAX: usize = 1 << 13;
+
+/// The capacity of queues that must lose nothing. The replica's limits bound what is in them.
+const UNBOUNDED: usize = usize::MAX;
+
+/// A group as it was read from its directory. Nothing runs yet.
+pub(crate) struct Restored<D: Disk, R> {
+    directory: Arc<D>,
+    wal: Wal<Arc<D>>,
+    durable: Durable<Bytes>,
+    hint: AppliedHint<D::File>,
+    store: ServerStore,
+    roster: Roster,
+    replica: (Replica<Bytes, Response, R>, ReplicaEffects),
+}
+
+/// A group whose workers run. Its host starts once the member is admitted.
+pub(crate) struct Standby<R> {
+    replica: (Replica<Bytes, Response, R>, ReplicaEffects),
+    roster: Roster,
+    channels: Channels,
+    recorder: Recorder,
+}
+
+/// A random number from the operating system.
+pub(crate) fn random() -> io::Result<u64> {
+    getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
+}
+
+/// Opens the log, or creates it in a new directory.
+pub(crate) fn open_log<D: Disk>(
+    directory: &Arc<D>,
+    settings: &Settings,
+    is_new: bool,
+) -> io::Result<(Wal<Arc<D>>, Durable<Bytes>)> {
+    match Wal::open(Arc::clone(directory), settings.segment_bytes) {
+        Ok((wal, durable)) => {
+            let applied = applied_hint::Found::read(directory).in_log(wal.id());
+            let (file, offset_bytes) = wal.end();
+            applied_hint::is_reached(applied, &durable, file, offset_bytes)?;
+            Ok((wal, durable))
+        }
+        Err(OpenError::Missing) if is_new => {
+            let voters = settings.members.keys().copied().filter(|_| settings.is_founder);
+            let configuration = Arc::new(Configuration::of_voters(voters));
+            let snapshot = SnapshotMeta { configuration, ..SnapshotMeta::default() };
+            let genesis = Durable { snapshot, ..Durable::empty() };
+            Ok((Wal::create(Arc::clone(directory), random()?, &genesis, settings.segment_bytes)?, genesis))
+        }
+        Err(OpenError::Missing) => Err(io::Error::other(format!("its log is gone. {REPLACE}"))),
+        Err(error) => Err(io::Error::other(error)),
+    }
+}
+
+impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
+    /// Restores the store and the replica from the latest snapshot and the log.
+    pub(crate) fn new(
+        directory: Arc<D>,
+        (wal, durable): (Wal<Arc<D>>, Durable<Bytes>),
+        settings: &Settings,
+    ) -> Result<Self, ServerError> {
+        let (hint, applied) = AppliedHint::open(&directory, wal.id())?;
+        let (store, configuration) =
+            apply::restore(&Snapshots::new(Arc::clone(&directory)), &durable, applied)?;
+        let roster = Roster { configuration, members: store.members().clone() };
+        let (id, applied) = (settings.identity.member, store.applied().index);
+        let replica = Replica::restore(id, Limits::default(), settings.snapshots, &durable, applied);
+        Ok(Restored { directory, wal, durable, hint, store, roster, replica })
+    }
+
+    pub(crate) fn node(&self) -> &Node<Bytes, R> {
+        self.replica.0.node()
+    }
+
+    pub(crate) fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    /// Starts the worker threads. Returns the group, a client of it, and the transport's ends of its queues.
+    pub(crate) fn spawn(
+        self,
+        settings: &Settings,
+        process: &Process,
+        (admission, refusals): (Sender<admission::Command>, Watch<u64, Refusals>),
+    ) -> io::Result<(Standby<R>, Client, GroupQueues)> {
+        let Restored { directory, wal, durable, hint, store, roster, replica } = self;
+        let (node, applied) = (replica.0.node(), store.applied().index);
+        let recorder = match &settings.recording {
+            Some(recording) => {
+                let start = Start::new(
+                    now_us(),
+                    node.id(),
+                    (*node.limits(), settings.snapshots),
+                    applied,
+                    &replica.1,
+                );
+                Recorder::begin(recording, start, durable, process.clone())?
+            }
+            None => Recorder::default(),
+        };
+        let (report, reports) = queue(UNBOUNDED);
+
+        let (want_segment, wanted) = queue(1);
+        want_segment.push(()).expect("the queue is empty");
+        let (publish_space, has_space) = watch(0, true);
+        let (disk, segment_bytes) = (Arc::clone(&directory), settings.segment_bytes);
+        process.spawn("preallocator", move || {
+            preallocator::run(&disk, segment_bytes, wanted, publish_space);
+            Ok(())
+        })?;
+
+        let (log, writes) = queue(UNBOUNDED);
+        let (persisted, metrics) = (report.clone(), Arc::clone(&process.metrics));
+        process
+            .spawn("log", move || Ok(log_writer::run(wal, writes, &persisted, &want_segment, &metrics)?))?;
+
+        let (snapshots, jobs) = queue(UNBOUNDED);
+        let (files, finished) = (Snapshots::new(Arc::clone(&directory)), report.clone());
+        process.spawn("snapshots", move || Ok(snapshot_worker::run(files, jobs, &finished)?))?;
+
+        let (apply, work) = queue(UNBOUNDED);
+        let (views, view) = watch(applied, store.engine().clone());
+        let (rosters, latest_roster) = watch(applied, roster.clone());
+        let (files, jobs) = (Snapshots::new(directory), snapshots.clone());
+        let applier = Applier { store, hint, roster: roster.clone(), files, views, rosters, jobs, report };
+        process.spawn("apply", move || applier.run(work))?;
+
+        let (call, calls) = queue(WAITING_REQUESTS_MAX);
+        let (status, latest_status) = watch(0, RaftStatus::of(node));
+        let client = Client {
+            roster: latest_roster,
+            initial_members: Arc::new(if settings.is_founder {
+                settings.members.clone()
+            } else {
+                BTreeMap::new()
+            }),
+            request_timeout: settings.pace.patience,
+            calls: call,
+            view,
+            status: latest_status,
+            has_space: has_space.clone(),
+            quota_bytes: settings.quota_bytes,
+            refusals,
+            metrics: Arc::clone(&process.metrics),
+        };
+
+        let (incoming, packets) = queue(WAITING_PACKETS_MAX);
+        let (new_queues, outgoing) = queue(UNBOUNDED);
+        let (forwarded_changes, changes) = queue(WAITING_REQUESTS_MAX);
+        let (position, leader_position) = watch(LogPosition::default(), ());
+        let queues = GroupQueues { incoming, outgoing, changes, leader_position };
+        let peers = Peers::new(new_queues);
+        let channels = Channels {
+            calls,
+            reports,
+            packets,
+            has_space,
+            log,
+            apply,
+            snapshots,
+            admission,
+            peers,
+            forwarded_changes,
+            status,
+            position,
+        };
+        Ok((Standby { replica, roster, channels, recorder }, client, queues))
+    }
+}
+
+impl<R: Rules> Standby<R> {
+    /// Starts the host. From here on the member makes promises to its peers.
+    pub(crate) fn start(self, config: host::Config, process: &Process) -> Driver<R> {
+        let Standby { replica, roster, channels, recorder } = self;
+        let mut output = Output { effects: Vec::new(), journal: recorder.is_on().then(Vec::new) };
+        let host = Host::start(Duration::ZERO, config, replica, roster, &mut output);
+        Driver::new((host, output), channels, recorder, Arc::clone(&process.metrics))
+    }
+}

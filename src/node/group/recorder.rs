@@ -1,14 +1,13 @@
-//! Writes down what the replica is given, for [`recording`](crate::recording) and `dkv replay`.
+//! Records the replica's inputs for [`recording`](crate::recording) and `dkv replay`.
 //!
-//! The consensus task keeps a copy of each input and of what came of it, which costs little since commands are shared, and
-//! hands over what it has whenever the thread that writes has done with the last. That one encodes, takes checksums and
-//! writes, and then rests a little, so that it is woken a hundred times in a second and not for every message.
+//! The event loop keeps a copy of each input and its effects, which is cheap because commands are shared. It passes them
+//! on whenever the recorder thread has finished the previous batch. That thread encodes and writes a batch and then
+//! pauses, so it wakes a hundred times a second and not for every message.
 //!
-//! Nothing waits for the recorder. When too much waits for it, when the file is as long as it may be, or when the disk does
-//! not take more, the recording ends and says why, and the server goes on without it.
+//! The server never waits for the recorder. The recording ends, with a warning, when too much is queued, the file
+//! reaches its limit, or the disk is full.
 //!
-//! Left out: syncing. A server that is killed loses the last hundredths of a second of its recording; a machine that loses
-//! its power may lose more.
+//! Left out: syncing. A killed server loses the last hundredths of a second. A power failure may lose more.
 
 use std::fmt::Display;
 use std::fs::{self, File, TryLockError};
@@ -20,7 +19,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::handoff::{Publisher, Receiver, Sender, Watch, block_on, queue, watch};
-use crate::node::server::News;
+use crate::host;
+use crate::node::process::{Event, Process};
 use crate::node::storage::disk::create_for_owner;
 use crate::raft::{Bytes, Durable, Message, Payload};
 use crate::recording::format::{End, Start, put_end, put_steps, write_start};
@@ -48,27 +48,27 @@ pub struct Settings {
 }
 
 /// An input, and what came of it; nothing while the replica is at it.
-struct Taken {
+struct Step {
     time_us: u64,
     input: Input,
     effects: Option<Effects>,
 }
 
 /// What is handed to the thread: what happened, and why nothing more comes.
-struct Handed {
-    steps: Vec<Taken>,
+struct Batch {
+    steps: Vec<Step>,
     end: Option<End>,
 }
 
 /// Sees everything that the replica is given, if that is to be recorded.
 #[derive(Default)]
-pub(crate) struct Recorder(Option<Open>);
+pub(super) struct Recorder(Option<Open>);
 
 struct Open {
     /// What happened since the last was handed over, and about how many bytes of commands are in it.
-    steps: Vec<Taken>,
+    steps: Vec<Step>,
     bytes: usize,
-    to_write: Sender<Handed>,
+    to_write: Sender<Batch>,
     /// How often something was handed over, and how much of that is written.
     handed: u64,
     written: Watch<u64, ()>,
@@ -76,7 +76,7 @@ struct Open {
 }
 
 /// By the clock of this machine, in microseconds since 1970.
-pub(crate) fn now_us() -> u64 {
+pub(super) fn now_us() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
@@ -105,11 +105,11 @@ impl Recorder {
     ///
     /// # Errors
     /// There is no thread to be had.
-    pub(crate) fn begin(
+    pub(super) fn begin(
         settings: &Settings,
         start: Start,
         disk: Durable<Bytes>,
-        tell: Sender<News>,
+        server: Process,
     ) -> io::Result<Recorder> {
         // For what happened since the last time, and for the last words.
         let (to_write, handed) = queue(2);
@@ -118,29 +118,33 @@ impl Recorder {
         let thread = thread::Builder::new().name("recorder".to_owned()).spawn(move || {
             if let Err(reason) = record(&file, bytes_max, (&start, disk), handed, progress) {
                 let place = file.display();
-                drop(tell.push(News::Notice(format!(
+                server.report(Event::Warning(format!(
                     "the recording {place} ends, and all else goes on: {reason}"
-                ))));
+                )));
             }
         })?;
         Ok(Recorder(Some(Open { steps: Vec::new(), bytes: 0, to_write, handed: 0, written, thread })))
     }
 
-    /// Has the replica take an input.
-    pub(crate) fn step(&mut self, input: Input, step: impl FnOnce(Input) -> Effects) -> Effects {
-        let Some(open) = &mut self.0 else { return step(input) };
-        open.bytes += size_bytes(&input);
-        // Before the step: if that panics, it is what there is to be found.
-        open.steps.push(Taken { time_us: now_us(), input: input.clone(), effects: None });
-        let effects = step(input);
-        if let Some(taken) = open.steps.last_mut() {
-            taken.effects = Some(effects.clone());
-        }
-        effects
+    pub(super) fn is_on(&self) -> bool {
+        self.0.is_some()
     }
 
-    /// Hands over what happened, unless the thread has still to do with what was before.
-    pub(crate) fn hand_over(&mut self) {
+    /// Takes the replica's steps from the host's journal. Turns the journal off if the recording has ended.
+    pub(super) fn record(&mut self, output: &mut host::Output) {
+        let (Some(open), Some(journal)) = (&mut self.0, &mut output.journal) else {
+            output.journal = None;
+            return;
+        };
+        let time_us = now_us();
+        for (input, effects) in journal.drain(..) {
+            open.bytes += size_bytes(&input);
+            open.steps.push(Step { time_us, input, effects });
+        }
+    }
+
+    /// Passes the recorded steps to the thread, unless it is still busy with the previous batch.
+    pub(super) fn flush(&mut self) {
         let Some(open) = &mut self.0 else { return };
         if open.steps.is_empty() {
             return;
@@ -151,13 +155,13 @@ impl Recorder {
             // About as much will happen until the next time, and steps are large to be moved when room is short.
             let room = Vec::with_capacity(open.steps.len());
             let steps = std::mem::replace(&mut open.steps, room);
-            if open.to_write.push(Handed { steps, end: None }).is_err() {
+            if open.to_write.push(Batch { steps, end: None }).is_err() {
                 // It has said why.
                 self.0 = None;
             }
         } else if open.bytes > WAITING_BYTES_MAX || open.steps.len() > WAITING_STEPS_MAX {
             // Its thread says so, and is not waited for.
-            drop(open.to_write.push(Handed { steps: Vec::new(), end: Some(End::Late) }));
+            drop(open.to_write.push(Batch { steps: Vec::new(), end: Some(End::Late) }));
             self.0 = None;
         }
     }
@@ -168,15 +172,28 @@ impl Drop for Recorder {
     fn drop(&mut self) {
         let Some(Open { steps, to_write, thread, .. }) = self.0.take() else { return };
         let end = if thread::panicking() { End::Panicked } else { End::Stopped };
-        drop(to_write.push(Handed { steps, end: Some(end) }));
+        drop(to_write.push(Batch { steps, end: Some(end) }));
         drop(thread.join());
     }
 }
 
 // --- the thread --------------------------------------------------------------------------------------
 
+/// Why a recording ends before its server does.
+#[derive(Debug, thiserror::Error)]
+enum RecordError {
+    #[error("another member is recording there")]
+    InUse,
+    #[error(transparent)]
+    Create(#[from] io::Error),
+    #[error("{0}: {1}")]
+    Write(End, io::Error),
+    #[error("{0}")]
+    Ended(End),
+}
+
 /// The file that is written.
-struct Tape {
+struct Writer {
     file: File,
     length_bytes: u64,
     bytes_max: u64,
@@ -193,38 +210,37 @@ fn record(
     path: &Path,
     bytes_max: u64,
     (start, disk): (&Start, Durable<Bytes>),
-    mut handed: Receiver<Handed>,
+    mut handed: Receiver<Batch>,
     mut written: Publisher<u64, ()>,
-) -> Result<(), String> {
+) -> Result<(), RecordError> {
     let mut batch = Vec::new();
     // A server that ends before its first step has nothing to tell, and leaves what earlier ones have told.
     if block_on(handed.take(&mut batch)).is_err() || batch.iter().all(|handed| handed.steps.is_empty()) {
         return Ok(());
     }
-    let failed = |error: io::Error| error.to_string();
     if File::open(path).is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
-        return Err("another member is recording there".to_owned());
+        return Err(RecordError::InUse);
     }
     // Without its start a recording is of no use, so it has its name once that is there.
     let beginning = with_ending(path, format_args!("{}.new", process::id()));
-    let file = create_for_owner(&beginning).map_err(failed)?;
+    let file = create_for_owner(&beginning)?;
     // Where files cannot be locked, nobody is kept away.
     drop(file.try_lock());
-    let mut tape = Tape { file, length_bytes: 0, bytes_max, next: 1, frame: Vec::new() };
-    let started = write_start(start, &disk, |piece| tape.write(piece));
-    keep_earlier(path).and_then(|()| fs::rename(&beginning, path)).map_err(failed)?;
+    let mut writer = Writer { file, length_bytes: 0, bytes_max, next: 1, frame: Vec::new() };
+    let started = write_start(start, &disk, |piece| writer.write(piece));
+    keep_earlier(path).and_then(|()| fs::rename(&beginning, path))?;
     started?;
     drop(disk);
     let (mut count, mut buffer) = (0, Vec::new());
     loop {
-        for Handed { steps, end } in batch.drain(..) {
-            tape.write_steps(&steps, &mut buffer)?;
+        for Batch { steps, end } in batch.drain(..) {
+            writer.write_steps(&steps, &mut buffer)?;
             drop(steps);
             match end {
                 None => {}
-                Some(End::Late) => return Err(tape.end(End::Late)),
+                Some(End::Late) => return Err(RecordError::Ended(writer.end(End::Late))),
                 Some(end) => {
-                    tape.end(end);
+                    writer.end(end);
                     return Ok(());
                 }
             }
@@ -257,9 +273,9 @@ fn keep_earlier(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-impl Tape {
-    fn write_steps(&mut self, steps: &[Taken], buffer: &mut Vec<u8>) -> Result<(), String> {
-        let mut steps = steps.iter().map(|Taken { time_us, input, effects }| {
+impl Writer {
+    fn write_steps(&mut self, steps: &[Step], buffer: &mut Vec<u8>) -> Result<(), RecordError> {
+        let mut steps = steps.iter().map(|Step { time_us, input, effects }| {
             (*time_us, input, effects.as_ref().map(|effects| Output::of(effects, buffer)))
         });
         let mut steps = steps.by_ref().peekable();
@@ -278,25 +294,25 @@ impl Tape {
     ///
     /// # Errors
     /// The recording has ended, and why.
-    fn write(&mut self, frames: &[u8]) -> Result<(), String> {
+    fn write(&mut self, frames: &[u8]) -> Result<(), RecordError> {
         if self.length_bytes + frames.len() as u64 > self.bytes_max {
-            return Err(self.end(End::Full));
+            return Err(RecordError::Ended(self.end(End::Full)));
         }
         if let Err(error) = self.file.write_all(frames) {
             // What was written of them is cut off, which may leave the room for the mark.
             drop(self.file.set_len(self.length_bytes));
-            return Err(format!("{}: {error}", self.end(End::Disk)));
+            return Err(RecordError::Write(self.end(End::Disk), error));
         }
         self.length_bytes += frames.len() as u64;
         Ok(())
     }
 
     /// Writes why the recording ends, if there is room for that, and returns it.
-    fn end(&mut self, end: End) -> String {
+    fn end(&mut self, end: End) -> End {
         self.frame.clear();
         put_end(end, &mut self.frame);
         // Without the mark it ends like that of a server that was killed.
         drop(self.file.write_all_at(&self.frame, self.length_bytes));
-        end.to_string()
+        end
     }
 }

@@ -6,27 +6,26 @@ use std::thread;
 
 use crate::codec::kv::write_snapshot;
 use crate::handoff::{Receiver, Sender, block_on};
+use crate::host::{Input, Packet, ReplicaInput};
 use crate::kv::{Shipped, View};
-use crate::node::group::driver::Report;
 use crate::node::storage::disk::{Disk, is_full};
 use crate::node::storage::engine::SharedEngine;
 use crate::node::storage::preallocator::FULL_DISK_PAUSE;
-use crate::node::storage::snapshots::{PIECE_BYTES, Put, Snapshots};
-use crate::node::transport::peers::Packet;
+use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
 use crate::raft::ready::Stage;
 use crate::raft::{Bytes, Configuration, EntryId, Envelope, Message, SnapshotMeta};
 
-/// What is to be done with snapshots, in this order.
-pub(crate) enum FileWork {
-    /// Write one of this view.
+/// Work on snapshot files, done in order.
+pub(super) enum Job {
+    /// Write a snapshot of this view.
     Write(SharedEngine, Configuration),
-    /// Send a piece of one, this way.
+    /// Attach a chunk to this message and push it to this queue.
     Send(Envelope<Bytes>, Sender<Packet>),
-    /// Keep a piece that arrived.
+    /// Store a received chunk.
     Stage(Stage, Bytes),
-    /// All pieces arrived.
+    /// Verify and install the received snapshot.
     Install(SnapshotMeta),
-    /// The log has marked this one and the store has it: earlier ones are of no use any more.
+    /// Remove the snapshots that end before this entry.
     RemoveBefore(EntryId),
 }
 
@@ -34,47 +33,47 @@ pub(crate) enum FileWork {
 ///
 /// # Errors
 /// The disk failed.
-pub(crate) fn run<D: Disk>(
+pub(super) fn run<D: Disk>(
     mut snapshots: Snapshots<Arc<D>>,
-    mut work: Receiver<FileWork>,
-    reports: &Sender<Report>,
+    mut work: Receiver<Job>,
+    reports: &Sender<Input>,
 ) -> io::Result<()> {
     let mut batch = Vec::new();
     while block_on(work.take(&mut batch)).is_ok() {
         for work in batch.drain(..) {
             let report = match work {
-                FileWork::Write(view, configuration) => {
+                Job::Write(view, configuration) => {
                     let last = view.position().applied;
                     let (size_bytes, checksum) = loop {
-                        let state = |put: Put<'_>| write_snapshot::<Shipped, _>(&view, PIECE_BYTES, put);
+                        let state = |put: Put<'_>| write_snapshot::<Shipped, _>(&view, CHUNK_BYTES, put);
                         match snapshots.write(last, &configuration, state) {
                             // The log is not purged meanwhile, and others who ask for a snapshot wait.
                             Err(error) if is_full(&error) => thread::sleep(FULL_DISK_PAUSE),
                             written => break written?,
                         }
                     };
-                    Some(Report::SnapshotWritten { last, size_bytes, checksum })
+                    Some(ReplicaInput::SnapshotWritten { last, size_bytes, checksum })
                 }
-                FileWork::Send(envelope, way) => {
-                    send(&snapshots, envelope, &way)?;
+                Job::Send(envelope, queue) => {
+                    send(&snapshots, envelope, &queue)?;
                     None
                 }
-                FileWork::Stage(stage, bytes) => {
+                Job::Stage(stage, bytes) => {
                     // Whatever is missing at the end is asked for again.
                     drop(snapshots.stage(&stage, &bytes));
                     None
                 }
-                FileWork::Install(snapshot) => Some(if snapshots.install(&snapshot)? {
-                    Report::SnapshotInstalled(snapshot.last)
+                Job::Install(snapshot) => Some(if snapshots.install(&snapshot)? {
+                    ReplicaInput::SnapshotInstalled(snapshot.last)
                 } else {
-                    Report::SnapshotRejected(snapshot.last)
+                    ReplicaInput::SnapshotRejected(snapshot.last)
                 }),
-                FileWork::RemoveBefore(last) => {
+                Job::RemoveBefore(last) => {
                     snapshots.remove_before(last)?;
                     None
                 }
             };
-            if report.is_some_and(|report| reports.push(report).is_err()) {
+            if report.is_some_and(|report| reports.push(Input::Report(report)).is_err()) {
                 return Ok(());
             }
         }
@@ -86,12 +85,12 @@ pub(crate) fn run<D: Disk>(
 fn send<D: Disk>(
     snapshots: &Snapshots<Arc<D>>,
     envelope: Envelope<Bytes>,
-    way: &Sender<Packet>,
+    queue: &Sender<Packet>,
 ) -> io::Result<()> {
     let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message else { return Ok(()) };
     // A file that is gone was replaced by a later one, which the leader will send.
-    if let Some(piece) = snapshots.piece(snapshot.last, *offset, *length)? {
-        drop(way.push(Packet::Raft { envelope, chunk: Some(Bytes::from(piece)) }));
+    if let Some(chunk) = snapshots.piece(snapshot.last, *offset, *length)? {
+        drop(queue.push(Packet::Raft { envelope, chunk: Some(Bytes::from(chunk)) }));
     }
     Ok(())
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 
-use crate::node::client::{Client, Standing};
-use crate::node::membership::metadata::Listed;
+use crate::host::metadata::Listed;
+use crate::node::client::{Client, RaftStatus};
 use crate::node::monitor::status::Follower;
 use crate::raft::{NodeId, Term};
 
@@ -64,7 +64,7 @@ pub(crate) async fn watch<N>(client: &Client, tell: &impl Fn(Level, &str)) -> N 
 }
 
 async fn look(client: &Client, heard: &mut Heard) -> Seen {
-    let (Standing { id: own, term, leader, .. }, now) = (client.standing(), Instant::now());
+    let (RaftStatus { id: own, term, leader, .. }, now) = (client.standing(), Instant::now());
     // Whoever was paused himself has missed everybody, and nobody is to blame.
     let was_paused = now - heard.looked > SILENCE / 2;
     heard.looked = now;

@@ -1,7 +1,7 @@
 //! A replica in detail, for whoever looks: the end of its log entry by entry, and of a leader how far the others are.
 //!
 //! It is taken when somebody asks, and costs nothing otherwise. What clients need all the time is in
-//! [`Standing`](crate::node::client::Standing).
+//! [`RaftStatus`](crate::node::client::RaftStatus).
 
 use std::collections::BTreeMap;
 

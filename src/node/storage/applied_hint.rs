@@ -11,7 +11,7 @@ use std::io;
 use crate::codec::{DecodeError, Reader, Wire, Writer};
 use crate::node::storage::corruption::{Damage, GO_ON_WITHOUT, Kind};
 use crate::node::storage::disk::{Disk, DiskFile};
-use crate::node::storage::two_slot::Register;
+use crate::node::storage::two_slot::TwoSlotFile;
 use crate::raft::{Bytes, Durable, EntryId};
 
 const FILE: &str = "committed";
@@ -19,28 +19,28 @@ const MAGIC: &[u8; 8] = b"DKVCOMM1";
 
 /// The mark, to be moved.
 #[derive(Debug)]
-pub(crate) struct Mark<F> {
+pub(crate) struct AppliedHint<F> {
     /// None if there was no room for the file.
-    register: Option<Register<F>>,
+    register: Option<TwoSlotFile<F>>,
     log: u64,
 }
 
-impl<F: DiskFile> Mark<F> {
+impl<F: DiskFile> AppliedHint<F> {
     /// Opens the mark of the log with this id, and makes it if it is not there. Returns where it stands.
     ///
     /// # Errors
     /// The disk failed. A full one has no mark.
-    pub(crate) fn open(disk: &impl Disk<File = F>, log: u64) -> io::Result<(Mark<F>, EntryId)> {
-        let (register, committed) = match Register::open(disk, FILE) {
+    pub(crate) fn open(disk: &impl Disk<File = F>, log: u64) -> io::Result<(AppliedHint<F>, EntryId)> {
+        let (register, committed) = match TwoSlotFile::open(disk, FILE) {
             Ok(Some((register, content))) => (Some(register), of(&content, log)),
             // A crash may have spoiled all of it, since it is not synced.
-            Ok(None) | Err(_) => match Register::create(disk, FILE, &to_bytes(log, EntryId::ZERO)) {
+            Ok(None) | Err(_) => match TwoSlotFile::create(disk, FILE, &to_bytes(log, EntryId::ZERO)) {
                 Ok(register) => (Some(register), EntryId::ZERO),
                 Err(error) if crate::node::storage::disk::is_full(&error) => (None, EntryId::ZERO),
                 Err(error) => return Err(error),
             },
         };
-        Ok((Mark { register, log }, committed))
+        Ok((AppliedHint { register, log }, committed))
     }
 
     /// Moves the mark. If that fails it is where it was, or gone; whether the disk still works is for the log to find out.
@@ -58,7 +58,7 @@ pub struct Found(Option<Vec<u8>>);
 impl Found {
     /// Reads the mark. Whoever looks beside a running member does so before he reads the log, which is written first.
     pub fn read(disk: &impl Disk) -> Found {
-        Found(Register::open(disk, FILE).ok().flatten().map(|(_, content)| content))
+        Found(TwoSlotFile::open(disk, FILE).ok().flatten().map(|(_, content)| content))
     }
 
     /// Where it stands in the log with this id: at the beginning if it is of another one, or there is none.
@@ -119,13 +119,13 @@ mod tests {
     fn a_mark_stands_where_it_was_set_or_says_less() {
         for seed in 0..50 {
             let disk = SimulatedDisk::new();
-            let (mut mark, begins) = Mark::open(&&disk, 7).expect("the disk works");
+            let (mut mark, begins) = AppliedHint::open(&&disk, 7).expect("the disk works");
             assert_eq!(begins, EntryId::ZERO);
             (1..=5).for_each(|index| mark.set(entry(index)));
             assert_eq!(Found::read(&&disk).in_log(7), entry(5), "a process that is killed has it");
             assert_eq!(Found::read(&&disk).in_log(8), EntryId::ZERO, "it is of another log");
             disk.crash(&mut Random::new(seed));
-            let (_, found) = Mark::open(&&disk, 7).expect("the disk works");
+            let (_, found) = AppliedHint::open(&&disk, 7).expect("the disk works");
             assert!(found <= entry(5), "{found}");
         }
     }

@@ -22,7 +22,7 @@ use crate::codec::{Crc32c, Reader, Wire, Writer};
 use crate::kv::{Engine, EngineError, KeyRange, SESSION_TTL_ENTRIES, Shipped, View};
 use crate::node::storage::disk::DiskFile;
 use crate::node::storage::engine::SharedEngine;
-use crate::node::storage::snapshots::{PIECE_BYTES, head, state};
+use crate::node::storage::snapshots::{CHUNK_BYTES, head, state};
 use crate::raft::Configuration;
 
 const MAGIC: &[u8; 8] = b"DKVSAVE1";
@@ -67,7 +67,7 @@ pub fn write<E: From<EngineError>>(
         take(piece)
     };
     put(&snapshot_file(view.position().applied, configuration, &[]))?;
-    write_snapshot::<Shipped, E>(view, PIECE_BYTES, &mut put)?;
+    write_snapshot::<Shipped, E>(view, CHUNK_BYTES, &mut put)?;
     let used = (length_bytes + TRAILER_BYTES) % BLOCK_BYTES;
     let mut end = vec![0; ((BLOCK_BYTES - used) % BLOCK_BYTES) as usize];
     end.extend_from_slice(MAGIC);
@@ -94,9 +94,9 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
     let hashed_bytes = length_bytes - HASH_BYTES;
     let mut expected = [0; HASH_BYTES as usize];
     file.read_at(hashed_bytes, &mut expected)?;
-    let (mut hash, mut at, mut piece) = (Sha256::new(), 0, vec![0; PIECE_BYTES]);
+    let (mut hash, mut at, mut piece) = (Sha256::new(), 0, vec![0; CHUNK_BYTES]);
     while at < hashed_bytes {
-        let count = (hashed_bytes - at).min(PIECE_BYTES as u64);
+        let count = (hashed_bytes - at).min(CHUNK_BYTES as u64);
         let piece = &mut piece[..count as usize];
         file.read_at(at, piece)?;
         hash.update(piece);

@@ -22,13 +22,14 @@ use std::io;
 use std::sync::Arc;
 
 use crate::codec::kv::write_snapshot;
+use crate::host::apply_entry;
 use crate::kv::{Shipped, View};
 use crate::node::group::apply;
-use crate::node::membership::member_file::{Identity, Record, Start};
+use crate::node::membership::member_file::{Identity, Record};
 use crate::node::storage::applied_hint;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::SharedEngine;
-use crate::node::storage::snapshots::{PIECE_BYTES, Put, Snapshots};
+use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
 use crate::node::storage::wal::{Wal, inspect, segment_name};
 use crate::raft::{Configuration, Durable, EntryId, HardState, NodeId, Payload, SnapshotMeta};
 
@@ -75,13 +76,12 @@ pub fn draw() -> io::Result<[u64; 2]> {
 pub fn found<D: Disk>(disk: &D, founding: &Founding<'_>) -> io::Result<()> {
     let Founding { identity, members, state, drawn: [directory, log], segment_bytes } = founding;
     // First whose it is: with that and without a log nobody starts, and without both a new member would.
-    let start = Start { directory: *directory, generation: 0, token: 0 };
-    Record { identity: *identity, start, others: [].into() }.write(disk)?;
+    Record::new(*identity, *directory).write(disk)?;
     let (last, voters) = (state.position().applied, Configuration::of_voters(members.iter().copied()));
     let (size_bytes, checksum) = if last == EntryId::ZERO {
         (0, 0)
     } else {
-        let content = |put: Put<'_>| write_snapshot::<Shipped, _>(&state.among_others(), PIECE_BYTES, put);
+        let content = |put: Put<'_>| write_snapshot::<Shipped, _>(&state.among_others(), CHUNK_BYTES, put);
         Snapshots::new(disk).write(last, &voters, content)?
     };
     let base = Durable {
@@ -242,14 +242,13 @@ pub fn remains<D: Disk>(disk: &D) -> io::Result<Remains> {
     let known = applied_hint::Found::read(disk);
     let (summary, durable) = inspect(disk, |_| ()).map_err(io::Error::other)?;
     let known = known.in_log(summary.log);
-    let (mut store, mut configuration) =
-        apply::begin(&Snapshots::new(disk), &durable, known).map_err(io::Error::other)?;
+    let (mut store, mut configuration) = apply::restore(&Snapshots::new(disk), &durable, known)?;
     let committed = store.applied();
     for entry in durable.entries.iter().filter(|entry| entry.id.index > committed.index) {
         if let Payload::Configuration(later) = &entry.payload {
             configuration.clone_from(later);
         }
-        apply::take(&mut store, entry).map_err(io::Error::other)?;
+        apply_entry(&mut store, entry).map_err(io::Error::other)?;
     }
     Ok(Remains {
         identity,
@@ -278,7 +277,7 @@ mod tests {
     /// The disk of one member of three, with a few puts in several segments.
     fn survivor() -> SimulatedDisk {
         let disk = SimulatedDisk::new();
-        let start = Start { directory: 5, generation: 2, token: 9 };
+        let start = crate::host::admission::Incarnation { directory: 5, generation: 2, token: 9 };
         Record { identity: OLD, start, others: [].into() }.write(&&disk).expect("the disk works");
         let genesis = Durable::genesis(NodeId(1), Configuration::of_voters([1, 2, 3].map(NodeId)));
         let mut wal = Wal::create(&disk, 7, &genesis, SEGMENT_BYTES).expect("the disk works");

@@ -23,7 +23,7 @@ const WRITING: &str = "snapshot-writing";
 const ARRIVING: &str = "arriving";
 
 /// Files are read and written in pieces of this size.
-pub(crate) const PIECE_BYTES: usize = 1 << 20;
+pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
 /// Takes the next piece of a file.
 pub type Put<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
@@ -227,7 +227,7 @@ pub(crate) fn state<T>(
 
 /// Adds the piece at `at` of a file of this size, and returns how long it is.
 fn piece(file: &impl DiskFile, at: u64, size_bytes: u64, bytes: &mut Vec<u8>) -> io::Result<u64> {
-    let (start, count) = (bytes.len(), (size_bytes - at).min(PIECE_BYTES as u64));
+    let (start, count) = (bytes.len(), (size_bytes - at).min(CHUNK_BYTES as u64));
     bytes.resize(start + count as usize, 0);
     file.read_at(at, &mut bytes[start..])?;
     Ok(count)
@@ -242,9 +242,9 @@ fn damaged(file: String, offset_bytes: u64, reason: impl Into<String>) -> Damage
 /// The CRC-32C of a file.
 fn sum(file: &impl DiskFile, length_bytes: u64) -> io::Result<u32> {
     let (mut checksum, mut offset) = (Crc32c::new(), 0);
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut piece = vec![0; CHUNK_BYTES];
     while offset < length_bytes {
-        let count = (length_bytes - offset).min(PIECE_BYTES as u64);
+        let count = (length_bytes - offset).min(CHUNK_BYTES as u64);
         #[allow(clippy::cast_possible_truncation)] // at most a piece
         let piece = &mut piece[..count as usize];
         file.read_at(offset, piece)?;

@@ -20,22 +20,26 @@ const HEADER_BYTES: usize = 16;
 
 /// The file, to be written.
 #[derive(Debug)]
-pub(crate) struct Register<F> {
+pub(crate) struct TwoSlotFile<F> {
     file: F,
     /// Of the latest content: it tells which place that is in.
     sequence: u64,
 }
 
-impl<F: DiskFile> Register<F> {
+impl<F: DiskFile> TwoSlotFile<F> {
     /// Makes the file with this content, durably, in place of one that has the name already.
     ///
     /// # Errors
     /// The disk failed or is full, or the content is too long. There is no such file then.
-    pub(crate) fn create(disk: &impl Disk<File = F>, name: &str, content: &[u8]) -> io::Result<Register<F>> {
+    pub(crate) fn create(
+        disk: &impl Disk<File = F>,
+        name: &str,
+        content: &[u8],
+    ) -> io::Result<TwoSlotFile<F>> {
         let writing = format!("{name}-writing");
         let mut file = disk.create(&writing)?;
         file.write_at(0, &[0; 2 * PLACE_BYTES])?;
-        let mut register = Register { file, sequence: 0 };
+        let mut register = TwoSlotFile { file, sequence: 0 };
         register.set(content)?;
         disk.rename(&writing, name)?;
         disk.sync_names()?;
@@ -46,7 +50,10 @@ impl<F: DiskFile> Register<F> {
     ///
     /// # Errors
     /// It is damaged in both places, or cannot be read.
-    pub(crate) fn open(disk: &impl Disk<File = F>, name: &str) -> io::Result<Option<(Register<F>, Vec<u8>)>> {
+    pub(crate) fn open(
+        disk: &impl Disk<File = F>,
+        name: &str,
+    ) -> io::Result<Option<(TwoSlotFile<F>, Vec<u8>)>> {
         let Some((file, bytes)) = read(disk, name)? else { return Ok(None) };
         let latest = bytes.chunks(PLACE_BYTES).filter_map(content_of).max_by_key(|(sequence, _)| *sequence);
         let Some((sequence, content)) = latest else {
@@ -56,7 +63,7 @@ impl<F: DiskFile> Register<F> {
             );
         };
         let content = content.to_vec();
-        Ok(Some((Register { file, sequence }, content)))
+        Ok(Some((TwoSlotFile { file, sequence }, content)))
     }
 
     /// Changes the content, durably.
@@ -73,7 +80,7 @@ impl<F: DiskFile> Register<F> {
     /// neither place intact.
     ///
     /// # Errors
-    /// As for [`set`](Register::set).
+    /// As for [`set`](TwoSlotFile::set).
     pub(crate) fn write(&mut self, content: &[u8]) -> io::Result<()> {
         if content.len() > PLACE_BYTES - HEADER_BYTES {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has no room for so many members"));
@@ -142,17 +149,17 @@ mod tests {
         let content = |round: u8| vec![round; 700];
         for crash_at in 1..=20 {
             let disk = SimulatedDisk::new();
-            let mut register = Register::create(&&disk, "it", &content(0)).expect("the disk works");
+            let mut register = TwoSlotFile::create(&&disk, "it", &content(0)).expect("the disk works");
             disk.fail_at(disk.operations() + crash_at, Fault::PowerLoss);
             let failed =
                 (1..=20).find(|round| register.set(&content(*round)).is_err()).expect("the power goes");
             disk.crash(&mut Random::new(crash_at));
             let (mut register, found) =
-                Register::open(&&disk, "it").expect("it is intact").expect("it is there");
+                TwoSlotFile::open(&&disk, "it").expect("it is intact").expect("it is there");
             assert!(found == content(failed) || found == content(failed - 1), "crash at {crash_at}");
             register.set(&content(99)).expect("the disk works");
             assert_eq!(
-                Register::open(&&disk, "it").expect("it is intact").expect("it is there").1,
+                TwoSlotFile::open(&&disk, "it").expect("it is intact").expect("it is there").1,
                 content(99)
             );
         }
@@ -161,17 +168,17 @@ mod tests {
     #[test]
     fn a_damaged_place_is_passed_over_and_two_are_refused() {
         let disk = SimulatedDisk::new();
-        assert!(Register::open(&&disk, "it").expect("the disk works").is_none());
-        let mut register = Register::create(&&disk, "it", b"old").expect("the disk works");
+        assert!(TwoSlotFile::open(&&disk, "it").expect("the disk works").is_none());
+        let mut register = TwoSlotFile::create(&&disk, "it", b"old").expect("the disk works");
         register.set(b"new").expect("the disk works");
         assert!(register.set(&[0; PLACE_BYTES]).is_err());
         // The sequence numbers are 1 and 2, so the later content is in the first place.
         assert!(!is_half_damaged(&&disk, "it").expect("the disk works"));
         disk.damage("it", |bytes| bytes[HEADER_BYTES] ^= 1);
         assert!(is_half_damaged(&&disk, "it").expect("the disk works"));
-        assert_eq!(Register::open(&&disk, "it").expect("one is intact").expect("it is there").1, b"old");
+        assert_eq!(TwoSlotFile::open(&&disk, "it").expect("one is intact").expect("it is there").1, b"old");
         disk.damage("it", |bytes| bytes[PLACE_BYTES + HEADER_BYTES] ^= 1);
-        let refused = Register::open(&&disk, "it").expect_err("none is intact").to_string();
+        let refused = TwoSlotFile::open(&&disk, "it").expect_err("none is intact").to_string();
         assert!(refused.contains("neither of its two places is intact"), "{refused}");
     }
 }

@@ -1,43 +1,42 @@
-//! Where the other members are found.
+//! Where to look for a peer.
 //!
-//! A member says where it is whenever it connects; the cluster [notes](crate::node::membership::metadata) what it and its operators say; and
-//! whoever starts a member tells it where others are. After a move each of these can be right while the others are not, so
-//! all are tried, in this order. A wrong one does no harm: who is there says who it is.
+//! There are three sources: the address that the peer advertised when it last connected, its replicated
+//! [metadata](crate::host::metadata), and this member's settings. After a move, any one of them may be the only correct
+//! one, so all are tried in this order. A wrong address does no harm, because the handshake names both members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::handoff::Watch;
-use crate::node::membership::metadata::{Roster, address};
+use crate::host::metadata::{Roster, address};
 use crate::raft::{Index, NodeId};
 
-/// Addresses by member.
-pub(crate) type Places = Arc<BTreeMap<NodeId, String>>;
+/// The address that each peer advertised when it last connected.
+pub(super) type Advertised = Arc<BTreeMap<NodeId, String>>;
 
-/// What is known of where members are. Clones know the same.
+/// The known addresses of the peers. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Addresses {
-    /// What each has said when it last connected.
-    pub(crate) told: Watch<u64, Places>,
-    /// What the cluster notes.
-    pub(crate) roster: Watch<Index, Roster>,
+pub(super) struct Addresses {
+    pub(super) advertised: Watch<u64, Advertised>,
+    pub(super) roster: Watch<Index, Roster>,
     /// What was known when this member started.
-    pub(crate) early: Arc<BTreeMap<NodeId, Vec<String>>>,
+    pub(super) initial: Arc<BTreeMap<NodeId, Vec<String>>>,
 }
 
 impl Addresses {
-    /// Where a member may be, the likeliest first.
-    pub(crate) fn of(&self, member: NodeId) -> Vec<String> {
-        let told = self.told.latest().value.get(&member).cloned();
-        let noted = self.roster.latest().value.note(member).map(|note| note.peer_urls).unwrap_or_default();
-        let early = self.early.get(&member).cloned().unwrap_or_default();
-        let mut places = Vec::new();
-        for url in told.into_iter().chain(noted).chain(early) {
-            let place = address(&url).to_owned();
-            if !place.is_empty() && !places.contains(&place) {
-                places.push(place);
+    /// The addresses of a peer, the most likely first.
+    pub(super) fn of(&self, member: NodeId) -> Vec<String> {
+        let advertised = self.advertised.latest().value.get(&member).cloned();
+        let replicated =
+            self.roster.latest().value.note(member).map(|note| note.peer_urls).unwrap_or_default();
+        let initial = self.initial.get(&member).cloned().unwrap_or_default();
+        let mut addresses = Vec::new();
+        for url in advertised.into_iter().chain(replicated).chain(initial) {
+            let address = address(&url).to_owned();
+            if !address.is_empty() && !addresses.contains(&address) {
+                addresses.push(address);
             }
         }
-        places
+        addresses
     }
 }

@@ -1,11 +1,8 @@
-//! Connections between members, from either end: encrypted if they have certificates, and ended by the system when the other end
-//! is gone.
+//! Opens and accepts peer connections, with TLS if the members have certificates.
 //!
-//! Who connects needs a certificate that a server may have, so that those of clients, which often are of the same authority, do not
-//! make anybody a member.
+//! A peer needs a server certificate. Client certificates often come from the same CA, and must not admit their holder.
 //!
-//! Left out: which member a certificate is for, beyond the address at which others find it. Whoever has one may say that he is
-//! any of them.
+//! Left out: binding a certificate to a member. Any server certificate from the CA can impersonate any member.
 
 use std::io;
 use std::sync::Arc;
@@ -17,71 +14,76 @@ use tokio::net::TcpStream;
 
 use crate::tls::{self, Credentials, Stream};
 
-/// What was sent is acknowledged within this time, or the other end is gone. Without it a member whose machine lost its power
-/// could not be reached for minutes after it is back.
+/// The kernel closes a connection whose peer is silent for this long. Otherwise a member that lost power would be
+/// unreachable for minutes after its restart.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// How a member connects with others. Clones do it alike.
+/// How a member's peer connections are secured.
 #[derive(Clone, Default)]
 pub struct Links {
     credentials: Option<Arc<Credentials>>,
 }
 
+/// Why an incoming connection does not fit this member's TLS settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum TlsMismatch {
+    #[error("its certificate is one for clients alone, and members need one for servers, too")]
+    ClientCertificate,
+    #[error("members there speak TLS with each other, for which this one needs --peer-cert-file")]
+    Required,
+    #[error("the peer does not use TLS")]
+    Unexpected,
+}
+
 impl Links {
-    /// With credentials everything is encrypted, and all members must have certificates of an authority that all believe.
+    /// With credentials all connections use TLS, and every member needs a certificate from a CA that all trust.
     #[must_use]
     pub fn new(credentials: Option<Credentials>) -> Links {
         Links { credentials: credentials.map(Arc::new) }
     }
 
-    /// Connects with whoever listens at `address`.
+    /// Connects to `address`.
     ///
     /// # Errors
-    /// Nobody is there, or he does not agree on encryption ([`tls::explain`]).
+    /// The connection or the TLS handshake failed ([`tls::explain`]).
     pub(crate) async fn connect(&self, address: &str) -> io::Result<Stream> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        end_with_the_other_end(&stream)?;
+        set_keepalive(&stream)?;
         match &self.credentials {
             Some(credentials) => credentials.connect(address, stream).await,
             None => Ok(Box::new(stream)),
         }
     }
 
-    /// Agrees with whoever has connected on whether the connection is encrypted, or finds out that he does not: the connection
-    /// is good to tell him why.
+    /// Completes the TLS handshake of an incoming connection, if it has one. After a mismatch the stream can still
+    /// carry the reason.
     ///
     /// # Errors
-    /// He is gone, or has no certificate that is believed here.
-    pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<(Stream, Result<(), String>)> {
-        end_with_the_other_end(&stream)?;
+    /// The connection ended, or the peer has no trusted certificate.
+    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<(Stream, Result<(), TlsMismatch>)> {
+        set_keepalive(&stream)?;
         match (&self.credentials, tls::is_spoken(&stream).await?) {
             (Some(credentials), true) => {
                 let (stream, shown) = credentials.accept(stream).await?;
-                let is_a_members = shown.is_none_or(|certificate| tls::is_for_servers(&certificate));
-                let reason =
-                    "its certificate is one for clients alone, and members need one for servers, too";
-                Ok((stream, if is_a_members { Ok(()) } else { Err(reason.to_owned()) }))
+                let is_server = shown.is_none_or(|certificate| tls::is_for_servers(&certificate));
+                Ok((stream, if is_server { Ok(()) } else { Err(TlsMismatch::ClientCertificate) }))
             }
-            (Some(_), false) => {
-                let reason =
-                    "members there speak TLS with each other, for which this one needs --peer-cert-file";
-                Ok((Box::new(stream), Err(reason.to_owned())))
-            }
+            (Some(_), false) => Ok((Box::new(stream), Err(TlsMismatch::Required))),
             (None, false) => Ok((Box::new(stream), Ok(()))),
-            (None, true) => Ok((Box::new(stream), Err(String::new()))),
+            (None, true) => Ok((Box::new(stream), Err(TlsMismatch::Unexpected))),
         }
     }
 }
 
-/// Writes all of this, and keeps nothing of it back to encrypt it with what follows.
+/// Writes and flushes, so that TLS holds nothing back.
 pub(crate) async fn send(stream: &mut (impl AsyncWriteExt + Unpin), bytes: &[u8]) -> io::Result<()> {
     stream.write_all(bytes).await?;
     stream.flush().await
 }
 
-/// Has the system end a connection whose other end is gone, whether something is under way or not.
-fn end_with_the_other_end(stream: &TcpStream) -> io::Result<()> {
+/// Lets the kernel detect a dead peer, on an idle connection too.
+fn set_keepalive(stream: &TcpStream) -> io::Result<()> {
     let seconds = SILENCE_MAX.as_secs() as u32;
     setsockopt(stream, sockopt::KeepAlive, &true)?;
     setsockopt(stream, sockopt::TcpKeepIdle, &seconds)?;

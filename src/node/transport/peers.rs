@@ -1,86 +1,75 @@
-//! What is on its way to the other members: a short queue for each, and another for pieces of snapshots and for large answers,
-//! which heartbeats must not wait for.
+//! The outgoing queues: two per peer, so that heartbeats never wait behind snapshot chunks or large replies.
 //!
-//! A [transport](crate::node::transport) takes packets from them and brings them to the member. A packet that finds its queue full
-//! is lost, as it could be on any network, and the replica sees to it that nothing depends on one packet. So a member that is
-//! slow or gone costs a bounded amount of memory and no time.
-//!
-//! Whoever is sent something for the first time gets its queues then, so members that join need nothing else. Of one that is
-//! removed the transport drops the other ends, and what is sent to it is lost.
+//! A packet that finds its queue full is dropped, as a network might drop it. A slow or dead peer therefore costs
+//! bounded memory and no time. The queues of a peer are created on first use. The transport closes those of a
+//! removed member.
 
 use std::collections::BTreeMap;
 
 use crate::handoff::{Receiver, Sender, queue};
-use crate::kv::Response;
-use crate::raft::{Bytes, NodeId};
-use crate::replica::{self, Forward};
+use crate::host::Packet;
+use crate::raft::NodeId;
+use crate::replica::Forward;
 
-/// What members send each other.
-pub(crate) type Packet = replica::Packet<Bytes, Response>;
+/// How many packets may wait for one peer. The replica limits the bytes in flight.
+pub(super) const WAITING_PACKETS_MAX: usize = 1024;
 
-/// As many packets wait for one member. What is in flight to it in bytes is limited by the replica.
-pub(crate) const WAITING_PACKETS_MAX: usize = 1024;
+/// How many bulk packets may wait. A peer asks for the next chunk only when one has arrived.
+const WAITING_BULK_MAX: usize = 4;
 
-/// A piece is large, and the next one is asked for when it has arrived.
-const WAITING_PIECES_MAX: usize = 4;
+/// A larger reply takes the bulk lane.
+const SMALL_BYTES_MAX: u64 = 1 << 20;
 
-/// A larger answer travels with the pieces.
-const SHORT_BYTES: u64 = 1 << 20;
-
-/// What travels by itself, so that nothing else waits for it.
+/// One of the two connections to a peer. The numbers are part of the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
-    /// What is short.
-    Packets,
-    /// Pieces of snapshots, and answers as large.
-    Pieces,
+    /// Small packets.
+    Packets = 0,
+    /// Snapshot chunks and large replies.
+    Bulk = 1,
 }
 
-/// What there is for one member, on one lane.
+/// The queue of one peer and lane.
 pub(crate) struct Outgoing {
-    pub(crate) to: NodeId,
-    pub(crate) lane: Lane,
-    pub(crate) packets: Receiver<Packet>,
+    pub(super) to: NodeId,
+    pub(super) lane: Lane,
+    pub(super) packets: Receiver<Packet>,
 }
 
-/// The ways to all other members.
+/// The queues to all peers.
 pub(crate) struct Peers {
-    ways: BTreeMap<NodeId, [Sender<Packet>; 2]>,
-    /// For who brings packets to members.
+    queues: BTreeMap<NodeId, [Sender<Packet>; 2]>,
+    /// Hands each new queue to the transport.
     outgoing: Sender<Outgoing>,
 }
 
 impl Peers {
-    /// No ways yet. The other ends of all that come to be arrive at `outgoing`.
     pub(crate) fn new(outgoing: Sender<Outgoing>) -> Peers {
-        Peers { ways: BTreeMap::new(), outgoing }
+        Peers { queues: BTreeMap::new(), outgoing }
     }
 
-    /// Sends a packet, or loses it.
+    /// Queues a packet, or drops it.
     pub(crate) fn send(&mut self, packet: Packet) {
         let lane = match &packet {
             Packet::Forward { forward: Forward::Answer { outcome: Ok((_, response)), .. }, .. }
-                if response.size_bytes() > SHORT_BYTES =>
+                if response.size_bytes() > SMALL_BYTES_MAX =>
             {
-                Lane::Pieces
+                Lane::Bulk
             }
             _ => Lane::Packets,
         };
-        drop(self.way(packet.to(), lane).push(packet));
+        drop(self.queue(packet.to(), lane).push(packet));
     }
 
-    /// The way to a member.
-    pub(crate) fn way(&mut self, to: NodeId, lane: Lane) -> &Sender<Packet> {
-        let ways = self.ways.entry(to).or_insert_with(|| {
-            [Lane::Packets, Lane::Pieces].map(|lane| {
-                let (sender, packets) = queue(match lane {
-                    Lane::Packets => WAITING_PACKETS_MAX,
-                    Lane::Pieces => WAITING_PIECES_MAX,
-                });
+    /// The queue to a peer.
+    pub(crate) fn queue(&mut self, to: NodeId, lane: Lane) -> &Sender<Packet> {
+        let queues = self.queues.entry(to).or_insert_with(|| {
+            [(Lane::Packets, WAITING_PACKETS_MAX), (Lane::Bulk, WAITING_BULK_MAX)].map(|(lane, capacity)| {
+                let (sender, packets) = queue(capacity);
                 drop(self.outgoing.push(Outgoing { to, lane, packets }));
                 sender
             })
         });
-        &ways[lane as usize]
+        &queues[lane as usize]
     }
 }

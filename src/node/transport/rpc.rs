@@ -1,15 +1,15 @@
-//! What members ask each other beside the packets, at the same ports: one question and one answer for each connection.
+//! Peer RPCs. They use the peer port, with one request and one response per connection.
 //!
 //! ```text
-//! question  magic "DKVASKS1"  version u32 = 1  length u32  content
-//! content   0 u8  address: bytes             who is the member that is found there?
-//!           1 u8  cluster u64  changes: list  change who takes part, if you lead
-//! change    0 add as a learner, 1 promote, 2 remove: u8  member u64
-//! answer    length u32  content
+//! request   magic "DKVASKS1"  version u32 = 1  length u32  content
+//! content   0 u8  address: bytes              which member has this peer address?
+//!           1 u8  cluster u64  changes: list  change the configuration, if you lead
+//! change    0 add a learner, 1 promote, 2 remove: u8  member u64
+//! response  length u32  content
 //! ```
 //!
-//! The first is asked by one that [joins](join) a running cluster and does not know yet under which id. The second is how
-//! changes reach the leader, whichever member was asked for them.
+//! A member that [joins](try_join) a running cluster uses the first to learn its id. A follower uses the second to
+//! forward a membership change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,43 +19,42 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::links::{Links, send};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
+use crate::host::admission::Identity;
+use crate::host::metadata::{Metadata, address};
+use crate::host::{self, MembershipError, Outcome, Reply};
 use crate::node::client::Client;
-use crate::node::membership::member_file::Identity;
-use crate::node::membership::metadata::{Note, address};
-use crate::node::membership::{Changed, Denial};
-use crate::node::transport::links::{Links, send};
-use crate::raft::{Bytes, Configuration, MemberChange, NodeId, Refusal};
+use crate::raft::{Bytes, MemberChange, NodeId, Refusal};
 use crate::replica::Failure;
 
 const MAGIC: &[u8; 8] = b"DKVASKS1";
 const VERSION: u32 = 1;
 
-/// More than any question or answer has.
+/// The largest request or response.
 const CONTENT_BYTES_MAX: usize = 1 << 20;
 
-/// The length of a question that begins like this, if it is one.
+/// The length of the content, if this is the header of a request.
 pub(crate) fn length(header: &[u8; 16]) -> Option<u32> {
     let mut reader = Reader::new(header.strip_prefix(MAGIC)?);
     (reader.u32() == Ok(VERSION)).then(|| reader.u32().ok())?
 }
 
-/// What may be asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
-    /// Who is found at this address?
-    Who(String),
-    /// Change who takes part in this cluster.
+enum Request {
+    /// Which member has this peer URL?
+    Identify(String),
+    /// Change the configuration of this cluster.
     Change(u64, Vec<MemberChange>),
 }
 
-/// What a member is told that joins.
+/// What a joining member learns from the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Introduction {
-    /// Who it is.
+    /// Its ids.
     pub identity: Identity,
-    /// What is noted of all who take part.
-    pub members: BTreeMap<NodeId, Note>,
+    /// The metadata of all members.
+    pub members: BTreeMap<NodeId, Metadata>,
 }
 
 fn put_change(change: MemberChange, bytes: &mut Vec<u8>) {
@@ -73,15 +72,15 @@ fn change(reader: &mut Reader<'_>) -> Result<MemberChange, DecodeError> {
     Ok([MemberChange::AddLearner, MemberChange::Promote, MemberChange::Remove][usize::from(kind)](member))
 }
 
-impl Question {
+impl Request {
     fn to_bytes(&self) -> Vec<u8> {
         let mut content = Vec::new();
         match self {
-            Question::Who(address) => {
+            Request::Identify(address) => {
                 content.put_u8(0);
                 content.put_bytes(address.as_bytes());
             }
-            Question::Change(cluster, changes) => {
+            Request::Change(cluster, changes) => {
                 content.put_u8(1);
                 content.put_u64(*cluster);
                 content.put_count(changes.len());
@@ -94,17 +93,17 @@ impl Question {
         bytes
     }
 
-    fn of(content: &[u8]) -> Result<Question, DecodeError> {
+    fn of(content: &[u8]) -> Result<Request, DecodeError> {
         let mut reader = Reader::new(content);
-        let question = if reader.tag(2)? == 0 {
-            Question::Who(String::from_utf8_lossy(reader.bytes()?).into_owned())
+        let request = if reader.tag(2)? == 0 {
+            Request::Identify(String::from_utf8_lossy(reader.bytes()?).into_owned())
         } else {
             let cluster = reader.u64()?;
             let changes = (0..reader.counted(9)?).map(|_| change(&mut reader));
-            Question::Change(cluster, changes.collect::<Result<_, _>>()?)
+            Request::Change(cluster, changes.collect::<Result<_, _>>()?)
         };
         reader.finish()?;
-        Ok(question)
+        Ok(request)
     }
 }
 
@@ -127,37 +126,36 @@ impl Introduction {
         let identity = Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? };
         let mut members = BTreeMap::new();
         for _ in 0..reader.counted(NodeId::MIN_BYTES + Bytes::MIN_BYTES)? {
-            members.insert(NodeId::decode(&mut reader)?, Note::of(reader.bytes()?)?);
+            members.insert(NodeId::decode(&mut reader)?, Metadata::of(reader.bytes()?)?);
         }
         Ok(Introduction { identity, members })
     }
 }
 
-/// What became of a change, for whoever asked for it elsewhere.
-fn changed_to_bytes(changed: &Changed) -> Vec<u8> {
-    match changed {
-        Ok(Ok(configuration)) => [vec![0], to_bytes(configuration)].concat(),
-        Ok(Err(Denial::Failed(failure))) | Err(failure) => [vec![1], to_bytes(failure)].concat(),
-        Ok(Err(Denial::NotFound)) => vec![2],
-        Ok(Err(Denial::UrlExists)) => vec![3],
-        Ok(Err(Denial::NotLearner)) => vec![4],
-        Ok(Err(Denial::NotInSync)) => vec![5],
-        Ok(Err(Denial::TooFewStarted)) => vec![6],
+/// The rejections in the order of their tags, which begin at 2.
+const REJECTIONS: [MembershipError; 5] = {
+    use MembershipError::{NotFound, NotInSync, NotLearner, TooFewStarted, UrlExists};
+    [NotFound, UrlExists, NotLearner, NotInSync, TooFewStarted]
+};
+
+fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
+    match outcome {
+        Ok(Reply::Changed(configuration)) => [vec![0], to_bytes(configuration)].concat(),
+        Ok(Reply::Rejected(MembershipError::Failed(failure))) | Err(failure) => {
+            [vec![1], to_bytes(failure)].concat()
+        }
+        Ok(Reply::Rejected(error)) => {
+            vec![2 + REJECTIONS.iter().position(|known| known == error).expect("all are listed") as u8]
+        }
+        Ok(other) => unreachable!("a change is answered with {other:?}"),
     }
 }
 
-fn changed(bytes: &[u8]) -> Result<Changed, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    Ok(match reader.tag(7)? {
-        0 => Ok(Ok(from_bytes::<Configuration>(&bytes[1..])?)),
+fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
+    Ok(match Reader::new(bytes).tag(7)? {
+        0 => Ok(Reply::Changed(from_bytes(&bytes[1..])?)),
         1 => Err(from_bytes::<Failure>(&bytes[1..])?),
-        denial => Ok(Err([
-            Denial::NotFound,
-            Denial::UrlExists,
-            Denial::NotLearner,
-            Denial::NotInSync,
-            Denial::TooFewStarted,
-        ][usize::from(denial) - 2])),
+        tag => Ok(Reply::Rejected(REJECTIONS[usize::from(tag) - 2])),
     })
 }
 
@@ -170,116 +168,158 @@ async fn read_content(stream: &mut (impl AsyncRead + Unpin), length: u32) -> io:
     if content.len() < length as usize { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(content) }
 }
 
-/// Asks somebody who was reached.
-async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), question: &Question) -> io::Result<Vec<u8>> {
-    send(stream, &question.to_bytes()).await?;
+async fn call(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), request: &Request) -> io::Result<Vec<u8>> {
+    send(stream, &request.to_bytes()).await?;
     let length = stream.read_u32_le().await?;
     read_content(stream, length).await
 }
 
-/// Has the leader change who takes part, which is found at one of these addresses.
-pub(crate) async fn pass_on(
+/// Sends a configuration change to the leader, at the first of its addresses that accepts a connection.
+pub(super) async fn forward_change(
     links: &Links,
     addresses: Vec<String>,
     cluster: u64,
     changes: Vec<MemberChange>,
-    patience: Duration,
-) -> Changed {
-    // Until it is asked nothing can have happened.
-    let mut outcome = Err(Failure::Refused(Refusal::NotLeader { hint: None }));
+    connect_timeout: Duration,
+) -> Outcome {
     for address in addresses {
-        let Ok(Ok(mut stream)) = timeout(patience, links.connect(&address)).await else { continue };
-        let question = Question::Change(cluster, changes);
-        outcome = match timeout(2 * patience, ask(&mut stream, &question)).await {
-            Ok(Ok(bytes)) => changed(&bytes).unwrap_or(Err(Failure::Unknown)),
+        let Ok(Ok(mut stream)) = timeout(connect_timeout, links.connect(&address)).await else { continue };
+        return match timeout(2 * connect_timeout, call(&mut stream, &Request::Change(cluster, changes))).await
+        {
+            Ok(Ok(bytes)) => decode_outcome(&bytes).unwrap_or(Err(Failure::Unknown)),
             _ => Err(Failure::Unknown),
         };
-        break;
     }
-    outcome
+    // Nothing was sent, so nothing can take effect.
+    Err(Failure::Refused(Refusal::NotLeader { hint: None }))
 }
 
-/// Reads the rest of a question, whose magic and version were read, and answers it.
+/// Reads the content of a request and answers it.
 ///
 /// # Errors
-/// It makes no sense, or whoever has asked is gone.
-pub(crate) async fn answer(
+/// The request is malformed or for another cluster, or the connection ended.
+pub(super) async fn serve(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     length: u32,
     own: Identity,
     client: &Client,
 ) -> io::Result<()> {
     let content = read_content(stream, length).await?;
-    let bytes = match Question::of(&content)? {
-        Question::Who(place) => match who(&place, own, client).await {
+    let bytes = match Request::of(&content)? {
+        Request::Identify(url) => match identify(&url, own, client).await {
             Ok(introduction) => [vec![1], introduction.to_bytes()].concat(),
-            Err(reason) => [vec![0], reason.into_bytes()].concat(),
+            Err(error) => [vec![0], error.to_string().into_bytes()].concat(),
         },
-        Question::Change(cluster, _) if cluster != own.cluster => {
+        Request::Change(cluster, _) if cluster != own.cluster => {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        Question::Change(_, changes) => changed_to_bytes(&client.change_here(changes).await),
+        Request::Change(_, changes) => {
+            encode_outcome(&client.request(host::Request::ForwardedChange(changes)).await)
+        }
     };
     let mut framed = Vec::with_capacity(4 + bytes.len());
     framed.put_bytes(&bytes);
     send(stream, &framed).await
 }
 
-async fn who(place: &str, own: Identity, client: &Client) -> Result<Introduction, String> {
-    // It may have been added a moment ago, elsewhere. Without a leader this is as good as what is known here.
+/// Why this member cannot tell a joining member its id.
+#[derive(Debug, thiserror::Error)]
+enum IdentifyError {
+    #[error("the cluster has no leader")]
+    NoLeader,
+    #[error("the cluster has no member at {0}: add it first, with `dkv member add`")]
+    NotAdded(String),
+}
+
+async fn identify(url: &str, own: Identity, client: &Client) -> Result<Introduction, IdentifyError> {
+    // The member may have been added elsewhere a moment ago. Without a leader, the local list has to do.
     let is_recent = client.read().await.is_ok();
     let members = client.members();
-    let is_there = |note: &Note| note.peer_urls.iter().any(|url| address(url) == address(place));
-    match members.iter().find(|member| is_there(&member.note)) {
+    let has_url = |metadata: &Metadata| metadata.peer_urls.iter().any(|known| address(known) == address(url));
+    match members.iter().find(|member| has_url(&member.note)) {
         Some(member) => Ok(Introduction {
             identity: Identity { member: member.id, ..own },
             members: members.iter().map(|member| (member.id, member.note.clone())).collect(),
         }),
-        None if !is_recent => Err("nobody leads the cluster".to_owned()),
-        None => Err(format!("the cluster has no member at {place}: add it first, with `dkv member add`")),
+        None if !is_recent => Err(IdentifyError::NoLeader),
+        None => Err(IdentifyError::NotAdded(url.to_owned())),
     }
 }
 
-/// Asks a running cluster who the member is that it knows to be found at `own`. `others` are addresses of its members, all
-/// of which are asked at once.
+/// No member of the cluster could tell a joining member its id.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .failures.iter().map(|(peer, error)| format!("{peer}: {error}")).collect::<Vec<_>>().join("; "))]
+#[non_exhaustive]
+pub struct JoinError {
+    /// What went wrong at each address.
+    pub failures: BTreeMap<String, JoinFailure>,
+}
+
+/// Why one member did not tell a joining member its id.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum JoinFailure {
+    /// The connection failed, or the response is malformed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The member did not answer in time.
+    #[error("it does not answer")]
+    Timeout,
+    /// The member does not know the joining one, and gave this explanation.
+    #[error("{0}")]
+    Unknown(String),
+}
+
+/// Asks a running cluster which of its members has the peer URL `own`. All members in `others` are asked at once.
 ///
 /// # Errors
-/// Nobody knows; the text says why.
+/// None of them knows it within `wait`.
+pub async fn try_join(
+    links: &Links,
+    own: &str,
+    others: &[String],
+    wait: Duration,
+) -> Result<Introduction, JoinError> {
+    let mut calls = JoinSet::new();
+    for other in others {
+        let (other, request, links) =
+            (address(other).to_owned(), Request::Identify(own.to_owned()), links.clone());
+        calls.spawn(async move {
+            let identify = async {
+                let response = call(&mut links.connect(&other).await?, &request).await?;
+                match response.split_first() {
+                    Some((1, introduction)) => Ok(Introduction::of(introduction).map_err(io::Error::from)?),
+                    Some((_, reason)) => {
+                        Err(JoinFailure::Unknown(String::from_utf8_lossy(reason).into_owned()))
+                    }
+                    None => Err(JoinFailure::Io(io::ErrorKind::UnexpectedEof.into())),
+                }
+            };
+            let outcome = timeout(wait, identify).await.unwrap_or(Err(JoinFailure::Timeout));
+            (other, outcome)
+        });
+    }
+    let mut failures = BTreeMap::new();
+    while let Some(call) = calls.join_next().await {
+        match call.expect("a call does not panic") {
+            (_, Ok(introduction)) => return Ok(introduction),
+            (other, Err(failure)) => _ = failures.insert(other, failure),
+        }
+    }
+    Err(JoinError { failures })
+}
+
+/// As [`try_join`], with the error as a message.
+///
+/// # Errors
+/// As for [`try_join`].
 pub async fn join(
     links: &Links,
     own: &str,
     others: &[String],
     patience: Duration,
 ) -> Result<Introduction, String> {
-    let mut asked = JoinSet::new();
-    for other in others {
-        let (other, question, links) =
-            (address(other).to_owned(), Question::Who(own.to_owned()), links.clone());
-        asked.spawn(async move {
-            let ask = async { ask(&mut links.connect(&other).await?, &question).await };
-            let answer = match timeout(patience, ask).await {
-                Ok(Ok(answer)) => answer,
-                Ok(Err(error)) => return Err(format!("{other}: {error}")),
-                Err(_) => return Err(format!("{other}: it does not answer")),
-            };
-            match answer.split_first() {
-                Some((1, introduction)) => {
-                    Introduction::of(introduction).map_err(|error| format!("{other}: {error}"))
-                }
-                Some((_, reason)) => Err(format!("{other}: {}", String::from_utf8_lossy(reason))),
-                None => Err(format!("{other}: it says nothing")),
-            }
-        });
-    }
-    let mut reasons = Vec::new();
-    while let Some(answer) = asked.join_next().await {
-        match answer.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok(introduction) => return Ok(introduction),
-            Err(reason) => reasons.push(reason),
-        }
-    }
-    reasons.sort();
-    Err(reasons.join("; "))
+    try_join(links, own, others, patience).await.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -287,26 +327,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_and_answers_are_read_as_they_were_written() {
+    fn requests_and_responses_round_trip() {
+        use crate::raft::Configuration;
+
         let member = NodeId(4);
         let changes = vec![
             MemberChange::AddLearner(member),
             MemberChange::Promote(member),
             MemberChange::Remove(member),
         ];
-        for question in [Question::Who("a:2380".to_owned()), Question::Change(7, changes)] {
-            let bytes = question.to_bytes();
-            assert_eq!(Question::of(&bytes[16..]), Ok(question));
-            (16..bytes.len()).for_each(|end| assert!(Question::of(&bytes[16..end]).is_err()));
+        for request in [Request::Identify("a:2380".to_owned()), Request::Change(7, changes)] {
+            let bytes = request.to_bytes();
+            assert_eq!(Request::of(&bytes[16..]), Ok(request));
+            (16..bytes.len()).for_each(|end| assert!(Request::of(&bytes[16..end]).is_err()));
         }
         let configuration = Configuration::of_voters([member]);
         let failure = Failure::Refused(Refusal::ChangeInProgress);
-        for outcome in
-            [Ok(Ok(configuration)), Ok(Err(Denial::NotInSync)), Ok(Err(Denial::TooFewStarted)), Err(failure)]
-        {
-            assert_eq!(changed(&changed_to_bytes(&outcome)), Ok(outcome));
+        let rejections = REJECTIONS.map(|error| Ok(Reply::Rejected(error)));
+        for outcome in rejections.into_iter().chain([Ok(Reply::Changed(configuration)), Err(failure)]) {
+            assert_eq!(decode_outcome(&encode_outcome(&outcome)), Ok(outcome));
         }
-        let note = Note { name: "n4".to_owned(), ..Note::default() };
+        let note = Metadata { name: "n4".to_owned(), ..Metadata::default() };
         let identity = Identity { cluster: 1, member };
         let introduction = Introduction { identity, members: [(member, note)].into() };
         assert_eq!(Introduction::of(&introduction.to_bytes()), Ok(introduction));

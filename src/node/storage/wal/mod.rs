@@ -57,7 +57,7 @@ const NEXT: &str = "next";
 const PREPARED: &str = "spare-writing";
 
 /// How much of a segment is written full between two syncs, so that no other sync waits for all of it.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// What all writes so far came to, but the entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -375,10 +375,10 @@ pub fn prepare_spare(disk: &impl Disk, segment_bytes: usize) -> io::Result<()> {
 
 /// Makes a file that is written full with zeros.
 fn full<D: Disk>(disk: &D, name: &str, length_bytes: usize) -> io::Result<D::File> {
-    let zeros = vec![0; length_bytes.min(PIECE_BYTES)];
+    let zeros = vec![0; length_bytes.min(CHUNK_BYTES)];
     let mut file = disk.create(name)?;
-    let written = (0..length_bytes).step_by(PIECE_BYTES).try_for_each(|offset| {
-        file.write_at(offset as u64, &zeros[..PIECE_BYTES.min(length_bytes - offset)])?;
+    let written = (0..length_bytes).step_by(CHUNK_BYTES).try_for_each(|offset| {
+        file.write_at(offset as u64, &zeros[..CHUNK_BYTES.min(length_bytes - offset)])?;
         file.sync()
     });
     if let Err(error) = written {

@@ -1,45 +1,44 @@
-//! What the cluster notes of each of its members ([`kv::Members`](Members) keeps it), and who takes part.
+//! The replicated metadata of members: names, URLs, and whether a member was removed. [`Members`] stores the bytes.
 //!
 //! ```text
-//! note   version u8 = 1  flags u8 (1 is to vote, 2 removed)  name  told  where members find it: list  where clients do: list
+//! metadata   version u8 = 1  flags u8 (1 becomes a voter, 2 removed)  name  advertised URL  peer URLs: list  client URLs: list
 //! ```
 //!
-//! Texts are bytes with their length before them. A later version may add to the end; an earlier one passes over what it does
-//! not know.
+//! Each text is preceded by its length. A later version may append fields, and an earlier one skips them.
 
-use std::collections::BTreeMap;
-use std::future::pending;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
 
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::handoff::Watch;
 use crate::kv::Members;
-use crate::raft::{Bytes, Configuration, Index, NodeId};
+use crate::raft::{Bytes, Configuration, NodeId};
 
 const VERSION: u8 = 1;
 
-/// What is noted of a member.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Note {
-    /// Its name; empty until it has started.
+/// The metadata of a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Metadata {
+    /// Its name. Empty until it has started.
     pub name: String,
-    /// Where other members find it, as URLs.
+    /// The URLs at which peers reach it.
     pub peer_urls: Vec<String>,
-    /// Where clients find it, as URLs.
+    /// The URLs at which clients reach it.
     pub client_urls: Vec<String>,
-    /// Where others find it by its own settings, as it was when it last started. What an operator has said since outweighs
-    /// them until they change.
+    /// The peer URL that it advertised at its last start. `member update` overrides it until the flag changes.
     pub told: String,
-    /// It was added to vote, and will as soon as it has caught up.
+    /// It was added as a voter, and asks for its promotion once it has caught up.
     pub is_to_vote: bool,
-    /// It was removed: neither it nor anybody else takes part under its id again.
+    /// It was removed. Its id is never used again.
     pub is_removed: bool,
 }
 
-impl Note {
-    /// Its bytes, for the log.
+impl Metadata {
+    /// Encodes it for the log.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
-        let Note { name, peer_urls, client_urls, told, is_to_vote, is_removed } = self;
+        let Metadata { name, peer_urls, client_urls, told, is_to_vote, is_removed } = self;
         let mut bytes = vec![VERSION, u8::from(*is_to_vote) | u8::from(*is_removed) << 1];
         bytes.put_bytes(name.as_bytes());
         bytes.put_bytes(told.as_bytes());
@@ -50,20 +49,20 @@ impl Note {
         bytes.into()
     }
 
-    /// With what the member says of itself when it starts.
-    pub(crate) fn told_by(self, own: &Note) -> Note {
-        let Note { name, client_urls, told, .. } = own.clone();
+    /// This metadata, updated with the settings that the member has started with.
+    pub(super) fn announced(self, own: &Metadata) -> Metadata {
+        let Metadata { name, client_urls, told, .. } = own.clone();
         let is_first = self.peer_urls.is_empty();
         let has_moved = !told.is_empty() && (is_first || !self.told.is_empty() && self.told != told);
         let peer_urls = if has_moved { vec![told.clone()] } else { self.peer_urls };
-        Note { name, client_urls, told, peer_urls, ..self }
+        Metadata { name, client_urls, told, peer_urls, ..self }
     }
 
-    /// What these bytes say.
+    /// Decodes it.
     ///
     /// # Errors
-    /// They are none of this version.
-    pub fn of(bytes: &[u8]) -> Result<Note, DecodeError> {
+    /// The bytes are malformed or of another version.
+    pub fn of(bytes: &[u8]) -> Result<Metadata, DecodeError> {
         let mut reader = Reader::new(bytes);
         if reader.u8()? != VERSION {
             return Err(DecodeError::new(0, "unknown version"));
@@ -71,11 +70,11 @@ impl Note {
         let flags = reader.u8()?;
         let text = |reader: &mut Reader<'_>| {
             let text = String::from_utf8(reader.bytes()?.to_vec());
-            text.map_err(|_| reader.error("this is no text"))
+            text.map_err(|_| reader.error("the text is not UTF-8"))
         };
         let (name, told) = (text(&mut reader)?, text(&mut reader)?);
         let mut urls = || (0..reader.counted(4)?).map(|_| text(&mut reader)).collect::<Result<Vec<_>, _>>();
-        Ok(Note {
+        Ok(Metadata {
             name,
             told,
             peer_urls: urls()?,
@@ -86,59 +85,56 @@ impl Note {
     }
 }
 
-/// Host and port of a URL.
+/// The host and port of a URL.
 pub(crate) fn address(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/')
 }
 
-/// Waits until a member is gone for good.
-pub(crate) async fn lose(roster: &Watch<Index, Roster>, member: NodeId) {
-    let mut seen = roster.latest();
-    while !seen.value.has_lost(member) {
-        seen = match roster.reached(seen.version.next()).await {
-            Ok(next) => next,
-            // The server stops, which has nothing to do with the member.
-            Err(_) => return pending().await,
-        };
-    }
-}
-
-/// Who takes part and what is noted of everybody who ever did, after some entry of the log.
-#[derive(Clone, Debug, Default)]
+/// The configuration and the metadata of all members, past ones included, after some log entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Roster {
-    /// Who takes part.
+    /// The current members.
     pub configuration: Configuration,
-    /// The notes.
+    /// The encoded metadata.
     pub members: Members,
 }
 
-/// A member as it is listed.
+/// An item of the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its id.
+    /// The member's id.
     pub id: NodeId,
-    /// What is noted of it.
-    pub note: Note,
+    /// Its metadata.
+    pub note: Metadata,
     /// It receives the log and does not vote.
     pub is_learner: bool,
 }
 
 impl Roster {
-    /// What is noted of a member, if anything that this version of the program understands.
-    #[must_use]
-    pub fn note(&self, member: NodeId) -> Option<Note> {
-        self.members.get(member).and_then(|note| Note::of(note).ok())
+    /// Follows a store after it has applied entries. `configuration` is the last one among them. Returns whether
+    /// anything changed.
+    pub(crate) fn update(&mut self, configuration: Option<&Configuration>, members: &Members) -> bool {
+        let has_changed = configuration.is_some() || *members != self.members;
+        configuration.into_iter().for_each(|configuration| self.configuration.clone_from(configuration));
+        self.members.clone_from(members);
+        has_changed
     }
 
-    /// Whether a member was there and is gone for good.
+    /// The metadata of a member, if it has any that this build can decode.
+    #[must_use]
+    pub fn note(&self, member: NodeId) -> Option<Metadata> {
+        self.members.get(member).and_then(|note| Metadata::of(note).ok())
+    }
+
+    /// Whether a member was removed.
     #[must_use]
     pub fn has_lost(&self, member: NodeId) -> bool {
         !self.configuration.contains(member) && self.note(member).is_some_and(|note| note.is_removed)
     }
 
-    /// All who take part, ascending. Of members that have not told of themselves yet `founders` may say something.
+    /// The current members, by id. `founders` describes initial members that have not announced themselves yet.
     #[must_use]
-    pub fn list(&self, founders: &BTreeMap<NodeId, Note>) -> Vec<Listed> {
+    pub fn list(&self, founders: &BTreeMap<NodeId, Metadata>) -> Vec<Listed> {
         let members = self.configuration.members().map(|id| Listed {
             id,
             note: self.note(id).or_else(|| founders.get(&id).cloned()).unwrap_or_default(),
@@ -149,7 +145,7 @@ impl Roster {
         members
     }
 
-    /// An id that nobody has had.
+    /// An id that no member has had.
     #[must_use]
     pub fn next_id(&self) -> NodeId {
         let noted = self.members.iter().map(|(member, _)| member);
@@ -161,42 +157,43 @@ impl Roster {
 mod tests {
     use super::*;
 
-    fn note() -> Note {
+    fn note() -> Metadata {
         let urls = |port: &str| vec![format!("http://a:{port}"), format!("http://b:{port}")];
         let (peer_urls, client_urls) = (urls("2380"), urls("2379"));
         let (name, told) = ("n4".to_owned(), "http://a:2380".to_owned());
-        Note { name, peer_urls, client_urls, told, is_to_vote: true, is_removed: false }
+        Metadata { name, peer_urls, client_urls, told, is_to_vote: true, is_removed: false }
     }
 
     #[test]
-    fn a_note_is_read_as_it_was_written_and_more_is_passed_over() {
+    fn metadata_round_trips_and_extra_fields_are_skipped() {
         let mut bytes = note().to_bytes().to_vec();
-        assert_eq!(Note::of(&bytes), Ok(note()));
-        (0..bytes.len()).for_each(|length| assert!(Note::of(&bytes[..length]).is_err(), "cut to {length}"));
+        assert_eq!(Metadata::of(&bytes), Ok(note()));
+        (0..bytes.len())
+            .for_each(|length| assert!(Metadata::of(&bytes[..length]).is_err(), "cut to {length}"));
         bytes.extend_from_slice(b"of a later version");
-        assert_eq!(Note::of(&bytes), Ok(note()));
+        assert_eq!(Metadata::of(&bytes), Ok(note()));
         assert_eq!(address("https://a:2380/"), "a:2380");
     }
 
     /// A member may be started with old settings after an operator has said where it is now.
     #[test]
-    fn what_an_operator_says_holds_until_the_member_is_told_otherwise() {
-        let noted = |note: &Note| note.peer_urls.join(",");
-        let own = |told: &str| Note { told: told.to_owned(), ..note() };
-        let first = Note::default().told_by(&own("http://a:1"));
+    fn an_updated_url_holds_until_the_flag_changes() {
+        let noted = |note: &Metadata| note.peer_urls.join(",");
+        let own = |told: &str| Metadata { told: told.to_owned(), ..note() };
+        let first = Metadata::default().announced(&own("http://a:1"));
         assert_eq!(noted(&first), "http://a:1");
-        let moved = Note { peer_urls: vec!["http://a:2".to_owned()], ..first };
-        let restarted = moved.told_by(&own("http://a:1"));
+        let moved = Metadata { peer_urls: vec!["http://a:2".to_owned()], ..first };
+        let restarted = moved.announced(&own("http://a:1"));
         assert_eq!(noted(&restarted), "http://a:2");
-        assert_eq!(noted(&restarted.told_by(&own("http://a:3"))), "http://a:3");
+        assert_eq!(noted(&restarted.announced(&own("http://a:3"))), "http://a:3");
     }
 
     #[test]
-    fn ids_are_never_given_again() {
+    fn ids_are_never_reused() {
         let mut roster =
             Roster { configuration: Configuration::of_voters([1, 2].map(NodeId)), ..Roster::default() };
         assert_eq!(roster.next_id(), NodeId(3));
-        roster.members.set(NodeId(3), Note { is_removed: true, ..note() }.to_bytes());
+        roster.members.set(NodeId(3), Metadata { is_removed: true, ..note() }.to_bytes());
         assert_eq!(roster.next_id(), NodeId(4));
         assert!(roster.has_lost(NodeId(3)) && !roster.has_lost(NodeId(4)));
         roster.configuration.learners.insert(NodeId(3));

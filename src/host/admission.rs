@@ -1,0 +1,369 @@
+//! Refuses peers whose data directory is stale.
+//!
+//! A member that has lost a vote or an acknowledged entry may promise something else, and break Raft for the whole
+//! cluster. It cannot notice the loss itself, because an empty directory and an old copy both look valid. So its peers
+//! remember for it. A member that connects presents its [`Incarnation`] and the [`LogPosition`] that it started with:
+//!
+//! | its directory is | which shows in |
+//! |---|---|
+//! | empty, or another member's | the directory's id |
+//! | a copy from before its latest start | the generation, or the token of the start |
+//! | a copy made since then | its term and log, compared with what it has acknowledged |
+//!
+//! A starting member first *probes* all peers that it can reach, and one refusal stops it. A probe changes nothing.
+//! A peer records the incarnation durably only when the member goes on to send packets.
+//!
+//! A peer that was down during a member's latest incarnation does not know of it, and slow peers are not waited for.
+//! So a stale copy can run until it meets a peer that remembers. It then [withdraws](Admission::withdraw) its start, or
+//! it would look newer after each attempt.
+//!
+//! Left out: what a copy promises in that time; acknowledgements that the peer had not saved when it crashed; what a
+//! leader wrote after its last heartbeat; a lost vote in the copy's own term.
+
+use alloc::collections::BTreeMap;
+use core::fmt;
+use core::marker::PhantomData;
+
+use super::{Rules, Shipped};
+use crate::raft::{self, Bytes, Durable, Envelope, Index, Message, Node, NodeId, Term};
+
+/// How many peers a member remembers. The record must fit into one block on disk.
+pub const PEERS_MAX: usize = 125;
+
+/// A member of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Identity {
+    /// The cluster's id. Members of different clusters refuse each other.
+    pub cluster: u64,
+    /// The member's id.
+    pub member: NodeId,
+}
+
+/// One run of a member, from a start to the next stop.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Incarnation {
+    /// The id of the data directory, drawn when it was created.
+    pub directory: u64,
+    /// Rises with each start from that directory, and when a running member needs more request ids.
+    pub generation: u64,
+    /// Drawn at the start. It tells a start from the directory apart from a start from a copy.
+    pub token: u64,
+}
+
+/// What peers rely on a member to keep: its term, and the end of its log in that term.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LogPosition {
+    /// The member's term.
+    pub term: Term,
+    /// The last entry that it has on disk, or has acknowledged.
+    pub last: Index,
+}
+
+impl LogPosition {
+    /// The position of a log on disk.
+    #[must_use]
+    pub fn by(durable: &Durable<Bytes>) -> LogPosition {
+        LogPosition { term: durable.hard_state.term, last: durable.last().index }
+    }
+
+    /// The durable position of a leader. A leader acknowledges nothing, so it sends this to its peers.
+    pub(crate) fn of_leader(node: &Node<Bytes, impl raft::Rules>) -> Option<LogPosition> {
+        let (term, last) = (node.durable_hard_state().term, node.durable_index());
+        (node.is_leader() && term == node.term()).then_some(LogPosition { term, last })
+    }
+
+    /// The position that a message proves its sender to have. Within a term, acknowledged entries are never cut off.
+    pub(crate) fn of_sender(envelope: &Envelope<Bytes>) -> LogPosition {
+        let last = match envelope.message {
+            Message::AppendAccepted { matched } => matched,
+            _ => Index::ZERO,
+        };
+        LogPosition { term: envelope.term, last }
+    }
+}
+
+/// What a data directory records about its member and that member's peers.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Record {
+    /// The directory's member.
+    pub identity: Identity,
+    /// The member's latest confirmed incarnation.
+    pub start: Incarnation,
+    /// The latest incarnation of each peer. Under the member's own id is an incarnation that is not confirmed yet.
+    pub others: BTreeMap<NodeId, Incarnation>,
+}
+
+impl Record {
+    /// The record of a new directory.
+    pub(crate) fn new(identity: Identity, directory: u64) -> Record {
+        Record {
+            identity,
+            start: Incarnation { directory, ..Incarnation::default() },
+            others: BTreeMap::new(),
+        }
+    }
+
+    /// Why a peer would refuse the next start from this directory. The peer knows the incarnation `known` and the
+    /// position `acknowledged`, and the directory's log is at `position`.
+    #[must_use]
+    pub fn refusal(
+        &self,
+        known: Incarnation,
+        acknowledged: LogPosition,
+        position: LogPosition,
+    ) -> Option<Refusal> {
+        compare::<Shipped>((known, acknowledged), (self.next_incarnation(), position)).err()
+    }
+
+    /// The unconfirmed incarnation, or else the one after the confirmed one, without a token.
+    fn next_incarnation(&self) -> Incarnation {
+        let next = Incarnation { generation: self.start.generation + 1, token: 0, ..self.start };
+        self.others.get(&self.identity.member).copied().unwrap_or(next)
+    }
+}
+
+/// Why a peer is not admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// Its directory is new, or another member's.
+    OtherDirectory,
+    /// Its directory is a copy from before its latest start.
+    OlderGeneration {
+        /// The generation in the directory.
+        found: u64,
+        /// The latest generation that is known.
+        known: u64,
+    },
+    /// Its directory lacks a term or entries that it has acknowledged.
+    OlderLog {
+        /// The position of the directory's log.
+        found: LogPosition,
+        /// The position that it has acknowledged.
+        known: LogPosition,
+    },
+    /// This member remembers [`PEERS_MAX`] peers already.
+    TooManyPeers,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Refusal::OtherDirectory => {
+                f.write_str("its directory is not the one that it last ran with, but a new one or another's")
+            }
+            Refusal::OlderGeneration { found, known } => {
+                write!(
+                    f,
+                    "its directory is an older copy: {found} starts are counted in it, and {known} are known"
+                )
+            }
+            Refusal::OlderLog { found, known } => write!(
+                f,
+                "its directory is an older copy: it ends at entry {} in term {}, and the member has told of entry {} \
+                 in term {}",
+                found.last, found.term, known.last, known.term
+            ),
+            Refusal::TooManyPeers => write!(f, "a member can remember at most {PEERS_MAX} peers"),
+        }
+    }
+}
+
+impl core::error::Error for Refusal {}
+
+fn compare<H: Rules>(
+    (known, acknowledged): (Incarnation, LogPosition),
+    (incarnation, position): (Incarnation, LogPosition),
+) -> Result<(), Refusal> {
+    if incarnation == known {
+        // It has only reconnected.
+        Ok(())
+    } else if incarnation.directory != known.directory {
+        Err(Refusal::OtherDirectory)
+    } else if H::is_older_generation(incarnation.generation, known.generation) {
+        Err(Refusal::OlderGeneration { found: incarnation.generation - 1, known: known.generation })
+    } else if H::is_behind(position, acknowledged) {
+        Err(Refusal::OlderLog { found: position, known: acknowledged })
+    } else {
+        Ok(())
+    }
+}
+
+/// What one member knows about its own incarnations and those of its peers.
+///
+/// Whenever a call changes the [`record`](Admission::record), the executor makes it durable before it acts on the
+/// result. The [`positions`](Admission::positions) are saved from time to time: losing them only weakens the check.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Admission<H = Shipped> {
+    record: Record,
+    positions: BTreeMap<NodeId, LogPosition>,
+    rules: PhantomData<H>,
+}
+
+impl<H: Rules> Admission<H> {
+    /// Begins an incarnation with a random `token`, and returns it. Until it is [confirmed](Admission::confirm) the
+    /// member must promise nothing, and the next start repeats the same incarnation.
+    #[must_use]
+    pub fn begin(
+        mut record: Record,
+        positions: BTreeMap<NodeId, LogPosition>,
+        token: u64,
+    ) -> (Self, Incarnation) {
+        let next = Incarnation { token, ..record.next_incarnation() };
+        let incarnation = *record.others.entry(record.identity.member).or_insert(next);
+        (Admission { record, positions, rules: PhantomData }, incarnation)
+    }
+
+    /// What must be durable.
+    #[must_use]
+    pub fn record(&self) -> &Record {
+        &self.record
+    }
+
+    /// The highest position that each peer has acknowledged.
+    #[must_use]
+    pub fn positions(&self) -> &BTreeMap<NodeId, LogPosition> {
+        &self.positions
+    }
+
+    /// Confirms the incarnation, because no peer refused it.
+    pub fn confirm(&mut self) {
+        if let Some(incarnation) = self.record.others.remove(&self.record.identity.member) {
+            self.record.start = incarnation;
+        }
+    }
+
+    /// Takes the confirmation back, because a peer refused the incarnation late.
+    pub fn withdraw(&mut self) {
+        let Record { identity, start, others } = &mut self.record;
+        if !others.contains_key(&identity.member) {
+            others.insert(identity.member, *start);
+            *start = Incarnation { generation: start.generation - 1, token: 0, ..*start };
+        }
+    }
+
+    /// Uses up a generation for request ids, so that the next start takes a later one.
+    pub fn reserve(&mut self, generation: u64) {
+        self.record.start.generation = self.record.start.generation.max(generation);
+    }
+
+    /// Notes that an admitted peer has acknowledged a position.
+    pub fn observe(&mut self, peer: NodeId, position: LogPosition) {
+        let known = self.positions.entry(peer).or_default();
+        *known = position.max(*known);
+    }
+
+    /// Forgets the peers that were removed from the cluster.
+    pub fn forget(&mut self, is_removed: impl Fn(NodeId) -> bool) {
+        let own = self.record.identity.member;
+        self.record.others.retain(|peer, _| *peer == own || !is_removed(*peer));
+        self.positions.retain(|peer, _| !is_removed(*peer));
+    }
+
+    /// Answers a peer that asks whether it would be admitted.
+    ///
+    /// # Errors
+    /// Its directory is stale, or there is no room to remember it.
+    pub fn probe(
+        &mut self,
+        peer: NodeId,
+        incarnation: Incarnation,
+        position: LogPosition,
+    ) -> Result<(), Refusal> {
+        let Record { identity, others, .. } = &mut self.record;
+        match others.get(&peer) {
+            Some(known) => {
+                let acknowledged = self.positions.get(&peer).copied().unwrap_or_default();
+                compare::<H>((*known, acknowledged), (incarnation, position))?;
+            }
+            None if others.keys().filter(|id| **id != identity.member).count() >= PEERS_MAX => {
+                return Err(Refusal::TooManyPeers);
+            }
+            None => {}
+        }
+        if H::records_probes() {
+            others.insert(peer, incarnation);
+        }
+        Ok(())
+    }
+
+    /// Admits a peer that is about to send packets, and records its incarnation.
+    ///
+    /// # Errors
+    /// As for [`probe`](Admission::probe).
+    pub fn admit(
+        &mut self,
+        peer: NodeId,
+        incarnation: Incarnation,
+        position: LogPosition,
+    ) -> Result<(), Refusal> {
+        self.probe(peer, incarnation, position)?;
+        self.record.others.insert(peer, incarnation);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: NodeId = NodeId(2);
+
+    fn begin(record: &Record, token: u64) -> (Admission, Incarnation) {
+        Admission::begin(record.clone(), BTreeMap::new(), token)
+    }
+
+    fn new_record() -> Record {
+        Record::new(Identity { cluster: 1, member: NodeId(1) }, 5)
+    }
+
+    fn at(term: u64, last: u64) -> LogPosition {
+        LogPosition { term: Term(term), last: Index(last) }
+    }
+
+    #[test]
+    fn a_peer_with_less_than_is_known_is_refused() {
+        let (mut admission, _) = begin(&new_record(), 1);
+        let mut connect = |directory, generation, token, position| {
+            let verdict = admission.admit(PEER, Incarnation { directory, generation, token }, position);
+            admission.observe(PEER, at(3, 10));
+            verdict
+        };
+        assert_eq!(connect(7, 1, 70, at(1, 0)), Ok(()), "nothing is known of it");
+        assert_eq!(connect(7, 1, 70, at(1, 0)), Ok(()), "it only lost its connection");
+        assert_eq!(connect(7, 2, 71, at(3, 10)), Ok(()), "it has what it acknowledged");
+        assert_eq!(connect(8, 1, 72, at(9, 99)), Err(Refusal::OtherDirectory));
+        assert_eq!(connect(7, 2, 73, at(9, 99)), Err(Refusal::OlderGeneration { found: 1, known: 2 }));
+        for found in [at(3, 9), at(2, 99)] {
+            assert_eq!(connect(7, 3, 74, found), Err(Refusal::OlderLog { found, known: at(3, 10) }));
+        }
+        assert_eq!(connect(7, 9, 75, at(4, 1)), Ok(()), "a later term may have cut off entries");
+    }
+
+    #[test]
+    fn only_a_confirmed_start_counts() {
+        let (admission, first) = begin(&new_record(), 1);
+        let (mut admission, repeated) = begin(admission.record(), 2);
+        assert_eq!((first, repeated), (Incarnation { directory: 5, generation: 1, token: 1 }, first));
+        admission.confirm();
+        let (mut admission, second) = begin(admission.record(), 3);
+        assert_eq!(second, Incarnation { directory: 5, generation: 2, token: 3 });
+        admission.confirm();
+        admission.withdraw();
+        let (mut admission, repeated) = begin(admission.record(), 4);
+        assert_eq!(repeated, second);
+        admission.confirm();
+        admission.reserve(3);
+        assert_eq!(begin(admission.record(), 5).1.generation, 4);
+    }
+
+    #[test]
+    fn removed_peers_make_room_for_new_ones() {
+        let (mut admission, incarnation) = begin(&new_record(), 1);
+        let peers = (2..).map(NodeId).take(PEERS_MAX);
+        peers.for_each(|peer| assert_eq!(admission.admit(peer, incarnation, at(0, 0)), Ok(())));
+        assert_eq!(admission.admit(NodeId(999), incarnation, at(0, 0)), Err(Refusal::TooManyPeers));
+        admission.forget(|peer| peer == PEER);
+        assert_eq!(admission.admit(NodeId(999), incarnation, at(0, 0)), Ok(()));
+    }
+}

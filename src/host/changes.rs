@@ -1,0 +1,97 @@
+//! Decides whether and where a configuration change begins.
+//!
+//! A follower forwards the change to the leader. The leader rejects a change after which it could not reach a quorum
+//! ([`Replica::objection`](crate::replica::Replica::objection)), and transfers leadership before it removes itself.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::requests::{Caller, Key, Operation};
+use super::{Effect, Host, Output, ReplicaInput, Reply, Rules};
+use crate::raft::{MemberChange, NodeId, Refusal};
+use crate::replica::{self, Failure, Objection, Request};
+
+/// Why a membership change did not succeed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum MembershipError {
+    /// There is no such member.
+    NotFound,
+    /// Another member has one of these peer URLs.
+    UrlExists,
+    /// The member is a voter already.
+    NotLearner,
+    /// The learner has not caught up with the leader.
+    NotInSync,
+    /// The leader could not reach a quorum of the new voters, or no voter would remain.
+    TooFewStarted,
+    /// The cluster did not carry out the change. The failure says whether it may still take effect.
+    Failed(Failure),
+}
+
+impl From<Objection> for MembershipError {
+    fn from(objection: Objection) -> MembershipError {
+        match objection {
+            Objection::NotFound => MembershipError::NotFound,
+            Objection::NotLearner => MembershipError::NotLearner,
+            Objection::NotInSync => MembershipError::NotInSync,
+            Objection::TooFewStarted => MembershipError::TooFewStarted,
+        }
+    }
+}
+
+impl From<Failure> for MembershipError {
+    fn from(failure: Failure) -> MembershipError {
+        MembershipError::Failed(failure)
+    }
+}
+
+impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// Makes one attempt at a change.
+    pub(super) fn change(
+        &mut self,
+        key: Key,
+        changes: Vec<MemberChange>,
+        is_forwarded: bool,
+        out: &mut Output,
+    ) {
+        let (own, term) = (self.node().id(), self.node().term());
+        if let Some(leader) = self.node().leader().filter(|leader| *leader != own) {
+            if is_forwarded {
+                return self.conclude(
+                    key,
+                    Err(Failure::Refused(Refusal::NotLeader { hint: Some(leader) })),
+                    out,
+                );
+            }
+            return out.effects.push(Effect::ForwardChange {
+                request: self.begin_attempt(key),
+                leader,
+                changes,
+            });
+        }
+        if let Some(objection) = self.replica.objection(&changes, |peer| self.is_reachable(peer)) {
+            // Followers hear only the leader. So a new leader needs time to learn which peers are up.
+            let may_pass = matches!(objection, Objection::NotInSync | Objection::TooFewStarted);
+            if may_pass && !self.requests.is_established(term) {
+                return self.park(key, Failure::Refused(Refusal::ChangeInProgress));
+            }
+            return self.conclude(key, Ok(Reply::Rejected(objection.into())), out);
+        }
+        if changes.contains(&MemberChange::Remove(own))
+            && self.resigned_in != Some(term)
+            && let Some(successor) = self.replica.heir(|peer| self.is_reachable(peer))
+        {
+            // If the transfer fails, the next attempt in this term removes the leader without one.
+            self.resigned_in = Some(term);
+            self.submit(Caller::Nobody, Operation::Transfer(successor));
+            return self.conclude(key, Err(Failure::Refused(Refusal::Transferring)), out);
+        }
+        let request = Request::ChangeMembers(self.begin_attempt(key), changes);
+        self.step_replica(ReplicaInput::Request(request), out);
+    }
+
+    fn is_reachable(&self, peer: NodeId) -> bool {
+        let is_recent = |at: &Duration| self.now < *at + 2 * self.config.timeouts.election;
+        H::is_reachable(self.heard.get(&peer).is_some_and(is_recent))
+    }
+}

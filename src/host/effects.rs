@@ -1,0 +1,180 @@
+//! The inputs and effects of a [`Host`](super::Host).
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::metadata::Roster;
+use super::{MembershipError, Packet, ReplicaEffects, ReplicaInput};
+use crate::kv::Response;
+use crate::raft::ready::Stage;
+use crate::raft::{
+    Bytes, Configuration, Entry, EntryId, Envelope, MemberChange, NodeId, RequestId, SnapshotMeta, Write,
+};
+use crate::replica::{self, Failure};
+
+/// Names a request between its caller and the host. The caller chooses it, and never uses it twice.
+pub type Ticket = u64;
+
+/// What a client or an operator asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Request {
+    /// Commit and apply a command.
+    Propose(Bytes),
+    /// Wait until everything that is committed now is applied here.
+    Read,
+    /// Add a member as a learner. Unless `is_learner` is set, it asks for its promotion once it has caught up.
+    AddMember {
+        /// Where its peers reach it.
+        peer_urls: Vec<String>,
+        /// Whether it stays a learner.
+        is_learner: bool,
+    },
+    /// Make a learner a voter.
+    PromoteMember(NodeId),
+    /// Remove a member for good.
+    RemoveMember(NodeId),
+    /// Change a member's peer URLs.
+    UpdateMember(NodeId, Vec<String>),
+    /// A configuration change that a peer sent with [`Effect::ForwardChange`]. It is not forwarded again.
+    ForwardedChange(Vec<MemberChange>),
+    /// Transfer leadership to this voter.
+    Transfer(NodeId),
+    /// Transfer leadership to any voter that takes it, if this member leads.
+    Resign,
+}
+
+/// The result of a request that reached a decision.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Reply {
+    /// The command is this entry, and the store gave this response.
+    Applied(EntryId, Response),
+    /// The request succeeded and has no result.
+    Done,
+    /// The new member has this id.
+    Added(NodeId),
+    /// This configuration is committed.
+    Changed(Configuration),
+    /// The membership change was rejected.
+    Rejected(MembershipError),
+}
+
+impl From<replica::Reply<Response>> for Reply {
+    fn from(reply: replica::Reply<Response>) -> Reply {
+        match reply {
+            replica::Reply::Applied { id, response } => Reply::Applied(id, response),
+            replica::Reply::MembersChanged(configuration) => Reply::Changed(configuration),
+            replica::Reply::Read { .. } | replica::Reply::Transferred => Reply::Done,
+        }
+    }
+}
+
+/// How a request ended.
+pub type Outcome = Result<Reply, Failure>;
+
+/// Everything that can happen to a host.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Input {
+    /// A packet arrived.
+    Packet(Packet),
+    /// These requests arrived together. Their proposals become one log write, and their reads one ReadIndex.
+    Requests(Vec<(Ticket, Request)>),
+    /// The callers of these [parked](super::Host::parked) requests are gone. The requests end without a reply.
+    Cancel(Vec<Ticket>),
+    /// The [deadline](super::Host::deadline) has passed. Pass waiting packets in first: they may reset timers.
+    Tick,
+    /// A worker reports on an [`Effect::Write`], [`Effect::Apply`] or [`Effect::Snapshot`].
+    Report(ReplicaInput),
+    /// Applied entries changed the members. This comes before the report of those entries.
+    Roster(Roster),
+    /// The disk became full, or has space again.
+    DiskFull(bool),
+    /// The generation of the latest [`Effect::ReserveGeneration`] is durable.
+    GenerationReserved,
+    /// The leader answered an [`Effect::ForwardChange`], or could not be reached.
+    ChangeAnswered(RequestId, Outcome),
+}
+
+/// Something that the executor must do.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Effect {
+    /// Append this record to the log, and report `Persisted` when it is durable.
+    Write(Write<Bytes>),
+    /// Send this packet. It may be lost.
+    Send(Packet),
+    /// Queue this for the store.
+    Apply(ApplyWork),
+    /// Queue this for the snapshot files.
+    Snapshot(SnapshotWork),
+    /// Answer a request.
+    Reply(Ticket, Outcome),
+    /// Pass a [`Request::ForwardedChange`] to the leader, at most once, and report [`Input::ChangeAnswered`].
+    ForwardChange {
+        /// Names the answer.
+        request: RequestId,
+        /// The leader.
+        leader: NodeId,
+        /// What to change.
+        changes: Vec<MemberChange>,
+    },
+    /// Make this generation [durable](super::admission::Admission::reserve), and report
+    /// [`Input::GenerationReserved`].
+    ReserveGeneration(u64),
+}
+
+/// Work for the store, to be done in order.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ApplyWork {
+    /// Apply entries and report `Applied`.
+    Entries {
+        /// The entries. There may be none.
+        entries: Vec<Entry<Bytes>>,
+        /// Whether the report must carry the responses.
+        wants_responses: bool,
+        /// If set, write a snapshot with this configuration afterwards and report `SnapshotWritten`.
+        snapshot: Option<Configuration>,
+    },
+    /// Replace the store by an installed snapshot and report `Applied`.
+    Load(SnapshotMeta),
+}
+
+/// Work on snapshot files, to be done in order.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum SnapshotWork {
+    /// Attach the chunk that this `InstallSnapshot` message names, and send it.
+    Send(Envelope<Bytes>),
+    /// Store a received chunk.
+    Stage(Stage, Bytes),
+    /// Verify the received snapshot, make it durable, and report `SnapshotInstalled` or `SnapshotRejected`.
+    Install(SnapshotMeta),
+    /// Remove the snapshots that end before this entry.
+    RemoveBefore(EntryId),
+}
+
+/// A buffer for what steps produce.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Output {
+    /// What to do, in order.
+    pub effects: Vec<Effect>,
+    /// If present, it receives every input of the replica with its effects, for a recording. A step that panicked
+    /// has no effects.
+    pub journal: Option<Vec<(ReplicaInput, Option<ReplicaEffects>)>>,
+}
+
+impl Output {
+    pub(super) fn record(
+        &mut self,
+        input: ReplicaInput,
+        step: impl FnOnce(ReplicaInput) -> ReplicaEffects,
+    ) -> ReplicaEffects {
+        let Some(journal) = &mut self.journal else { return step(input) };
+        let (_, recorded) = journal.push_mut((input.clone(), None));
+        recorded.insert(step(input)).clone()
+    }
+}

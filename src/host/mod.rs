@@ -1,0 +1,333 @@
+//! What a server decides beyond its [`Replica`], as a pure value.
+//!
+//! A replica knows no clock and no client connection. [`Host`] adds the decisions that need them. The server
+//! (`node::group`), the [simulation](crate::sim::servers) and the stateright model (`models/src/host`) all run
+//! this code: they pass the time and an [`Input`] to [`Host::step`] and carry out the [`Effect`]s in order.
+//!
+//! | decision | file |
+//! |---|---|
+//! | when a Raft timer fires | this one |
+//! | which id a request gets | `ids` |
+//! | when a request is batched, tried again or given up | `requests` |
+//! | which reads share a ReadIndex, and when it is repeated | `reads` |
+//! | what a member refuses while its disk is full | `full_disk` |
+//! | whether a leader begins a configuration change | `changes` |
+//! | the steps that add, promote, update or remove a member | `procedures` |
+//! | when a snapshot file may be removed | `snapshots` |
+//! | whether a peer's data directory is stale | [`admission`] |
+//!
+//! [`admission`] is a value of its own, because it decides before the replica starts. [`Rules`] holds the decisions
+//! that a checker replaces to inject a bug.
+//!
+//! # Guarantees
+//!
+//! * Every request gets exactly one [`Effect::Reply`], unless it is cancelled or the process stops.
+//! * A write, read or transfer is answered within [`Timeouts::patience`].
+//! * A request that fails with anything but [`Failure::Unknown`](crate::replica::Failure::Unknown) has no effect
+//!   and never will.
+//! * The replica gets only inputs that are legal without a host, so the proofs and models of the replica apply.
+
+pub mod admission;
+mod apply;
+mod changes;
+mod effects;
+mod full_disk;
+mod ids;
+pub mod metadata;
+mod procedures;
+mod reads;
+mod requests;
+mod rules;
+mod snapshots;
+
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::marker::PhantomData;
+use core::time::Duration;
+
+pub(crate) use self::apply::apply_entry;
+pub use self::changes::MembershipError;
+pub use self::effects::{ApplyWork, Effect, Input, Outcome, Output, Reply, Request, SnapshotWork, Ticket};
+use self::full_disk::FullDisk;
+pub use self::ids::IDS_PER_GENERATION;
+use self::ids::RequestIds;
+use self::metadata::{Metadata, Roster};
+use self::procedures::Procedures;
+#[cfg(any(feature = "std", loom, shuttle, threads))]
+pub(crate) use self::reads::ReadBatches;
+use self::reads::Reads;
+use self::requests::Requests;
+pub use self::rules::{Rules, Shipped};
+use self::snapshots::SnapshotFiles;
+use crate::kv::Response;
+use crate::raft::{Bytes, Message, Node, NodeId, Raft, Term, Timer};
+use crate::random::Random;
+use crate::replica::{self, Forward, Replica};
+
+/// What members send each other.
+pub type Packet = replica::Packet<Bytes, Response>;
+/// An input of the replica inside a host.
+pub type ReplicaInput = replica::Input<Bytes, Response>;
+/// The effects of one step of that replica.
+pub type ReplicaEffects = replica::Effects<Bytes, Response>;
+
+/// A member's timeouts. All members of a cluster should use the same values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Timeouts {
+    /// The time between two heartbeats of a leader.
+    pub heartbeat: Duration,
+    /// The shortest election timeout. The longest is twice this.
+    pub election: Duration,
+    /// The request timeout: how long a request waits for a leader and for its outcome.
+    pub patience: Duration,
+}
+
+impl Timeouts {
+    /// Timeouts with etcd's request timeout: five seconds plus two election timeouts.
+    #[must_use]
+    pub fn new(heartbeat: Duration, election: Duration) -> Timeouts {
+        Timeouts { heartbeat, election, patience: Duration::from_secs(5) + 2 * election }
+    }
+}
+
+impl Default for Timeouts {
+    /// etcd's defaults.
+    fn default() -> Timeouts {
+        Timeouts::new(Duration::from_millis(100), Duration::from_millis(1000))
+    }
+}
+
+/// What stays fixed while a host runs.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Config {
+    /// The timeouts.
+    pub timeouts: Timeouts,
+    /// The generation of this [incarnation](admission::Incarnation). It must be durable already.
+    pub generation: u64,
+    /// A random number, drawn anew at each start.
+    pub seed: u64,
+    /// The name and URLs that this member publishes.
+    pub metadata: Metadata,
+    /// The initial members, if this member bootstrapped the cluster with them.
+    pub initial_members: BTreeMap<NodeId, Metadata>,
+    /// How many request ids one generation covers. Checkers lower it.
+    pub ids_per_generation: u64,
+}
+
+impl Config {
+    /// The configuration of a member that joined a running cluster.
+    #[must_use]
+    pub fn new(timeouts: Timeouts, generation: u64, seed: u64, metadata: Metadata) -> Config {
+        let (initial_members, ids_per_generation) = (BTreeMap::new(), IDS_PER_GENERATION);
+        Config { timeouts, generation, seed, metadata, initial_members, ids_per_generation }
+    }
+}
+
+/// A term and its leader, as far as this member knows them.
+type Leadership = (Term, Option<NodeId>);
+
+/// One member of one Raft group: a replica and the decisions around it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Host<R = Raft, H = Shipped> {
+    replica: Replica<Bytes, Response, R>,
+    config: Arc<Config>,
+    /// The time of the latest step.
+    now: Duration,
+    /// When each Raft timer fires, in the order of [`Timer::ALL`].
+    timers: [Option<Duration>; Timer::ALL.len()],
+    /// The members as of the last applied entry.
+    roster: Roster,
+    /// When a packet last arrived from each peer.
+    heard: BTreeMap<NodeId, Duration>,
+    /// The term in which this leader tried to transfer leadership before removing itself.
+    resigned_in: Option<Term>,
+    ids: RequestIds,
+    requests: Requests,
+    reads: Reads,
+    procedures: Procedures,
+    full_disk: FullDisk,
+    snapshots: SnapshotFiles,
+    rules: PhantomData<H>,
+}
+
+impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// Starts a host around a replica that has just been restored, together with the effects of its start.
+    /// `roster` describes the restored store. Time counts from any fixed moment and never goes back.
+    pub fn start(
+        now: Duration,
+        config: Config,
+        (replica, effects): (Replica<Bytes, Response, R>, ReplicaEffects),
+        roster: Roster,
+        out: &mut Output,
+    ) -> Self {
+        let mut host = Host {
+            snapshots: SnapshotFiles::new(replica.node().log().snapshot().last),
+            replica,
+            ids: RequestIds::new::<H>(&config),
+            config: Arc::new(config),
+            now,
+            timers: [None; Timer::ALL.len()],
+            roster,
+            heard: BTreeMap::new(),
+            resigned_in: None,
+            requests: Requests::default(),
+            reads: Reads::default(),
+            procedures: Procedures::default(),
+            full_disk: FullDisk::default(),
+            rules: PhantomData,
+        };
+        host.pass_on(effects, out);
+        host.announce();
+        host.settle(out);
+        host
+    }
+
+    /// The replica.
+    #[must_use]
+    pub fn replica(&self) -> &Replica<Bytes, Response, R> {
+        &self.replica
+    }
+
+    /// When the host needs an [`Input::Tick`] next.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Duration> {
+        let own = [self.requests.deadline(), self.read_deadline(), self.procedures.deadline()];
+        self.timers.into_iter().chain(own).flatten().min()
+    }
+
+    /// Whether no request or procedure is under way.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.requests.is_empty() && self.reads.is_idle() && self.procedures.is_empty()
+    }
+
+    /// Takes one input at time `now` and returns what to do, in order.
+    #[must_use = "dropping effects loses writes, packets and replies"]
+    pub fn step(&mut self, now: Duration, input: Input) -> Vec<Effect> {
+        let mut out = Output::default();
+        self.step_into(now, input, &mut out);
+        out.effects
+    }
+
+    /// As [`step`](Host::step), but appends to a buffer that the caller reuses.
+    pub fn step_into(&mut self, now: Duration, input: Input, out: &mut Output) {
+        self.now = self.now.max(now);
+        match input {
+            Input::Packet(packet) => {
+                self.heard.insert(packet.from(), self.now);
+                if self.screen_packet(&packet, out) {
+                    self.step_replica(ReplicaInput::Packet(packet), out);
+                }
+            }
+            Input::Requests(requests) => {
+                requests.into_iter().for_each(|(ticket, request)| self.accept(ticket, request));
+            }
+            Input::Cancel(tickets) => self.requests.cancel_parked(tickets),
+            Input::Tick => self.tick(out),
+            Input::Report(report) => self.step_replica(report, out),
+            Input::Roster(roster) => self.roster = roster,
+            Input::DiskFull(is_full) => self.full_disk.is_full = is_full,
+            Input::GenerationReserved => self.ids.reserved(),
+            Input::ChangeAnswered(request, outcome) => self.take_outcome(request, outcome, out),
+        }
+        self.settle(out);
+    }
+
+    fn node(&self) -> &Node<Bytes, R> {
+        self.replica.node()
+    }
+
+    fn leadership(&self) -> Leadership {
+        (self.node().term(), self.node().leader())
+    }
+
+    /// Handles everything that is due.
+    fn tick(&mut self, out: &mut Output) {
+        for timer in Timer::ALL {
+            if self.timers[timer as usize].take_if(|at| *at <= self.now).is_some() {
+                self.step_replica(ReplicaInput::Timeout(timer), out);
+            }
+        }
+        self.expire_requests(out);
+        self.check_read(out);
+    }
+
+    /// Does everything that the last input made possible. An outcome can queue further requests, so this loops.
+    fn settle(&mut self, out: &mut Output) {
+        loop {
+            self.follow_leadership();
+            self.repeat_read_under_new_leader(out);
+            self.advance_procedures(out);
+            let has_stepped = self.dispatch(out) | self.begin_read(out);
+            if !has_stepped {
+                break;
+            }
+        }
+        out.effects.extend(self.ids.reservation().map(Effect::ReserveGeneration));
+    }
+
+    fn step_replica(&mut self, input: ReplicaInput, out: &mut Output) {
+        self.snapshots.observe(&input);
+        let effects = out.record(input, |input| self.replica.step(input));
+        self.pass_on(effects, out);
+        if let Some(last) = self.snapshots.take_removal::<H>(self.node().applied_index()) {
+            out.effects.push(Effect::Snapshot(SnapshotWork::RemoveBefore(last)));
+        }
+    }
+
+    /// Translates the effects of one replica step, keeping their order.
+    fn pass_on(&mut self, effects: ReplicaEffects, out: &mut Output) {
+        if let Some(write) = effects.write {
+            self.snapshots.written::<H>(write.snapshot.as_ref().map(|snapshot| snapshot.last));
+            out.effects.push(Effect::Write(write));
+        }
+        out.effects.extend(effects.messages.into_iter().map(|envelope| match envelope.message {
+            Message::InstallSnapshot { .. } => Effect::Snapshot(SnapshotWork::Send(envelope)),
+            _ => Effect::Send(Packet::Raft { envelope, chunk: None }),
+        }));
+        for (to, forward) in effects.forwards {
+            if let Forward::Propose { request, term, .. } = &forward {
+                self.requests.forwarded(*request, *term);
+            }
+            out.effects.push(Effect::Send(Packet::Forward { from: self.node().id(), to, forward }));
+        }
+        let stage = effects.stage.map(|(stage, chunk)| SnapshotWork::Stage(stage, chunk));
+        let install = effects.install.map(SnapshotWork::Install);
+        out.effects.extend(stage.into_iter().chain(install).map(Effect::Snapshot));
+        out.effects.extend(effects.load.map(|snapshot| Effect::Apply(ApplyWork::Load(snapshot))));
+        let log = self.node().log();
+        // The snapshot is taken once everything that was handed out is applied.
+        let snapshot =
+            effects.take_snapshot.then(|| log.configuration_at(self.node().handed_index()).clone());
+        if !effects.apply.is_empty() || snapshot.is_some() {
+            // An empty range need not lie within the log.
+            let range = (!effects.apply.is_empty()).then(|| log.range(effects.apply.after, effects.apply.to));
+            let entries = range.into_iter().flatten().cloned().collect();
+            let wants_responses = effects.wants_responses;
+            out.effects.push(Effect::Apply(ApplyWork::Entries { entries, wants_responses, snapshot }));
+        }
+        for replica::Answer { request, outcome } in effects.answers {
+            self.take_outcome(request, outcome.map(Reply::from), out);
+        }
+        effects.cancelled.iter().for_each(|timer| self.timers[timer as usize] = None);
+        for timer in effects.set.iter() {
+            self.timers[timer as usize] = Some(self.now + self.duration(timer));
+        }
+    }
+
+    fn duration(&self, timer: Timer) -> Duration {
+        let Timeouts { heartbeat, election, .. } = self.config.timeouts;
+        match timer {
+            Timer::Heartbeat => heartbeat,
+            Timer::LeaderFresh | Timer::CheckQuorum | Timer::Transfer => election,
+            Timer::Election => {
+                // The jitter depends on the time and not on a generator's state, so that models can merge paths.
+                let mut random = Random::new(self.config.seed ^ self.now.as_micros() as u64);
+                let micros = u64::try_from(election.as_micros()).unwrap_or(u64::MAX);
+                election + Duration::from_micros(random.below(micros.max(1)))
+            }
+        }
+    }
+}

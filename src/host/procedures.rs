@@ -1,0 +1,368 @@
+//! Operations that take several requests: membership changes, a member's announcement, and resignation.
+//!
+//! ```text
+//! add       record its URLs ──► add a learner ──► it starts, catches up and asks for its own promotion
+//! promote   learner ──► voter, if the leader finds it in sync
+//! remove    mark it as removed ──► remove it from the configuration ──► it notices and exits
+//! update    record its URLs
+//! ```
+//!
+//! A member does not vote before it has caught up, so adding one does not put the quorum at risk. Each step is a log
+//! entry. A crash between two steps leaves metadata without a member, which is invisible, or a member that is marked
+//! as removed. Removing it again completes that removal.
+//!
+//! Left out: a limit on the number of learners.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::time::Duration;
+
+use super::metadata::{Metadata, address};
+use super::requests::{Caller, Operation};
+use super::{Effect, Host, MembershipError, Outcome, Output, Reply, Request, Rules, Ticket};
+use crate::codec::to_bytes;
+use crate::kv::{Command, MemberNote, Op};
+use crate::raft::{Bytes, Configuration, Index, MemberChange, NodeId};
+use crate::replica::{self, Failure};
+
+/// The pause before an announcement is tried again.
+const ANNOUNCE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The pause before a leader with a full disk tries again to resign.
+const RESIGN_PAUSE: Duration = Duration::from_millis(500);
+
+/// How long the reply to a change waits until the change is applied here, so that the member list shows it.
+const APPLY_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Procedures {
+    running: BTreeMap<u64, Procedure>,
+    next_number: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Procedure {
+    purpose: Purpose,
+    /// The remaining steps. The first is the current one.
+    steps: VecDeque<Step>,
+    /// Whether the current step waits for a request.
+    is_waiting: bool,
+    /// The outcome of that request, until the step takes it.
+    received: Option<Outcome>,
+    /// The procedure's own outcome if no further step fails.
+    outcome: Outcome,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Purpose {
+    Client(Ticket),
+    /// Publishes this member's metadata, and promotes it if it was added as a voter. Repeats until it succeeds.
+    Announce,
+    /// Resigns because the disk is full.
+    Resign,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Step {
+    /// Brings the roster up to date.
+    Read,
+    RequireMember(NodeId),
+    RequireLearner(NodeId),
+    /// No member but the given one may have any of these URLs.
+    RequireFreeUrls(Option<NodeId>, Vec<String>),
+    /// Records metadata under an unused id, then adds that member. Holds the id that was tried last.
+    Register(Bytes, Option<NodeId>),
+    /// Edits a member's metadata by compare-and-swap, until the roster shows the result.
+    Edit(NodeId, Edit),
+    Change(MemberChange),
+    PromoteSelf,
+    /// Transfers leadership. Success ends the procedure, and failure leads to the next step.
+    Transfer(NodeId),
+    /// Waits for a condition, but no longer than until the given time.
+    Wait(Condition, Duration),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Edit {
+    /// Takes this member's name and URLs from its settings.
+    Announce,
+    /// Takes an initial member's name and URLs from the settings, unless it has announced itself.
+    Introduce,
+    PeerUrls(Vec<String>),
+    MarkRemoved,
+    /// Takes the mark back, unless the member has left the configuration through another request.
+    UnmarkRemoved,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Condition {
+    Applied(Index),
+    Configuration(Configuration),
+    Never,
+}
+
+/// What the current step needs next.
+enum Next {
+    Request(Operation),
+    /// The step is over, or was replaced.
+    Continue,
+    Wait,
+    Reject(MembershipError),
+}
+
+impl Procedures {
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        let waits = self.running.values().filter_map(|procedure| match procedure.steps.front() {
+            Some(Step::Wait(_, until)) => Some(*until),
+            _ => None,
+        });
+        waits.min()
+    }
+
+    /// Hands a procedure the outcome of its request.
+    pub(super) fn resume(&mut self, number: u64, outcome: Outcome) {
+        let procedure = self.running.get_mut(&number).expect("a procedure outlives its request");
+        (procedure.is_waiting, procedure.received) = (false, Some(outcome));
+    }
+
+    fn begin(&mut self, purpose: Purpose, steps: Vec<Step>) {
+        let steps = steps.into();
+        let procedure =
+            Procedure { purpose, steps, is_waiting: false, received: None, outcome: Ok(Reply::Done) };
+        self.running.insert(self.next_number, procedure);
+        self.next_number += 1;
+    }
+}
+
+impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// Begins a client's request, as a single operation or as a procedure.
+    pub(super) fn accept(&mut self, ticket: Ticket, request: Request) {
+        let client = Caller::Client(ticket);
+        let steps = match request {
+            Request::Propose(command) => return self.submit(client, Operation::Propose(command)),
+            Request::Read => return self.submit(client, Operation::Read),
+            Request::Transfer(to) => return self.submit(client, Operation::Transfer(to)),
+            Request::ForwardedChange(changes) => {
+                return self.submit(client, Operation::Change { changes, is_forwarded: true });
+            }
+            Request::AddMember { peer_urls, is_learner } => {
+                let check = Step::RequireFreeUrls(None, peer_urls.clone());
+                let metadata = Metadata { peer_urls, is_to_vote: !is_learner, ..Metadata::default() };
+                vec![Step::Read, check, Step::Register(metadata.to_bytes(), None)]
+            }
+            Request::PromoteMember(id) => {
+                let change = Step::Change(MemberChange::Promote(id));
+                vec![Step::Read, Step::RequireMember(id), Step::RequireLearner(id), change]
+            }
+            Request::RemoveMember(id) => {
+                let change = Step::Change(MemberChange::Remove(id));
+                vec![Step::Read, Step::RequireMember(id), Step::Edit(id, Edit::MarkRemoved), change]
+            }
+            Request::UpdateMember(id, urls) => {
+                let check = Step::RequireFreeUrls(Some(id), urls.clone());
+                vec![Step::Read, check, Step::RequireMember(id), Step::Edit(id, Edit::PeerUrls(urls))]
+            }
+            Request::Resign => self.transfers(),
+        };
+        self.procedures.begin(Purpose::Client(ticket), steps);
+    }
+
+    pub(super) fn announce(&mut self) {
+        self.procedures.begin(Purpose::Announce, self.announcement());
+    }
+
+    fn announcement(&self) -> Vec<Step> {
+        let mut steps = vec![Step::Edit(self.node().id(), Edit::Announce)];
+        steps.extend(self.config.initial_members.keys().map(|id| Step::Edit(*id, Edit::Introduce)));
+        steps.push(Step::PromoteSelf);
+        steps
+    }
+
+    /// A transfer to each other voter, the most promising first. A voter whose disk is full ignores its transfer.
+    fn transfers(&self) -> Vec<Step> {
+        let node = self.node();
+        let peers = node.progress().into_iter().flatten();
+        let mut voters: Vec<_> =
+            peers.filter(|(id, _)| **id != node.id() && node.configuration().voters.contains(id)).collect();
+        voters.sort_by_key(|(_, progress)| Reverse((progress.heard, progress.match_index)));
+        voters.into_iter().map(|(id, _)| Step::Transfer(*id)).collect()
+    }
+
+    /// Runs every procedure as far as it gets without waiting.
+    pub(super) fn advance_procedures(&mut self, out: &mut Output) {
+        let runnable = self.procedures.running.iter().filter(|(_, procedure)| !procedure.is_waiting);
+        for number in runnable.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.advance_procedure(number, out);
+        }
+        let is_resigning = |procedure: &Procedure| procedure.purpose == Purpose::Resign;
+        if self.leads_with_full_disk() && !self.procedures.running.values().any(is_resigning) {
+            let number = self.procedures.next_number;
+            self.procedures.begin(Purpose::Resign, self.transfers());
+            self.advance_procedure(number, out);
+        }
+    }
+
+    fn advance_procedure(&mut self, number: u64, out: &mut Output) {
+        let mut procedure = self.procedures.running.remove(&number).expect("it is running");
+        if let Some(outcome) = procedure.received.take() {
+            self.take_step_outcome(&mut procedure, outcome);
+        }
+        while !procedure.steps.is_empty() {
+            match self.run_step(&mut procedure) {
+                Next::Continue => continue,
+                Next::Reject(error) => {
+                    self.abort(&mut procedure, Ok(Reply::Rejected(error)));
+                    continue;
+                }
+                Next::Request(operation) => {
+                    procedure.is_waiting = true;
+                    self.submit(Caller::Procedure(number), operation);
+                }
+                Next::Wait => {}
+            }
+            self.procedures.running.insert(number, procedure);
+            return;
+        }
+        if let Purpose::Client(ticket) = procedure.purpose {
+            out.effects.push(Effect::Reply(ticket, procedure.outcome));
+        }
+    }
+
+    fn run_step(&self, procedure: &mut Procedure) -> Next {
+        let (steps, roster) = (&mut procedure.steps, &self.roster);
+        match steps.front_mut().expect("there is a current step") {
+            Step::Read => return Next::Request(Operation::Read),
+            Step::Transfer(to) => return Next::Request(Operation::Transfer(*to)),
+            Step::Change(change) => {
+                return Next::Request(Operation::Change { changes: vec![*change], is_forwarded: false });
+            }
+            Step::RequireMember(id) if !roster.configuration.contains(*id) => {
+                return Next::Reject(MembershipError::NotFound);
+            }
+            Step::RequireLearner(id) if roster.configuration.is_voter(*id) => {
+                return Next::Reject(MembershipError::NotLearner);
+            }
+            Step::RequireFreeUrls(own, urls) if self.is_url_taken(*own, urls) => {
+                return Next::Reject(MembershipError::UrlExists);
+            }
+            // A concurrent request may have taken the same id. Then the loop goes on with the next one.
+            Step::Register(metadata, Some(id)) if roster.members.get(*id) == Some(metadata) => {
+                procedure.outcome = Ok(Reply::Added(*id));
+                steps[0] = Step::Change(MemberChange::AddLearner(*id));
+                return Next::Continue;
+            }
+            Step::Register(metadata, tried) => {
+                return swap_metadata(*tried.insert(roster.next_id()), None, metadata.clone());
+            }
+            Step::Edit(id, edit) => {
+                let (known, edited) = (roster.members.get(*id), self.edited(*id, edit).to_bytes());
+                if known != Some(&edited) {
+                    return swap_metadata(*id, known.cloned(), edited);
+                }
+            }
+            Step::PromoteSelf => {
+                let own = self.node().id();
+                if !roster.configuration.is_voter(own) && roster.note(own).is_some_and(|own| own.is_to_vote) {
+                    steps[0] = Step::Change(MemberChange::Promote(own));
+                    return Next::Continue;
+                }
+            }
+            Step::Wait(condition, until) if self.now < *until && !self.holds(condition) => return Next::Wait,
+            Step::RequireMember(_) | Step::RequireLearner(_) | Step::RequireFreeUrls(..) | Step::Wait(..) => {
+            }
+        }
+        steps.pop_front();
+        Next::Continue
+    }
+
+    fn take_step_outcome(&self, procedure: &mut Procedure, outcome: Outcome) {
+        let step = procedure.steps.pop_front().expect("a step made the request");
+        match (step, outcome) {
+            (Step::Transfer(_), Ok(_)) => procedure.steps.clear(),
+            (Step::Transfer(_), Err(_)) => {
+                if procedure.purpose == Purpose::Resign {
+                    if !self.leads_with_full_disk() {
+                        procedure.steps.clear();
+                    } else if procedure.steps.is_empty() {
+                        procedure.steps.push_back(Step::Wait(Condition::Never, self.now + RESIGN_PAUSE));
+                    }
+                }
+            }
+            // The step runs again to see whether its compare-and-swap won. A member that has just joined gets this
+            // outcome long before it applies the entry.
+            (step, Ok(Reply::Applied(entry, _))) => {
+                let until = self.now + self.config.timeouts.patience;
+                procedure.steps.push_front(step);
+                procedure.steps.push_front(Step::Wait(Condition::Applied(entry.index), until));
+            }
+            // A member that removed itself never applies the new configuration.
+            (_, Ok(Reply::Changed(next))) if next.contains(self.node().id()) => {
+                procedure.steps.push_front(Step::Wait(Condition::Configuration(next), self.now + APPLY_WAIT));
+            }
+            (step, failed @ (Ok(Reply::Rejected(_)) | Err(_))) => {
+                let had_no_effect = failed != Err(Failure::Unknown);
+                self.abort(procedure, failed);
+                if let (Step::Change(MemberChange::Remove(id)), true) = (step, had_no_effect) {
+                    procedure.steps.push_back(Step::Edit(id, Edit::UnmarkRemoved));
+                }
+            }
+            (_, Ok(_)) => {}
+        }
+    }
+
+    /// Drops the remaining steps. The first failure is the one that the client gets.
+    fn abort(&self, procedure: &mut Procedure, failed: Outcome) {
+        procedure.steps.clear();
+        if procedure.purpose == Purpose::Announce {
+            if failed != Ok(Reply::Rejected(MembershipError::NotLearner)) {
+                procedure.steps.push_back(Step::Wait(Condition::Never, self.now + ANNOUNCE_PAUSE));
+                procedure.steps.extend(self.announcement());
+            }
+        } else if matches!(procedure.outcome, Ok(Reply::Done | Reply::Added(_))) {
+            procedure.outcome = failed;
+        }
+    }
+
+    fn holds(&self, condition: &Condition) -> bool {
+        match condition {
+            Condition::Applied(index) => self.node().applied_index() >= *index,
+            Condition::Configuration(configuration) => self.roster.configuration == *configuration,
+            Condition::Never => false,
+        }
+    }
+
+    fn is_url_taken(&self, own: Option<NodeId>, urls: &[String]) -> bool {
+        let members = self.roster.list(&self.config.initial_members);
+        let others = members.iter().filter(|member| Some(member.id) != own);
+        let mut taken = others.flat_map(|member| &member.note.peer_urls);
+        taken.any(|taken| urls.iter().any(|url| address(url) == address(taken)))
+    }
+
+    fn edited(&self, id: NodeId, edit: &Edit) -> Metadata {
+        let initial = || self.config.initial_members.get(&id).cloned();
+        let known = self.roster.note(id).or_else(initial).unwrap_or_default();
+        match edit {
+            Edit::Announce => known.announced(&self.config.metadata),
+            Edit::Introduce if known.told.is_empty() => {
+                let is_removed = known.is_removed;
+                Metadata { is_removed, ..initial().unwrap_or(known) }
+            }
+            Edit::Introduce => known,
+            Edit::PeerUrls(urls) => Metadata { peer_urls: urls.clone(), ..known },
+            Edit::MarkRemoved => Metadata { is_removed: true, ..known },
+            Edit::UnmarkRemoved => Metadata { is_removed: !self.roster.configuration.contains(id), ..known },
+        }
+    }
+}
+
+fn swap_metadata(member: NodeId, known: Option<Bytes>, note: Bytes) -> Next {
+    let command = Command::new(Op::Note(MemberNote { member, known, note }));
+    Next::Request(Operation::Propose(Bytes::from(to_bytes(&command))))
+}

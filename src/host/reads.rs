@@ -1,0 +1,131 @@
+//! Batches linearizable reads.
+//!
+//! One ReadIndex serves all reads that arrived before it began. Reads that arrive later wait for the next one. A
+//! ReadIndex that another member must answer is repeated when the leader changes and after each election timeout,
+//! because the question or the answer may be lost.
+
+use alloc::vec::Vec;
+use core::mem::take;
+use core::time::Duration;
+
+use super::requests::Key;
+use super::{Host, Leadership, Output, ReplicaInput, Rules};
+use crate::raft::RequestId;
+use crate::replica::{self, Request};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Reads {
+    batches: ReadBatches<Key>,
+    current: Option<ReadIndex>,
+}
+
+/// The readers that wait for the ReadIndex under way, and those that came later.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ReadBatches<T> {
+    open: Option<Vec<T>>,
+    next: Vec<T>,
+}
+
+/// The ReadIndex of the open batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct ReadIndex {
+    request: RequestId,
+    /// When the batch is given up. All its reads have timed out by then.
+    deadline: Duration,
+    /// When to check whether the request was lost.
+    check_at: Duration,
+    leadership: Leadership,
+}
+
+impl<T> Default for ReadBatches<T> {
+    fn default() -> ReadBatches<T> {
+        ReadBatches { open: None, next: Vec::new() }
+    }
+}
+
+impl<T> ReadBatches<T> {
+    /// Adds a reader. Only an injected bug sets `joins_open`.
+    pub(crate) fn join(&mut self, reader: T, joins_open: bool) {
+        self.open.as_mut().filter(|_| joins_open).unwrap_or(&mut self.next).push(reader);
+    }
+
+    /// Opens the next batch if readers wait and none is open. Returns whether it did.
+    pub(crate) fn begin(&mut self) -> bool {
+        let begins = self.open.is_none() && !self.next.is_empty();
+        if begins {
+            self.open = Some(take(&mut self.next));
+        }
+        begins
+    }
+
+    pub(crate) fn end(&mut self) -> Vec<T> {
+        self.open.take().unwrap_or_default()
+    }
+}
+
+impl Reads {
+    pub(super) fn is_idle(&self) -> bool {
+        self.current.is_none()
+    }
+
+    pub(super) fn join<H: Rules>(&mut self, key: Key) {
+        self.batches.join(key, H::read_joins_open_batch());
+    }
+
+    /// Ends the open batch if `request` is its ReadIndex, and returns its reads.
+    pub(super) fn end(&mut self, request: RequestId) -> Vec<Key> {
+        let ended = self.current.take_if(|current| current.request == request);
+        ended.map(|_| self.batches.end()).unwrap_or_default()
+    }
+}
+
+impl<R: replica::Rules, H: Rules> Host<R, H> {
+    pub(super) fn read_deadline(&self) -> Option<Duration> {
+        self.reads.current.map(|current| current.deadline.min(current.check_at))
+    }
+
+    /// Opens the next batch if reads wait and none is open. Returns whether it did.
+    pub(super) fn begin_read(&mut self, out: &mut Output) -> bool {
+        let begins = self.ids.is_available::<H>() && self.reads.batches.begin();
+        if begins {
+            self.request_read_index(self.now + self.config.timeouts.patience, out);
+        }
+        begins
+    }
+
+    fn request_read_index(&mut self, deadline: Duration, out: &mut Output) {
+        let (request, check_at) = (self.ids.issue(), self.now + self.config.timeouts.election);
+        self.reads.current = Some(ReadIndex { request, deadline, check_at, leadership: self.leadership() });
+        self.step_replica(ReplicaInput::Request(Request::Read(request)), out);
+    }
+
+    /// Gives up or repeats the ReadIndex when it is time.
+    pub(super) fn check_read(&mut self, out: &mut Output) {
+        let Some(current) = &mut self.reads.current else { return };
+        if current.deadline <= self.now {
+            let request = current.request;
+            self.step_replica(ReplicaInput::Cancel(request), out);
+        } else if current.check_at <= self.now {
+            current.check_at = self.now + self.config.timeouts.election;
+            self.repeat_read(out);
+        }
+    }
+
+    pub(super) fn repeat_read_under_new_leader(&mut self, out: &mut Output) {
+        if self.reads.current.is_some_and(|current| current.leadership != self.leadership()) {
+            self.repeat_read(out);
+        }
+    }
+
+    fn repeat_read(&mut self, out: &mut Output) {
+        let Some(ReadIndex { request, deadline, .. }) = self.reads.current else { return };
+        // Nothing can be lost if this member answers the request itself, or knows the read index already.
+        let may_be_lost = self.replica.is_asking(request) && !self.node().holds_read(request);
+        if may_be_lost && H::repeats_read() && self.ids.is_available::<H>() {
+            // The batch stays open, and ignores the failure that the cancellation causes.
+            self.reads.current = None;
+            self.step_replica(ReplicaInput::Cancel(request), out);
+            self.request_read_index(deadline, out);
+        }
+    }
+}

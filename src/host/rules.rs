@@ -1,0 +1,96 @@
+//! The decisions of a host that a checker can replace to inject a bug. The default bodies are what ships.
+
+use core::fmt::Debug;
+use core::hash::Hash;
+
+use super::admission::LogPosition;
+use crate::raft::{Index, Refusal};
+use crate::replica::Failure;
+
+/// The rules of a host. Implementations have zero size.
+pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
+    /// The first request id of an incarnation, given the start of the range that ids use, the offset that the
+    /// generation has in it, and a random number. Ids must ascend across restarts (decision 0017).
+    fn first_request_id(floor: u64, offset: u64, _random: u64) -> u64 {
+        floor + offset
+    }
+
+    /// Whether another id may be issued when `reserved` ids remain that the durable generation covers.
+    fn may_issue_id(reserved: i64) -> bool {
+        reserved > 0
+    }
+
+    /// Whether a request is tried again after this failure. It must be certain that the attempt had no effect.
+    fn may_retry(failure: Failure) -> bool {
+        use Refusal::{ChangeInProgress, NotLeader, TermChanged, Transferring};
+        matches!(
+            failure,
+            Failure::Lost
+                | Failure::Refused(NotLeader { .. } | TermChanged { .. } | Transferring | ChangeInProgress)
+        )
+    }
+
+    /// What a request fails with if it times out during an attempt. `earlier` is why it had to wait before.
+    fn failure_in_flight(_earlier: Failure) -> Failure {
+        Failure::Unknown
+    }
+
+    /// Whether a read may use a ReadIndex that began before the read arrived (dissertation §6.4).
+    fn read_joins_open_batch() -> bool {
+        false
+    }
+
+    /// Whether a ReadIndex that another member must answer is repeated. The question or the answer may be lost.
+    fn repeats_read() -> bool {
+        true
+    }
+
+    /// Whether a forward is certainly not a copy of one that the replica took. Only then may a leader with a full
+    /// disk answer that it has no effect.
+    fn is_unseen_forward(request: u64, highest_taken: Option<u64>) -> bool {
+        highest_taken.is_none_or(|highest| request > highest)
+    }
+
+    /// Whether a refused forward is remembered, so that a copy is refused too when the disk has space again.
+    fn remembers_refused_forwards() -> bool {
+        true
+    }
+
+    /// Whether a peer counts towards a future quorum, given whether it was heard within two election timeouts.
+    fn is_reachable(was_heard: bool) -> bool {
+        was_heard
+    }
+
+    /// Whether older snapshots must wait until the log record that names a new one is durable. A restart needs
+    /// the snapshot that the durable log names.
+    fn removal_waits_for_sync() -> bool {
+        true
+    }
+
+    /// Whether older snapshots can go. Until the store has reached the new one, it may have to load an older one.
+    fn may_remove_before(snapshot: Index, applied: Index) -> bool {
+        snapshot <= applied
+    }
+
+    /// Whether a new incarnation comes from a copy made before the latest known one started.
+    fn is_older_generation(generation: u64, known: u64) -> bool {
+        generation <= known
+    }
+
+    /// Whether a new incarnation lacks a term or entries that the member has acknowledged.
+    fn is_behind(position: LogPosition, acknowledged: LogPosition) -> bool {
+        position < acknowledged
+    }
+
+    /// Whether an incarnation is recorded when it only asks for admission. Another peer may still refuse it.
+    fn records_probes() -> bool {
+        false
+    }
+}
+
+/// The rules that ship.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Shipped;
+
+impl Rules for Shipped {}

@@ -1,0 +1,48 @@
+//! What all Raft groups of one server process share: metrics, and the channel for events that concern the process.
+
+use std::io;
+use std::sync::Arc;
+use std::thread;
+
+use super::error::ServerError;
+use super::monitor::metrics::Metrics;
+use crate::handoff::Sender;
+use crate::raft::NodeId;
+
+/// Something that a task or thread reports to the [`Server`](super::server::Server).
+pub(crate) enum Event {
+    /// A warning for the operator.
+    Warning(String),
+    /// Whether a member of another cluster answers at this peer's address.
+    OtherCluster(NodeId, bool),
+    /// The server must stop.
+    Stop(ServerError),
+}
+
+/// The per-process state. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Process {
+    pub(crate) events: Sender<Event>,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+impl Process {
+    /// Reports an event. It is dropped if the server has stopped.
+    pub(crate) fn report(&self, event: Event) {
+        drop(self.events.push(event));
+    }
+
+    /// Starts a worker thread. If it fails, the server stops.
+    pub(crate) fn spawn(
+        &self,
+        name: &str,
+        work: impl FnOnce() -> Result<(), ServerError> + Send + 'static,
+    ) -> io::Result<()> {
+        let process = self.clone();
+        let run = move || work().unwrap_or_else(|error| process.report(Event::Stop(error)));
+        thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(Box::new(run) as Box<dyn FnOnce() + Send>)
+            .map(drop)
+    }
+}

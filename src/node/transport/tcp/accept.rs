@@ -1,0 +1,246 @@
+//! Incoming connections: handshakes, admission, RPCs, and the packets of admitted peers.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::{FRAME_HEADER_BYTES, HANDSHAKE_TIMEOUT, position};
+use crate::codec::{crc32c, from_bytes};
+use crate::handoff::{Publisher, Sender, watch};
+use crate::host::Packet;
+use crate::host::admission::{Identity, LogPosition};
+use crate::node::client::Client;
+use crate::node::membership::admission::{self, Command};
+use crate::node::membership::wait_for_removal;
+use crate::node::monitor::metrics::Metrics;
+use crate::node::transport::addresses::Advertised;
+use crate::node::transport::handshake::{HEADER_BYTES, Hello, Verdict, common_version};
+use crate::node::transport::links::{Links, TlsMismatch, send};
+use crate::node::transport::peers::Lane;
+use crate::node::transport::rpc;
+use crate::tls::Stream;
+
+/// The largest frame on the packet lane: an append of several entries, or one entry of the largest request.
+const PACKET_BYTES_MAX: usize = 16 << 20;
+
+/// The largest frame on the bulk lane. The reply to a forwarded delete can hold all deleted values.
+const BULK_BYTES_MAX: usize = 1 << 30;
+
+/// How long an RPC may take. It may have to wait for an election.
+const RPC_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How many connections may be in their handshake at once. Further ones are closed, and a member dials again.
+const HANDSHAKES_MAX: usize = 256;
+
+/// How many connections may carry packets at once. A peer that was cut off reconnects before this end notices.
+const RECEIVERS_MAX: usize = 64;
+
+/// The pause after `accept` fails, for example for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+
+/// What the incoming connections of a member share.
+pub(super) struct Acceptor {
+    pub(super) own: Identity,
+    pub(super) client: Client,
+    pub(super) admission: Sender<Command>,
+    pub(super) incoming: Sender<Packet>,
+    pub(super) links: Links,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+/// The connection of an admitted peer.
+struct Connection {
+    hello: Hello,
+    advertised: String,
+    /// Takes the positions that the peer acknowledges.
+    acknowledged: Publisher<LogPosition, ()>,
+    stream: Stream,
+}
+
+/// What a new connection begins with.
+enum Opening {
+    /// A handshake, with the protocol version to speak or the reason to speak none.
+    Hello(Hello, Result<u16, Verdict>),
+    /// An RPC of this length.
+    Rpc(u32),
+}
+
+fn invalid() -> io::Error {
+    io::ErrorKind::InvalidData.into()
+}
+
+impl Acceptor {
+    /// Accepts connections for ever, and publishes the addresses that peers advertise.
+    pub(super) async fn run(self, listener: TcpListener, mut publisher: Publisher<u64, Advertised>) {
+        let (mut advertised, mut version) = (BTreeMap::new(), 0);
+        let (acceptor, mut handshakes, mut receivers) = (Arc::new(self), JoinSet::new(), JoinSet::new());
+        loop {
+            tokio::select! {
+                accepted = listener.accept() => match accepted {
+                    Ok((stream, _)) if handshakes.len() < HANDSHAKES_MAX => {
+                        handshakes.spawn(Arc::clone(&acceptor).open(stream));
+                    }
+                    Ok(_closed) => {}
+                    Err(_) => sleep(ACCEPT_PAUSE).await,
+                },
+                Some(opened) = handshakes.join_next() => {
+                    let Ok(Ok(Some(connection))) = opened else { continue };
+                    let (peer, address) = (connection.hello.from, &connection.advertised);
+                    if advertised.insert(peer, address.clone()).as_ref() != Some(address) {
+                        version += 1;
+                        publisher.publish(version, Arc::new(advertised.clone()));
+                    }
+                    while receivers.try_join_next().is_some() {}
+                    if receivers.len() < RECEIVERS_MAX {
+                        receivers.spawn(Arc::clone(&acceptor).receive(connection));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Serves a new connection until it is ready for packets. Returns nothing if it carried an RPC.
+    async fn open(self: Arc<Self>, stream: TcpStream) -> io::Result<Option<Connection>> {
+        let open = async {
+            let (mut stream, tls) = self.links.accept(stream).await?;
+            if tls == Err(TlsMismatch::Unexpected) {
+                // The peer speaks TLS and cannot read a reason. Any plain bytes show it that this end does not.
+                send(&mut stream, &Verdict::Unavailable(String::new()).to_bytes()).await?;
+                return Err(invalid());
+            }
+            let opening = self.read_opening(&mut stream).await?;
+            Ok((stream, tls, opening))
+        };
+        let (mut stream, tls, opening) = timeout(HANDSHAKE_TIMEOUT, open).await??;
+        match opening {
+            Opening::Hello(hello, version) => {
+                let version = tls.map_err(|mismatch| Verdict::Unavailable(mismatch.to_string())).and(version);
+                timeout(HANDSHAKE_TIMEOUT, self.admit(stream, hello, version)).await?.map(Some)
+            }
+            Opening::Rpc(_) if tls.is_err() => Err(invalid()),
+            Opening::Rpc(length) => {
+                timeout(RPC_TIMEOUT, rpc::serve(&mut stream, length, self.own, &self.client))
+                    .await?
+                    .map(|()| None)
+            }
+        }
+    }
+
+    /// An unknown member is not refused here: it may have joined while this one was down.
+    async fn read_opening(&self, stream: &mut Stream) -> io::Result<Opening> {
+        let mut header = [0; HEADER_BYTES];
+        stream.read_exact(&mut header).await?;
+        if let Some(length) = rpc::length(&header) {
+            return Ok(Opening::Rpc(length));
+        }
+        let (versions, length) = Hello::header(&header).ok_or_else(invalid)?;
+        let mut content = vec![0; length];
+        stream.read_exact(&mut content).await?;
+        let hello = Hello::decode(&content)?;
+        let version = if hello.cluster != self.own.cluster {
+            Err(Verdict::OtherCluster)
+        } else if hello.to != self.own.member {
+            Err(Verdict::Unavailable(format!(
+                "member {:x} is there, and not {:x}",
+                self.own.member, hello.to
+            )))
+        } else if self.client.roster.latest().value.has_lost(hello.from) {
+            Err(Verdict::Removed)
+        } else {
+            common_version(&versions).map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()))
+        };
+        Ok(Opening::Hello(hello, version))
+    }
+
+    /// Answers a handshake. A peer that only probes closes the connection after the verdict, and leaves no trace. One
+    /// that goes on to send its address is recorded before its first packet is read.
+    async fn admit(
+        &self,
+        mut stream: Stream,
+        hello: Hello,
+        version: Result<u16, Verdict>,
+    ) -> io::Result<Connection> {
+        let verdict = match version {
+            Err(verdict) => verdict,
+            Ok(version) => {
+                let probed =
+                    admission::ask(&self.admission, |responder| Command::Probe(hello, responder)).await;
+                match probed.ok_or_else(invalid)? {
+                    Ok(()) => Verdict::Accepted(version),
+                    Err(refusal) => Verdict::Refused(refusal.to_string()),
+                }
+            }
+        };
+        send(&mut stream, &verdict.to_bytes()).await?;
+        let Verdict::Accepted(_) = verdict else { return Err(io::ErrorKind::ConnectionRefused.into()) };
+        let mut advertised = vec![0; usize::from(stream.read_u16_le().await?)];
+        stream.read_exact(&mut advertised).await?;
+        let (acknowledged, positions) = watch(LogPosition::default(), ());
+        // The bulk lane carries no acknowledgements.
+        let positions = Some(positions).filter(|_| hello.lane == Lane::Packets);
+        let admitted =
+            admission::ask(&self.admission, |responder| Command::Admit(hello, positions, responder)).await;
+        admitted.ok_or_else(invalid)?.map_err(io::Error::other)?;
+        Ok(Connection {
+            hello,
+            advertised: String::from_utf8_lossy(&advertised).into_owned(),
+            acknowledged,
+            stream,
+        })
+    }
+
+    /// Reads packets until the connection ends or the peer is removed. It learns of its removal when it reconnects.
+    async fn receive(self: Arc<Self>, connection: Connection) -> io::Result<()> {
+        let peer = connection.hello.from;
+        tokio::select! {
+            ended = self.receive_packets(connection) => ended,
+            () = wait_for_removal(&self.client.roster, peer) => Ok(()),
+        }
+    }
+
+    async fn receive_packets(&self, connection: Connection) -> io::Result<()> {
+        let Connection { hello: Hello { from, lane, .. }, mut acknowledged, stream, .. } = connection;
+        let frame_bytes_max = if lane == Lane::Bulk { BULK_BYTES_MAX } else { PACKET_BYTES_MAX };
+        let traffic = self.metrics.traffic_with(from);
+        let mut stream = BufReader::with_capacity(1 << 16, stream);
+        let (mut bytes, mut highest) = (Vec::new(), LogPosition::default());
+        let mut acknowledge = |position| {
+            if position > highest {
+                highest = position;
+                acknowledged.advance(position);
+            }
+        };
+        loop {
+            let length = stream.read_u32_le().await? as usize;
+            let checksum = stream.read_u32_le().await?;
+            if length > frame_bytes_max {
+                return Err(invalid());
+            }
+            bytes.clear();
+            (&mut stream).take(length as u64).read_to_end(&mut bytes).await?;
+            if bytes.len() < length || crc32c(&bytes) != checksum {
+                return Err(invalid());
+            }
+            traffic.received_bytes.add((FRAME_HEADER_BYTES + length) as u64);
+            if let Some(position) = position(&bytes) {
+                acknowledge(position);
+                continue;
+            }
+            let packet: Packet = from_bytes(&bytes)?;
+            if packet.from() != from || packet.to() != self.own.member {
+                return Err(invalid());
+            }
+            if let Packet::Raft { envelope, .. } = &packet {
+                acknowledge(LogPosition::of_sender(envelope));
+            }
+            // An overloaded member drops packets.
+            drop(self.incoming.push(packet));
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The TCP transport.
+//!
+//! Each member dials every peer once per [lane](super::peers::Lane), and sends on those connections. Nothing comes back
+//! but the reply to the [handshake](super::handshake). [`Links`] decides whether connections are encrypted.
+//!
+//! ```text
+//! frame   length u32  crc32c u32 of the content  content
+//! ```
+//!
+//! The content is a packet, or a leader's durable position: `0xff  term u64  index u64`. A bad frame closes the
+//! connection. Memory grows with the bytes that arrive, not with the length that a frame claims.
+
+mod accept;
+mod dial;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+
+use self::accept::Acceptor;
+use self::dial::Dialer;
+use super::addresses::{Addresses, Advertised};
+use super::handshake::Hello;
+use super::links::Links;
+use super::peers::Lane;
+use super::{Context, ForwardedChange, GroupQueues, Transport, for_each, rpc};
+use crate::codec::{Reader, Writer, crc32c};
+use crate::handoff::watch;
+use crate::host::admission::LogPosition;
+use crate::node::error::ServerError;
+use crate::raft::{Index, Term};
+
+const FRAME_HEADER_BYTES: usize = 8;
+
+/// The first byte of a frame that holds a position. No packet begins with it.
+const POSITION: u8 = 0xff;
+
+/// How long a handshake may take.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Connects members over TCP.
+pub struct Tcp {
+    listener: TcpListener,
+    links: Links,
+}
+
+impl Tcp {
+    /// A transport that accepts peers on `listener`.
+    #[must_use]
+    pub fn new(listener: TcpListener, links: Links) -> Tcp {
+        Tcp { listener, links }
+    }
+}
+
+impl Transport for Tcp {
+    async fn connect(self, member: Context) -> Result<(), String> {
+        self.try_connect(member).await.map_err(|error| error.to_string())
+    }
+
+    async fn try_connect(self, member: Context) -> Result<(), ServerError> {
+        let Context {
+            identity: own, incarnation, position, connect_timeout, client, admission, process, ..
+        } = member;
+        let GroupQueues { incoming, outgoing, changes, leader_position } = member.queues;
+        let (Tcp { listener, links }, from) = (self, own.member);
+        // It has never run, and was not asked to join a cluster.
+        let bootstraps = incarnation.generation == 1
+            && position == LogPosition::default()
+            && !client.initial_members.is_empty();
+        let (publish_advertised, advertised) = watch(0, Advertised::default());
+        let addresses =
+            Addresses { advertised, roster: client.roster.clone(), initial: Arc::new(member.peers) };
+        // Members that start together probe each other, so each must answer first.
+        let metrics = Arc::clone(&process.metrics);
+        let acceptor = Acceptor { own, client, admission, incoming, links: links.clone(), metrics };
+        tokio::spawn(acceptor.run(listener, publish_advertised));
+
+        let hello =
+            Hello { cluster: own.cluster, from, to: from, incarnation, position, lane: Lane::Packets };
+        let advertised = member.advertised;
+        let dialer = Arc::new(Dialer { links, hello, addresses, advertised, leader_position, process });
+        dialer.probe_all(connect_timeout, bootstraps).await?;
+        let sender = Arc::clone(&dialer);
+        tokio::spawn(for_each(outgoing, move |queue| {
+            drop(tokio::spawn(Arc::clone(&sender).send_all(queue)))
+        }));
+        tokio::spawn(for_each(changes, move |ForwardedChange { leader, changes, responder }| {
+            let (addresses, links) = (dialer.addresses.of(leader), dialer.links.clone());
+            tokio::spawn(async move {
+                responder.answer(
+                    rpc::forward_change(&links, addresses, own.cluster, changes, connect_timeout).await,
+                );
+            });
+        }));
+        Ok(())
+    }
+}
+
+/// Appends a frame whose content `write` produces.
+fn put_frame(bytes: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    let start = bytes.len();
+    bytes.resize(start + FRAME_HEADER_BYTES, 0);
+    write(bytes);
+    let content = &bytes[start + FRAME_HEADER_BYTES..];
+    let (length, checksum) = (content.len() as u64 as u32, crc32c(content));
+    bytes[start..start + 4].copy_from_slice(&length.to_le_bytes());
+    bytes[start + 4..start + FRAME_HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
+}
+
+fn put_position(position: LogPosition, bytes: &mut Vec<u8>) {
+    bytes.push(POSITION);
+    bytes.put_u64(position.term.0);
+    bytes.put_u64(position.last.0);
+}
+
+/// The position in a frame's content, unless it holds a packet.
+fn position(content: &[u8]) -> Option<LogPosition> {
+    let mut reader = Reader::new(content.strip_prefix(&[POSITION])?);
+    Some(LogPosition { term: Term(reader.u64().ok()?), last: Index(reader.u64().ok()?) })
+}
