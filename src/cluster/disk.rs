@@ -54,7 +54,7 @@ pub struct FaithfulDisk;
 impl DiskRules for FaithfulDisk {}
 
 /// A snapshot and its bytes.
-pub(super) type SnapshotFile = (EntryId, Bytes);
+pub(crate) type SnapshotFile = (EntryId, Bytes);
 
 /// One member's disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -92,7 +92,7 @@ impl<C: Command> Disk<C> {
     }
 
     /// A copy of what is synced.
-    pub(super) fn backed_up(&self) -> Disk<C> {
+    pub(crate) fn backed_up(&self) -> Disk<C> {
         Disk { pending: VecDeque::new(), staging: None, ..self.clone() }
     }
 
@@ -113,12 +113,12 @@ impl<C: Command> Disk<C> {
         self.pending.iter()
     }
 
-    pub(super) fn write<D: DiskRules>(&mut self, write: Write<C>) {
+    pub(crate) fn write<D: DiskRules>(&mut self, write: Write<C>) {
         D::enqueue(&mut self.pending, write);
     }
 
     /// Syncs the `count` oldest writes. Returns how many there were.
-    pub(super) fn sync<D: DiskRules>(&mut self, count: usize) -> usize {
+    pub(crate) fn sync<D: DiskRules>(&mut self, count: usize) -> usize {
         let count = count.min(self.pending.len());
         for write in self.pending.drain(..count) {
             D::persist(&mut self.synced, write);
@@ -127,7 +127,7 @@ impl<C: Command> Disk<C> {
     }
 
     /// Loses all but the `keep` oldest unsynced writes, and what was being staged.
-    pub(super) fn crash<D: DiskRules>(&mut self, keep: usize) {
+    pub(crate) fn crash<D: DiskRules>(&mut self, keep: usize) {
         let mut after = D::keeps_synced(&self.synced);
         let keep = D::survivors(self.pending.len(), keep);
         let mut pending = self.pending.drain(..);
@@ -144,7 +144,7 @@ impl<C: Command> Disk<C> {
 
     // --- snapshot files ------------------------------------------------------------------------
 
-    pub(super) fn stage(&mut self, stage: &Stage, chunk: &[u8]) {
+    pub(crate) fn stage(&mut self, stage: &Stage, chunk: &[u8]) {
         if self.staging.as_ref().is_none_or(|(snapshot, _)| *snapshot != stage.snapshot) {
             self.staging = Some((stage.snapshot.clone(), Vec::new()));
         }
@@ -166,7 +166,7 @@ impl<C: Command> Disk<C> {
     }
 
     /// Takes the staged bytes, if they are what `snapshot` says.
-    pub(super) fn verify(&mut self, snapshot: &SnapshotMeta) -> Option<SnapshotFile> {
+    pub(crate) fn verify(&mut self, snapshot: &SnapshotMeta) -> Option<SnapshotFile> {
         let staged = match self.staging.take() {
             Some((staging, bytes)) if staging == *snapshot => bytes,
             _ => Vec::new(),
@@ -178,11 +178,19 @@ impl<C: Command> Disk<C> {
     /// Removes what is of no use any more: snapshots before the latest one, unless the state machine has `applied` less
     /// and may still have to load one of them.
     pub(super) fn remove_snapshots(&mut self, applied: EntryId) {
-        let needed = self.synced.snapshot.last.min(applied);
+        self.remove_snapshots_before(self.synced.snapshot.last.min(applied));
+    }
+
+    pub(crate) fn remove_snapshots_before(&mut self, needed: EntryId) {
         self.snapshots.retain(|last, _| *last >= needed);
     }
 
-    pub(super) fn keep_snapshot(&mut self, (last, bytes): SnapshotFile) {
+    /// The last entry of the oldest snapshot file.
+    pub(crate) fn oldest_snapshot(&self) -> Option<EntryId> {
+        self.snapshots.keys().next().copied()
+    }
+
+    pub(crate) fn keep_snapshot(&mut self, (last, bytes): SnapshotFile) {
         self.snapshots.insert(last, bytes);
     }
 

@@ -56,6 +56,8 @@ pub mod replay;
 mod requests;
 mod schedule;
 pub mod script;
+#[doc(hidden)]
+pub mod servers;
 mod shapes;
 pub mod shrink;
 pub mod world;

@@ -24,6 +24,9 @@ extern crate self as dkv;
 pub mod cluster;
 #[path = "../../src/codec/mod.rs"]
 pub mod codec;
+#[cfg(feature = "thorough")]
+#[path = "../../src/host/mod.rs"]
+pub mod host;
 #[path = "../../src/kv/mod.rs"]
 pub mod kv;
 #[path = "../../src/raft/mod.rs"]

@@ -3,6 +3,7 @@
 mod bench;
 mod logs;
 mod replay;
+mod servers;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,7 +15,7 @@ use crate::cluster::Shipped;
 use crate::sim::BriefSessions;
 use crate::tools::campaign::scenario_file::{NoScenario, write_scenario};
 use crate::tools::campaign::summary::{self, Finding};
-use crate::tools::campaign::{Campaign, interrupt};
+use crate::tools::campaign::{self, Campaign, interrupt};
 
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -59,6 +60,8 @@ pub(super) struct Arguments {
 enum Command {
     /// Run worlds whose members also write the log of a server, and compare what is in it after every crash
     Logs(logs::Arguments),
+    /// Simulate whole servers, with their timeouts, retries, membership changes and admission of peers
+    Servers(servers::Arguments),
     /// Measure steps per second on one thread, and the memory of a long run
     Bench(bench::Arguments),
 }
@@ -82,6 +85,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     match &arguments.command {
         Some(Command::Bench(arguments)) => return bench::run(arguments),
         Some(Command::Logs(arguments)) => return logs::run(arguments),
+        Some(Command::Servers(arguments)) => return servers::run(arguments),
         None => {}
     }
     // clap waives what an option requires when that conflicts with another one that is there.
@@ -96,7 +100,14 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Runs the seeds and shows what became of them.
+fn cores() -> u64 {
+    thread::available_parallelism().map_or(1, |cores| cores.get() as u64)
+}
+
+/// One seed in this many also runs the simulation of whole servers, whose steps cost more.
+const SEEDS_PER_SERVER_SEED: u64 = 10;
+
+/// Runs the seeds and prints the summary.
 fn search(arguments: &Arguments) -> ExitCode {
     let Arguments { seed, seeds, steps, threads, json, coverage, ref out, .. } = *arguments;
     if seed.checked_add(seeds - 1).is_none() {
@@ -109,7 +120,6 @@ fn search(arguments: &Arguments) -> ExitCode {
     if !out.is_dir() {
         return fail(USAGE, &format_args!("{} is not a directory", out.display()));
     }
-    let cores = || thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let threads = threads.unwrap_or_else(cores).min(seeds);
     let campaign = Campaign { first_seed: seed, seeds, steps, threads };
     let run =
@@ -129,21 +139,24 @@ fn search(arguments: &Arguments) -> ExitCode {
             Finding { seed: *seed, steps, failure: failure.clone(), scenario }
         })
         .collect();
+    let servers =
+        campaign::servers::run(Campaign { seeds: seeds.div_ceil(SEEDS_PER_SERVER_SEED), ..campaign }, !json);
     let is_interrupted = interrupt::is_requested();
     let mut output = if json {
-        summary::json(&campaign, &total, &findings, is_interrupted)
+        summary::json(&campaign, &total, (&findings, &servers), is_interrupted)
     } else {
-        summary::text(&campaign, &total, &findings, is_interrupted)
+        format!("{}{servers}\n", summary::text(&campaign, &total, &findings, is_interrupted))
     };
     if coverage && !json {
         output.push_str(&total.seen().tables());
     }
     let printed = print(&output);
-    match (printed, findings.len()) {
+    match (printed, findings.len(), &servers.failure) {
         _ if is_interrupted => ExitCode::from(interrupt::STATUS),
-        (_, failures @ 1..) => fail(FAILED, &format_args!("seeds failed: {failures}")),
-        (Err(status), _) => status,
-        (Ok(()), 0) => ExitCode::SUCCESS,
+        (_, failures @ 1.., _) => fail(FAILED, &format_args!("seeds failed: {failures}")),
+        (_, 0, Some(failure)) => fail(FAILED, failure),
+        (Err(status), 0, None) => status,
+        (Ok(()), 0, None) => ExitCode::SUCCESS,
     }
 }
 

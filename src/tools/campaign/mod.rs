@@ -10,6 +10,7 @@ pub(crate) mod interrupt;
 pub(crate) mod observed;
 pub(crate) mod progress;
 pub(crate) mod scenario_file;
+pub(crate) mod servers;
 mod stopwatch;
 pub(crate) mod summary;
 pub(crate) mod trial;

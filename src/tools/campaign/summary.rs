@@ -8,7 +8,7 @@ use super::coverage::CoverageJson;
 use super::format::{duration, grouped};
 use super::scenario_file::{NoScenario, ScenarioFile};
 use super::stopwatch;
-use super::{Campaign, Total};
+use super::{Campaign, Total, servers};
 use crate::sim::world::Failure;
 use crate::sim::{CALM_MS_MAX, CALM_STEPS_MAX};
 use crate::tools::json;
@@ -50,6 +50,7 @@ struct SummaryJson<'a> {
     never_seen: Vec<String>,
     seen_though_impossible: Vec<String>,
     failures: Vec<FindingJson<'a>>,
+    servers: &'a servers::Totals,
     speed: SpeedJson,
 }
 
@@ -100,7 +101,12 @@ pub(crate) fn replay(seed: u64, steps: u64) -> String {
 }
 
 /// The summary as JSON. Only `speed` differs between two campaigns with the same arguments.
-pub(crate) fn json(campaign: &Campaign, total: &Total, findings: &[Finding], is_interrupted: bool) -> String {
+pub(crate) fn json(
+    campaign: &Campaign,
+    total: &Total,
+    (findings, servers): (&[Finding], &servers::Totals),
+    is_interrupted: bool,
+) -> String {
     let seen = total.seen();
     json::line(&SummaryJson {
         first_seed: campaign.first_seed,
@@ -128,6 +134,7 @@ pub(crate) fn json(campaign: &Campaign, total: &Total, findings: &[Finding], is_
         never_seen: seen.never(),
         seen_though_impossible: seen.contradictions(),
         failures: findings.iter().map(Finding::json).collect(),
+        servers,
         speed: SpeedJson {
             threads: campaign.threads,
             clock: stopwatch::clock(),
@@ -244,7 +251,13 @@ mod tests {
     fn a_failure_is_an_object_too() {
         let (campaign, total, mut findings) = found();
         let parse = |findings: &[Finding]| -> Value {
-            serde_json::from_str(&super::json(&campaign, &total, findings, true)).expect("it is JSON")
+            serde_json::from_str(&super::json(
+                &campaign,
+                &total,
+                (findings, &servers::Totals::default()),
+                true,
+            ))
+            .expect("it is JSON")
         };
         let object = parse(&findings);
         assert_eq!(object["interrupted"], true);

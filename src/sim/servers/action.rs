@@ -1,0 +1,118 @@
+//! Everything that can be done to a cluster of servers.
+
+use alloc::{format, vec};
+use core::fmt;
+use core::time::Duration;
+
+use super::Worker;
+use crate::cluster::links::Link;
+use crate::codec::to_bytes;
+use crate::host::{Request, Ticket};
+use crate::kv::{Command, Op, Put};
+use crate::raft::{Bytes, NodeId};
+
+/// What a client or an operator asks a member for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Call {
+    /// Put a value that no other write has.
+    Write,
+    /// Read linearizably.
+    Read,
+    /// Add a member that becomes a voter.
+    AddVoter,
+    /// Add a member that stays a learner.
+    AddLearner,
+    /// Promote a learner.
+    Promote(NodeId),
+    /// Remove a member.
+    Remove(NodeId),
+    /// Change a member's peer URL.
+    Update(NodeId),
+    /// Transfer leadership.
+    Transfer(NodeId),
+}
+
+impl Call {
+    /// The command of the write with this ticket.
+    pub(super) fn command(ticket: Ticket) -> Bytes {
+        let put = Put::new(format!("{}", ticket % 4).as_str(), format!("{ticket}").as_str());
+        Bytes::from(to_bytes(&Command::new(Op::Put(put))))
+    }
+
+    pub(super) fn request(self, ticket: Ticket) -> Request {
+        let peer_urls = || vec![format!("http://url-{ticket}")];
+        match self {
+            Call::Write => Request::Propose(Call::command(ticket)),
+            Call::Read => Request::Read,
+            Call::AddVoter => Request::AddMember { peer_urls: peer_urls(), is_learner: false },
+            Call::AddLearner => Request::AddMember { peer_urls: peer_urls(), is_learner: true },
+            Call::Promote(id) => Request::PromoteMember(id),
+            Call::Remove(id) => Request::RemoveMember(id),
+            Call::Update(id) => Request::UpdateMember(id, peer_urls()),
+            Call::Transfer(id) => Request::Transfer(id),
+        }
+    }
+}
+
+/// One step of a cluster. An action that finds nothing to act on does nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Action {
+    /// Deliver the message at this position of a link.
+    Deliver(Link, usize),
+    /// Lose the oldest message of a link.
+    Drop(Link),
+    /// Send the oldest packet of a link again, behind the others.
+    Duplicate(Link),
+    /// Cut a link, or restore it.
+    Cut(Link, bool),
+    /// Let a member's worker do its next piece of work.
+    Work(NodeId, Worker),
+    /// Advance a member's clock.
+    Elapse(NodeId, Duration),
+    /// Send a request to a member. Tickets are unique and below 2⁶³.
+    Call(NodeId, Ticket, Call),
+    /// Fill a member's disk, or free it.
+    DiskFull(NodeId, bool),
+    /// Kill a member. This many of its unsynced log writes survive.
+    Crash(NodeId, usize),
+    /// Start a member with this random number. A member that has never run gets an empty directory.
+    Start(NodeId, u64),
+    /// Copy a member's directory.
+    Copy(NodeId),
+    /// Try to start a stopped member from the copy of its directory. It is stopped again if no peer refuses it.
+    StartFromCopy(NodeId),
+    /// The same with an empty directory.
+    StartEmpty(NodeId),
+    /// A stopped member runs release 0.1.0 for a while, and forwards proposals with ids from this one on.
+    RunOldRelease(NodeId, u64),
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Action::Deliver((from, to), 0) => write!(f, "deliver {from} -> {to}"),
+            Action::Deliver((from, to), ahead) => write!(f, "deliver {from} -> {to}, overtaking {ahead}"),
+            Action::Drop((from, to)) => write!(f, "drop {from} -> {to}"),
+            Action::Duplicate((from, to)) => write!(f, "duplicate {from} -> {to}"),
+            Action::Cut((from, to), true) => write!(f, "cut {from} -> {to}"),
+            Action::Cut((from, to), false) => write!(f, "restore {from} -> {to}"),
+            Action::Work(id, worker) => write!(f, "{id} runs its {worker:?} worker"),
+            Action::Elapse(id, duration) => write!(f, "{duration:?} pass at {id}"),
+            Action::Call(id, ticket, call) => write!(f, "request {ticket} at {id}: {call:?}"),
+            Action::DiskFull(id, true) => write!(f, "the disk of {id} fills"),
+            Action::DiskFull(id, false) => write!(f, "the disk of {id} has space"),
+            Action::Crash(id, 0) => write!(f, "{id} crashes and loses its unsynced writes"),
+            Action::Crash(id, usize::MAX) => write!(f, "{id} crashes and keeps its unsynced writes"),
+            Action::Crash(id, keep) => write!(f, "{id} crashes and keeps {keep} of its unsynced writes"),
+            Action::Start(id, _) => write!(f, "{id} starts"),
+            Action::Copy(id) => write!(f, "the directory of {id} is copied"),
+            Action::StartFromCopy(id) => write!(f, "{id} tries to start from the copy"),
+            Action::StartEmpty(id) => write!(f, "{id} tries to start with an empty directory"),
+            Action::RunOldRelease(id, first) => {
+                write!(f, "{id} runs release 0.1.0, with ids from {first:#x}")
+            }
+        }
+    }
+}

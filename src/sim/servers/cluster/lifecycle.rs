@@ -1,0 +1,238 @@
+//! How simulated servers start, connect, crash and retire.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::{Cluster, Settings};
+use crate::cluster::disk::{Disk, FaithfulDisk};
+use crate::codec::to_bytes;
+use crate::host::admission::{Admission, Identity, Incarnation, LogPosition, Record, Refusal};
+use crate::host::metadata::{Metadata, Roster};
+use crate::host::{Config, Host, Input, Output, Packet, Rules, apply_entry};
+use crate::kv::{Command, Engine, Op, Store};
+use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, RequestId};
+use crate::replica::{Forward, Replica};
+use crate::sim::servers::checker::{Checker, Property, Violation};
+use crate::sim::servers::server::{Directory, Process, Server, load};
+
+fn metadata(id: NodeId) -> Metadata {
+    let url = format!("http://member-{}", id.0);
+    Metadata { name: format!("m{}", id.0), peer_urls: vec![url.clone()], told: url, ..Metadata::default() }
+}
+
+fn new_directory(id: NodeId, number: u64, log: Durable<Bytes>) -> Directory {
+    let record = Record::new(Identity { cluster: 1, member: id }, number);
+    Directory { disk: Disk::new(log), record, positions: BTreeMap::new(), applied: EntryId::ZERO, runs: 0 }
+}
+
+impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
+    /// Starts the initial members. `engine` is empty, and `seed` gives each member its random number.
+    #[must_use]
+    pub fn new(settings: Settings, engine: E, seed: u64) -> Self {
+        let mut cluster = Cluster {
+            settings: Arc::new(settings),
+            engine,
+            servers: BTreeMap::new(),
+            retired: BTreeSet::new(),
+            links: BTreeMap::new(),
+            cuts: BTreeSet::new(),
+            forwarded: BTreeMap::new(),
+            checker: Checker::default(),
+            replies: Vec::new(),
+            violation: None,
+        };
+        for id in cluster.initial_members() {
+            cluster.perform(super::Action::Start(id, seed.wrapping_add(id.0 << 40)));
+        }
+        cluster
+    }
+
+    fn initial_members(&self) -> impl Iterator<Item = NodeId> + use<E, H> {
+        (1..=self.settings.members).map(NodeId)
+    }
+
+    pub(super) fn start(&mut self, id: NodeId, random: u64) -> Result<bool, Violation> {
+        if self.process(id).is_some() || self.retired.contains(&id) {
+            return Ok(false);
+        }
+        let is_initial = id.0 <= self.settings.members;
+        let genesis = Durable::genesis(NodeId(1), Configuration::of_voters(self.initial_members()));
+        let server = self.servers.entry(id).or_insert_with(|| {
+            let directory = new_directory(id, 1, if is_initial { genesis } else { Durable::empty() });
+            Arc::new(Server { directory, copy: None, met: BTreeMap::new(), process: None })
+        });
+        let mut directory = server.directory.clone();
+        let (mut admission, incarnation) =
+            Admission::begin(directory.record, directory.positions.clone(), random);
+        let durable = directory.disk.synced();
+        let position = LogPosition::by(durable);
+        if let Some((peer, refusal)) = self.probe_peers(id, incarnation, position).pop() {
+            return Err(Property::OwnDirectoryAdmitted.violated(format!("{peer} refuses {id}: {refusal}")));
+        }
+        admission.confirm();
+        directory.record = admission.record().clone();
+
+        let mut store = Store::open(self.engine.clone());
+        if durable.snapshot.last != EntryId::ZERO {
+            load(&mut store, &directory.disk, id, durable.snapshot.last)?;
+        }
+        for entry in durable.committed_up_to(directory.applied) {
+            apply_entry(&mut store, entry).expect("simulated commands are valid");
+        }
+        let configuration = durable.configuration_after(directory.applied).clone();
+        let roster = Roster { configuration, members: store.members().clone() };
+        let Settings { timeouts, limits, snapshots, ids_per_generation, .. } = *self.settings;
+        let replica = if is_initial && directory.runs == 0 {
+            Replica::bootstrap(id, limits, snapshots, durable)
+        } else {
+            Replica::restore(id, limits, snapshots, durable, store.applied().index)
+        };
+        let initial_members =
+            self.initial_members().filter(|_| is_initial).map(|id| (id, metadata(id))).collect();
+        let config = Config::new(timeouts, incarnation.generation, random, metadata(id));
+        let (config, mut output) =
+            (Config { initial_members, ids_per_generation, ..config }, Output::default());
+        let process = Process {
+            host: Host::start(Duration::ZERO, config, replica, roster.clone(), &mut output),
+            admission,
+            incarnation,
+            position,
+            clock: Duration::ZERO,
+            store,
+            roster,
+            apply: VecDeque::new(),
+            snapshots: VecDeque::new(),
+            reservation: None,
+            is_disk_full: false,
+            connections: BTreeSet::new(),
+            seen: BTreeMap::new(),
+        };
+        directory.runs += 1;
+        let server = self.server_mut(id).expect("it was inserted");
+        (server.directory, server.process) = (directory, Some(process));
+        self.execute(id, output.effects).map(|()| true)
+    }
+
+    /// The running peers that `id` can exchange a handshake with.
+    fn reachable_peers(&self, id: NodeId) -> Vec<NodeId> {
+        let is_linked = |peer| !self.cuts.contains(&(id, peer)) && !self.cuts.contains(&(peer, id));
+        let is_member = |peer| self.process(peer).is_some_and(|process| !process.roster.has_lost(id));
+        self.members().filter(|peer| *peer != id && is_linked(*peer) && is_member(*peer)).collect()
+    }
+
+    /// Asks every reachable peer for admission, and returns the refusals.
+    fn probe_peers(
+        &mut self,
+        id: NodeId,
+        incarnation: Incarnation,
+        position: LogPosition,
+    ) -> Vec<(NodeId, Refusal)> {
+        let peers = self.reachable_peers(id);
+        let probe = |peer| {
+            let server = self.server_mut(peer)?;
+            let admission = &mut server.process.as_mut()?.admission;
+            let verdict = admission.probe(id, incarnation, position);
+            server.directory.record.clone_from(admission.record());
+            Some((peer, verdict.err()?))
+        };
+        peers.into_iter().filter_map(probe).collect()
+    }
+
+    pub(super) fn start_stale(&mut self, id: NodeId, from_copy: bool) -> Result<bool, Violation> {
+        let Some(server) = self.servers.get(&id).filter(|server| server.process.is_none()) else {
+            return Ok(false);
+        };
+        let stale =
+            if from_copy { server.copy.clone() } else { Some(new_directory(id, 2, Durable::empty())) };
+        let Some(Directory { disk, record, runs, .. }) = stale else { return Ok(false) };
+        let (position, token) = (LogPosition::by(disk.synced()), !server.directory.runs);
+        let knows_better = |peer: &NodeId| {
+            let Server { met, process, .. } = &*self.servers[peer];
+            let acknowledged = process.as_ref().and_then(|process| process.seen.get(&id));
+            met.get(&id).is_some_and(|run| *run > runs)
+                || acknowledged.is_some_and(|(_, seen)| *seen > position)
+        };
+        let witness = self.reachable_peers(id).into_iter().find(knows_better);
+        let (_, incarnation) = Admission::<H>::begin(record, BTreeMap::new(), token);
+        let is_refused = !self.probe_peers(id, incarnation, position).is_empty();
+        Property::StaleDirectoryRefused.require(is_refused || witness.is_none(), || {
+            format!("{witness:?} admits a stale directory of {id}")
+        })?;
+        Ok(true)
+    }
+
+    /// Makes sure that this run of `from` has a connection to `to`. Returns whether it has one.
+    pub(super) fn connect(&mut self, from: NodeId, run: u64, to: NodeId) -> Result<bool, Violation> {
+        let receiver = self.process(to).expect("it runs");
+        if receiver.roster.has_lost(from) {
+            self.retire(from);
+            return Ok(false);
+        }
+        if receiver.connections.contains(&(from, run)) {
+            return Ok(true);
+        }
+        // A process that has ended opens no connection.
+        let sender = self.servers.get(&from).filter(|sender| sender.directory.runs == run);
+        let Some(&Process { incarnation, position, .. }) = sender.and_then(|sender| sender.process.as_ref())
+        else {
+            return Ok(false);
+        };
+        let Some(Server { directory, met, process: Some(process), .. }) = self.server_mut(to) else {
+            unreachable!("it runs")
+        };
+        let admitted = process.admission.admit(from, incarnation, position);
+        admitted.map_err(|refusal| {
+            Property::OwnDirectoryAdmitted.violated(format!("{to} refuses {from}: {refusal}"))
+        })?;
+        directory.record.clone_from(process.admission.record());
+        process.connections.insert((from, run));
+        met.insert(from, run);
+        Ok(true)
+    }
+
+    pub(super) fn crash(&mut self, id: NodeId, keep: usize) -> bool {
+        let Some(server) = self.server_mut(id) else { return false };
+        let Some(process) = server.process.take() else { return false };
+        server.directory.disk.crash::<FaithfulDisk>(keep);
+        // The positions are not synced either, so they share the fate of the log's tail.
+        if keep > 0 {
+            server.directory.positions.clone_from(process.admission.positions());
+        }
+        self.checker.abandon(id);
+        self.forwarded.retain(|(at, _), _| *at != id);
+        true
+    }
+
+    /// Stops a removed member for good.
+    pub(super) fn retire(&mut self, id: NodeId) {
+        self.crash(id, 0);
+        self.servers.remove(&id);
+        self.retired.insert(id);
+    }
+
+    pub(super) fn copy(&mut self, id: NodeId) -> bool {
+        let Some(server) = self.server_mut(id) else { return false };
+        server.copy = Some(Directory { disk: server.directory.disk.backed_up(), ..server.directory.clone() });
+        true
+    }
+
+    /// Forwards more proposals to the leader than it remembers, as release 0.1.0 numbers them.
+    pub(super) fn run_old_release(&mut self, id: NodeId, first_id: u64) -> Result<bool, Violation> {
+        let is_stopped = self.servers.get(&id).is_some_and(|server| server.process.is_none());
+        let Some(to) = self.leader().filter(|_| is_stopped) else { return Ok(false) };
+        let term = self.host(to).expect("it leads").replica().node().term();
+        let command = Bytes::from(to_bytes(&Command::new(Op::NoOp)));
+        for number in 0..=u64::from(self.settings.limits.remembered_forwards_max) {
+            let forward =
+                Forward::Propose { request: RequestId(first_id + number), term, command: command.clone() };
+            let process = self.process_mut(to).expect("it leads");
+            process.seen.entry(id).or_default().0 = process.clock;
+            self.step(to, Input::Packet(Packet::Forward { from: id, to, forward }))?;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,25 @@
+//! Deterministic simulation of whole servers: each runs the shipped [`Host`](crate::host::Host) and
+//! [`Admission`](crate::host::admission::Admission) over a simulated disk, network and clock.
+//!
+//! The rest of [`sim`](super) checks Raft's invariants on bare replicas. This module checks what clients and operators
+//! see of a server. A [`Cluster`] carries out [`Action`]s and checks each [`Property`]; it draws no random numbers.
+//! [`Run`] draws the actions from a seed. The stateright model in `models/src/host` enumerates them instead.
+//!
+//! The cluster is generic over the store's engine. `dkv sim` gives it the server's own, and compares every response
+//! with that of the reference engine.
+//!
+//! Left out: sockets, the write-ahead log's bytes (`dkv sim logs` covers them) and the API layer.
+
+mod action;
+mod checker;
+mod cluster;
+mod run;
+mod server;
+#[cfg(test)]
+mod tests;
+
+pub use self::action::{Action, Call};
+pub use self::checker::{Property, Violation};
+pub use self::cluster::{Cluster, Settings};
+pub use self::run::{Report, Run};
+pub use self::server::Worker;

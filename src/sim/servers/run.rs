@@ -1,0 +1,341 @@
+//! Draws a cluster's settings and actions from a seed.
+//!
+//! A run is a series of rounds. Each has a fault phase, whose rates are drawn anew and are often zero (swarm testing),
+//! and a recovery phase without faults. After the recovery, a write and a read must succeed at every member.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::{Action, Call, Cluster, Settings, Violation, Worker};
+use crate::host::{Reply, Rules, Ticket, Timeouts};
+use crate::kv::Engine;
+use crate::raft::NodeId;
+use crate::random::Random;
+
+const TIMEOUTS: Timeouts = Timeouts {
+    heartbeat: Duration::from_millis(100),
+    election: Duration::from_millis(400),
+    patience: Duration::from_millis(2000),
+};
+
+/// The longest fault phase, in steps.
+const FAULT_STEPS_MAX: u64 = 1000;
+
+/// The longest recovery phase, in heartbeat intervals.
+const RECOVERY_HEARTBEATS_MAX: u64 = 1200;
+
+/// For how many heartbeat intervals a cluster must be quiescent. After two election timeouts no stale timer is left.
+const QUIET_HEARTBEATS: u64 = 9;
+
+/// The most members that are added in one run, and the most requests that wait at once.
+const ADDED_MAX: u64 = 4;
+const OPEN_REQUESTS_MAX: usize = 12;
+
+/// A kind of random event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Event {
+    Write,
+    Read,
+    Membership,
+    Transfer,
+    Drop,
+    Duplicate,
+    Reorder,
+    Partition,
+    Crash,
+    DiskFull,
+    Stall,
+    Pause,
+    StaleDirectory,
+    Upgrade,
+}
+
+/// Each event with its highest rate, per thousand steps.
+const RATES: [(Event, u64); 14] = [
+    (Event::Write, 150),
+    (Event::Read, 100),
+    (Event::Membership, 12),
+    (Event::Transfer, 6),
+    (Event::Drop, 80),
+    (Event::Duplicate, 120),
+    (Event::Reorder, 80),
+    (Event::Partition, 10),
+    (Event::Crash, 16),
+    (Event::DiskFull, 40),
+    (Event::Stall, 20),
+    (Event::Pause, 6),
+    (Event::StaleDirectory, 12),
+    (Event::Upgrade, 3),
+];
+
+/// What a run did.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The number of actions.
+    pub steps: u64,
+    /// The number of completed rounds.
+    pub rounds: u64,
+    /// The number of requests that succeeded.
+    pub succeeded: u64,
+    /// The number of requests that failed or were rejected.
+    pub failed: u64,
+    /// The first property that did not hold.
+    pub violation: Option<Violation>,
+}
+
+/// One seed's simulation.
+pub struct Run<E, H> {
+    cluster: Cluster<E, H>,
+    random: Random,
+    next_ticket: Ticket,
+    /// The members that were added, whether or not they have started.
+    added: Vec<NodeId>,
+    stalled: BTreeSet<(NodeId, Worker)>,
+    has_small_window: bool,
+    report: Report,
+    /// The actions since the last [`take_trace`](Run::take_trace), if they are kept.
+    trace: Option<Vec<Action>>,
+}
+
+impl<E: Engine + Clone, H: Rules> Run<E, H> {
+    /// Draws the settings and starts the cluster. `engine` is empty.
+    #[must_use]
+    pub fn new(seed: u64, engine: E) -> Self {
+        let mut random = Random::new(seed);
+        let mut settings =
+            Settings { timeouts: TIMEOUTS, ..Settings::new(*random.pick(&[1, 2, 3, 3, 3, 3, 4, 5])) };
+        settings.limits.remembered_forwards_max = *random.pick(&[1, 2, 8, 4096]);
+        settings.limits.chunk_bytes_max = *random.pick(&[200, 1 << 20]);
+        settings.snapshots.every_entries = *random.pick(&[0, 2, 5, 20]);
+        settings.snapshots.keep_entries = *random.pick(&[0, 0, 3]);
+        settings.ids_per_generation = *random.pick(&[2, 16, settings.ids_per_generation]);
+        let has_small_window = settings.limits.remembered_forwards_max < 100;
+        let cluster = Cluster::new(settings, engine, random.next_u64());
+        let (added, stalled, report) = (Vec::new(), BTreeSet::new(), Report::default());
+        Run { cluster, random, next_ticket: 0, added, stalled, has_small_window, report, trace: None }
+    }
+
+    /// The same run, which keeps its actions for [`take_trace`](Run::take_trace).
+    #[must_use]
+    pub fn traced(self) -> Self {
+        Run { trace: Some(Vec::new()), ..self }
+    }
+
+    /// The actions since the last call, if the run is traced.
+    pub fn take_trace(&mut self) -> Vec<Action> {
+        self.trace.as_mut().map(core::mem::take).unwrap_or_default()
+    }
+
+    /// What has happened so far.
+    #[must_use]
+    pub fn report(&self) -> Report {
+        Report { violation: self.cluster.violation().cloned(), ..self.report.clone() }
+    }
+
+    /// Runs one round. Returns whether all properties still hold.
+    pub fn round(&mut self) -> bool {
+        let rates = RATES.map(|(event, most)| (event, self.random.below(most + 1) * self.random.below(2)));
+        for _ in 0..self.random.between(FAULT_STEPS_MAX / 10, FAULT_STEPS_MAX) {
+            let mut point = self.random.below(1000);
+            let drawn =
+                rates.iter().find(|(_, rate)| point.checked_sub(*rate).map(|rest| point = rest).is_none());
+            match drawn {
+                Some((event, _)) => self.happen(*event),
+                None => self.progress(),
+            }
+        }
+        self.recover();
+        self.probe();
+        self.report.rounds += 1;
+        self.cluster.violation().is_none()
+    }
+
+    fn perform(&mut self, action: Action) {
+        // It is traced first, in case it panics.
+        self.trace.iter_mut().for_each(|trace| trace.push(action));
+        if self.cluster.perform(action) {
+            self.report.steps += 1;
+        } else {
+            self.trace.as_mut().and_then(Vec::pop);
+        }
+        for (_, outcome) in self.cluster.take_replies() {
+            match outcome {
+                Ok(Reply::Rejected(_)) | Err(_) => self.report.failed += 1,
+                Ok(reply) => {
+                    self.report.succeeded += 1;
+                    self.added.extend(if let Reply::Added(id) = reply { Some(id) } else { None });
+                }
+            }
+        }
+    }
+
+    fn call(&mut self, at: NodeId, call: Call) {
+        self.next_ticket += 1;
+        self.perform(Action::Call(at, self.next_ticket, call));
+    }
+
+    fn start(&mut self, id: NodeId) {
+        let random = self.random.next_u64();
+        self.perform(Action::Start(id, random));
+    }
+
+    fn pick<T: Copy>(&mut self, all: &[T]) -> Option<T> {
+        (!all.is_empty()).then(|| *self.random.pick(all))
+    }
+
+    /// Does something that is no fault: delivers a message, lets a worker work, or lets time pass.
+    fn progress(&mut self) {
+        let work = self.cluster.busy_workers().filter(|busy| !self.stalled.contains(busy));
+        let deliveries = self.cluster.busy_links().map(|(link, _)| Action::Deliver(link, 0));
+        let actions: Vec<Action> =
+            work.map(|(id, worker)| Action::Work(id, worker)).chain(deliveries).collect();
+        if let Some(action) = self.pick(&actions).filter(|_| !self.random.chance(15)) {
+            self.perform(action);
+            return;
+        }
+        let millis = self.random.between(1, 100);
+        for id in self.cluster.members().collect::<Vec<_>>() {
+            // Clocks drift by up to a quarter.
+            let elapsed = Duration::from_micros(millis * self.random.between(750, 1250));
+            self.perform(Action::Elapse(id, elapsed));
+            if self.cluster.host(id).is_none() && self.random.chance(250) {
+                self.start(id);
+            }
+        }
+    }
+
+    fn happen(&mut self, event: Event) {
+        let members: Vec<NodeId> = self.cluster.members().collect();
+        let (Some(id), Some(other)) = (self.pick(&members), self.pick(&members)) else { return };
+        let leader = self.cluster.leader().unwrap_or(id);
+        let busy: Vec<_> = self.cluster.busy_links().collect();
+        let is_client = matches!(event, Event::Write | Event::Read | Event::Membership | Event::Transfer);
+        match (event, self.pick(&busy)) {
+            _ if is_client && self.cluster.open_requests() >= OPEN_REQUESTS_MAX => self.progress(),
+            (Event::Write, _) => self.call(id, Call::Write),
+            (Event::Read, _) => self.call(id, Call::Read),
+            (Event::Transfer, _) => self.call(leader, Call::Transfer(id)),
+            (Event::Membership, _) => self.change_members(id, other),
+            (Event::Drop, Some((link, _))) => self.perform(Action::Drop(link)),
+            (Event::Duplicate, Some((link, _))) => self.perform(Action::Duplicate(link)),
+            (Event::Reorder, Some((link, count))) => {
+                let position = self.random.below(count as u64) as usize;
+                self.perform(Action::Deliver(link, position));
+            }
+            (Event::Drop | Event::Duplicate | Event::Reorder, None) => self.progress(),
+            (Event::Partition, _) => {
+                let (is_cut, is_total) = (self.random.chance(400), self.random.chance(700));
+                let links = members.iter().flat_map(|peer| [(id, *peer), (*peer, id)]);
+                for link in links.filter(|link| is_total || *link == (id, other)) {
+                    self.perform(Action::Cut(link, is_cut));
+                }
+            }
+            (Event::Crash, _) => self.crash(id),
+            (Event::DiskFull, _) => {
+                let (id, is_full) = (*self.random.pick(&[id, leader]), self.random.chance(400));
+                self.perform(Action::DiskFull(id, is_full));
+            }
+            (Event::Stall, _) => {
+                let worker = (id, *self.random.pick(&Worker::ALL));
+                if !self.stalled.remove(&worker) && self.stalled.len() < 3 {
+                    self.stalled.insert(worker);
+                } else if self.random.chance(300) {
+                    self.stalled.pop_first();
+                }
+            }
+            (Event::Pause, _) => {
+                let pause = Duration::from_millis(self.random.between(100, 2500));
+                self.perform(Action::Elapse(id, pause));
+            }
+            (Event::StaleDirectory, _) if self.random.chance(500) => self.perform(Action::Copy(id)),
+            (Event::StaleDirectory, _) => {
+                self.crash(id);
+                let action =
+                    if self.random.chance(800) { Action::StartFromCopy(id) } else { Action::StartEmpty(id) };
+                self.perform(action);
+            }
+            (Event::Upgrade, _) if self.has_small_window => {
+                self.crash(id);
+                // Release 0.1.0 draws from the whole range. Decision 0017 says why the top 2^48 ids are left out.
+                let first_id = self.random.below((1u64 << 49).wrapping_neg());
+                self.perform(Action::RunOldRelease(id, first_id));
+            }
+            (Event::Upgrade, _) => {}
+        }
+    }
+
+    fn crash(&mut self, id: NodeId) {
+        let keep = *self.random.pick(&[0, 0, 1, usize::MAX]);
+        self.perform(Action::Crash(id, keep));
+    }
+
+    fn change_members(&mut self, at: NodeId, other: NodeId) {
+        let added = self.added.clone();
+        match (self.random.below(6), self.pick(&added)) {
+            (0, _) if (added.len() as u64) < ADDED_MAX => {
+                let call = *self.random.pick(&[Call::AddVoter, Call::AddVoter, Call::AddLearner]);
+                self.call(at, call);
+            }
+            (1 | 2, Some(id)) => self.start(id),
+            (3, Some(id)) => self.call(at, Call::Promote(id)),
+            (4, _) => self.call(at, Call::Update(other)),
+            _ => self.call(at, Call::Remove(other)),
+        }
+    }
+
+    /// Delivers all messages and does all work.
+    fn drain(&mut self) {
+        while let Some(action) = self.cluster.next_in_order() {
+            self.perform(action);
+        }
+    }
+
+    fn heartbeat_interval(&mut self) {
+        for id in self.cluster.members().collect::<Vec<_>>() {
+            self.perform(Action::Elapse(id, TIMEOUTS.heartbeat));
+            self.drain();
+        }
+    }
+
+    /// Ends all faults and waits until the cluster is quiescent.
+    fn recover(&mut self) {
+        self.stalled.clear();
+        for link in self.cluster.cuts().collect::<Vec<_>>() {
+            self.perform(Action::Cut(link, false));
+        }
+        for id in self.cluster.members().collect::<Vec<_>>() {
+            self.start(id);
+            self.perform(Action::DiskFull(id, false));
+        }
+        let mut quiet = 0;
+        for _ in 0..RECOVERY_HEARTBEATS_MAX {
+            self.heartbeat_interval();
+            quiet = if self.cluster.unrest().is_none() { quiet + 1 } else { 0 };
+            if quiet == QUIET_HEARTBEATS || self.cluster.violation().is_some() {
+                return;
+            }
+        }
+        let unrest = self.cluster.unrest().unwrap_or_else(|| "the leader keeps changing".into());
+        self.cluster.fail_progress(format!("the cluster does not recover: {unrest}"));
+    }
+
+    /// Requires a write and a read to succeed at every member, without any timeout.
+    fn probe(&mut self) {
+        for id in self.cluster.configured().collect::<Vec<_>>() {
+            for call in [Call::Write, Call::Read] {
+                let expected = self.report.succeeded + 1;
+                self.call(id, call);
+                self.drain();
+                if self.report.succeeded < expected {
+                    self.cluster
+                        .fail_progress(format!("{call:?} does not succeed at {id} in a healthy cluster"));
+                }
+            }
+        }
+        self.heartbeat_interval();
+        self.cluster.close_round();
+    }
+}

@@ -1,0 +1,223 @@
+//! One simulated server: a data directory, and the process that runs a host on it.
+//!
+//! This is the counterpart of `node::group`. Each [`Worker`] stands for a thread, and works only when told to.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::checker::{Checked, Checker, Property, Violation};
+use crate::cluster::disk::{Disk, FaithfulDisk};
+use crate::codec::packet::{open_snapshot_file, snapshot_file};
+use crate::codec::{crc32c, from_bytes, to_bytes};
+use crate::host::admission::{Admission, Incarnation, LogPosition, Record};
+use crate::host::metadata::Roster;
+use crate::host::{ApplyWork, Host, Input, Packet, ReplicaInput, Rules, SnapshotWork, apply_entry};
+use crate::kv::{Engine, Store};
+use crate::raft::{Bytes, EntryId, Index, Message, NodeId, Payload, Raft};
+
+/// A thread of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Worker {
+    /// Syncs the log.
+    Log,
+    /// Applies entries and loads snapshots.
+    Apply,
+    /// Works on snapshot files.
+    Snapshots,
+    /// Makes a generation durable.
+    Admission,
+}
+
+impl Worker {
+    /// All workers.
+    pub const ALL: [Worker; 4] = [Worker::Log, Worker::Apply, Worker::Snapshots, Worker::Admission];
+}
+
+/// What survives a crash.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Directory {
+    pub(super) disk: Disk<Bytes>,
+    pub(super) record: Record,
+    pub(super) positions: BTreeMap<NodeId, LogPosition>,
+    /// The last applied entry, as far as the member remembers it.
+    pub(super) applied: EntryId,
+    /// How often the member has run from this directory. Only the checks use it.
+    pub(super) runs: u64,
+}
+
+/// Work for [`Worker::Snapshots`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum SnapshotJob {
+    Write(EntryId, Bytes),
+    Host(SnapshotWork),
+}
+
+/// What a crash loses.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Process<E, H> {
+    pub(super) host: Host<Raft, H>,
+    pub(super) admission: Admission<H>,
+    pub(super) incarnation: Incarnation,
+    /// The position of the log at the start.
+    pub(super) position: LogPosition,
+    pub(super) clock: Duration,
+    pub(super) store: Store<E>,
+    pub(super) roster: Roster,
+    pub(super) apply: VecDeque<ApplyWork>,
+    pub(super) snapshots: VecDeque<SnapshotJob>,
+    pub(super) reservation: Option<u64>,
+    pub(super) is_disk_full: bool,
+    /// The peers' incarnations that have a connection to this process, by run.
+    pub(super) connections: BTreeSet<(NodeId, u64)>,
+    /// For the checks: when each peer was last heard, and the highest position that it has shown this process.
+    pub(super) seen: BTreeMap<NodeId, (Duration, LogPosition)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Server<E, H> {
+    pub(super) directory: Directory,
+    /// An operator's copy of the directory.
+    pub(super) copy: Option<Directory>,
+    /// For the checks: the latest run of each peer that has had a connection to this server.
+    pub(super) met: BTreeMap<NodeId, u64>,
+    pub(super) process: Option<Process<E, H>>,
+}
+
+/// What a worker has produced.
+#[derive(Default)]
+pub(super) struct Worked {
+    pub(super) inputs: Vec<Input>,
+    pub(super) packet: Option<Packet>,
+}
+
+/// Replaces a store's content by the snapshot that ends at `last`.
+pub(super) fn load<E: Engine>(
+    store: &mut Store<E>,
+    disk: &Disk<Bytes>,
+    id: NodeId,
+    last: EntryId,
+) -> Checked {
+    let Some(file) = disk.snapshot(last) else {
+        return Err(Property::SnapshotFiles.violated(format!("{id} needs snapshot {last}, which is gone")));
+    };
+    let (_, _, state) = open_snapshot_file(file).expect("simulated files are intact");
+    store.restore(from_bytes(state).expect("simulated files are intact")).expect("the engine is in memory");
+    Ok(())
+}
+
+/// A store's content in canonical bytes.
+pub(super) fn content<E: Engine>(store: &Store<E>) -> Vec<u8> {
+    to_bytes(&store.snapshot().expect("the engine is in memory"))
+}
+
+impl<E: Engine, H: Rules> Server<E, H> {
+    pub(super) fn has_work(&self, worker: Worker) -> bool {
+        self.process.as_ref().is_some_and(|process| match worker {
+            Worker::Log => self.directory.disk.pending() > 0,
+            Worker::Apply => !process.apply.is_empty(),
+            Worker::Snapshots => !process.snapshots.is_empty(),
+            Worker::Admission => process.reservation.is_some(),
+        })
+    }
+
+    /// Lets a worker do its next piece of work. It must [have one](Server::has_work).
+    pub(super) fn work(&mut self, worker: Worker, checker: &mut Checker) -> Result<Worked, Violation> {
+        let Server { directory, process: Some(process), .. } = self else { unreachable!("it has work") };
+        let (disk, mut worked) = (&mut directory.disk, Worked::default());
+        let report = match worker {
+            Worker::Log => Some(ReplicaInput::Persisted(disk.sync::<FaithfulDisk>(usize::MAX) as u32)),
+            Worker::Apply => {
+                let (report, has_new_roster) = process.apply(disk, checker)?;
+                directory.applied = process.store.applied();
+                worked.inputs.extend(has_new_roster.then(|| Input::Roster(process.roster.clone())));
+                report
+            }
+            Worker::Snapshots => {
+                let job = process.snapshots.pop_front().expect("it has work");
+                work_on_snapshots(disk, job, &mut worked.packet)
+            }
+            Worker::Admission => {
+                process.admission.reserve(process.reservation.take().expect("it has work"));
+                directory.record.clone_from(process.admission.record());
+                worked.inputs.push(Input::GenerationReserved);
+                None
+            }
+        };
+        worked.inputs.extend(report.map(Input::Report));
+        Ok(worked)
+    }
+}
+
+impl<E: Engine, H: Rules> Process<E, H> {
+    /// Does the next piece of apply work. Returns its report, and whether the roster changed.
+    fn apply(
+        &mut self,
+        disk: &Disk<Bytes>,
+        checker: &mut Checker,
+    ) -> Result<(Option<ReplicaInput>, bool), Violation> {
+        let (id, before) = (self.host.replica().node().id(), self.store.applied().index);
+        let (mut responses, mut configuration) = (Vec::new(), None);
+        match self.apply.pop_front().expect("it has work") {
+            ApplyWork::Load(snapshot) => {
+                load(&mut self.store, disk, id, snapshot.last)?;
+                configuration = Some(snapshot.configuration);
+            }
+            ApplyWork::Entries { entries, wants_responses, snapshot } => {
+                for entry in entries {
+                    let response =
+                        apply_entry(&mut self.store, &entry).expect("simulated commands are valid");
+                    checker.apply(id, &entry, response.as_ref())?;
+                    responses
+                        .extend(response.filter(|_| wants_responses).map(|response| (entry.id, response)));
+                    if let Payload::Configuration(next) = entry.payload {
+                        configuration = Some(next);
+                    }
+                }
+                if let Some(members) = snapshot {
+                    let last = self.store.applied();
+                    let file = snapshot_file(last, &members, &content(&self.store));
+                    self.snapshots.push_back(SnapshotJob::Write(last, Bytes::from(file)));
+                }
+            }
+        }
+        let last: Index = self.store.applied().index;
+        let report = (last > before).then_some(ReplicaInput::Applied { last, responses });
+        Ok((report, self.roster.update(configuration.as_deref(), self.store.members())))
+    }
+}
+
+fn work_on_snapshots(
+    disk: &mut Disk<Bytes>,
+    job: SnapshotJob,
+    packet: &mut Option<Packet>,
+) -> Option<ReplicaInput> {
+    match job {
+        SnapshotJob::Write(last, file) => {
+            let (size_bytes, checksum) = (file.len() as u64, crc32c(&file));
+            disk.keep_snapshot((last, file));
+            return Some(ReplicaInput::SnapshotWritten { last, size_bytes, checksum });
+        }
+        SnapshotJob::Host(SnapshotWork::Install(snapshot)) => {
+            let Some(file) = disk.verify(&snapshot) else {
+                return Some(ReplicaInput::SnapshotRejected(snapshot.last));
+            };
+            disk.keep_snapshot(file);
+            return Some(ReplicaInput::SnapshotInstalled(snapshot.last));
+        }
+        SnapshotJob::Host(SnapshotWork::Send(envelope)) => {
+            // A file that is gone was replaced by a newer one, which the leader will send.
+            if let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message
+                && let Some(file) = disk.snapshot(snapshot.last)
+            {
+                let chunk = Some(file.slice(*offset as usize..*offset as usize + *length as usize));
+                *packet = Some(Packet::Raft { envelope, chunk });
+            }
+        }
+        SnapshotJob::Host(SnapshotWork::Stage(stage, chunk)) => disk.stage(&stage, &chunk),
+        SnapshotJob::Host(SnapshotWork::RemoveBefore(last)) => disk.remove_snapshots_before(last),
+    }
+    None
+}

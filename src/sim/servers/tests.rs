@@ -1,0 +1,48 @@
+//! Regression tests for bugs that the simulation of servers has found.
+
+use super::{Action, Call, Cluster, Settings, Worker};
+use crate::host::Shipped;
+use crate::kv::{BTreeEngine, Store};
+use crate::raft::NodeId;
+
+const LEADER: NodeId = NodeId(1);
+const FOLLOWER: NodeId = NodeId(2);
+
+type Servers = Cluster<BTreeEngine, Shipped>;
+
+/// Delivers messages and does work, except for the actions that are held back.
+fn drain(cluster: &mut Servers, is_held: impl Fn(&Action) -> bool) {
+    loop {
+        let work = cluster.busy_workers().map(|(id, worker)| Action::Work(id, worker));
+        let mut actions = work.chain(cluster.busy_links().map(|(link, _)| Action::Deliver(link, 0)));
+        let next = actions.find(|action| !is_held(action));
+        drop(actions);
+        if !next.is_some_and(|action| cluster.perform(action)) {
+            return;
+        }
+    }
+}
+
+/// The replica asks for the overdue snapshot in a step that hands out no entries. Release 0.1.0 panicked there.
+#[test]
+fn a_member_with_an_overdue_snapshot_survives_an_old_answer_as_its_first_input() {
+    let mut settings = Settings::new(3);
+    settings.snapshots.every_entries = 2;
+    let mut cluster = Servers::new(settings, <Store>::default().engine().clone(), 1);
+    drain(&mut cluster, |_| false);
+    for ticket in 1..=4 {
+        cluster.perform(Action::Call(LEADER, ticket, Call::Write));
+        drain(&mut cluster, |action| *action == Action::Work(FOLLOWER, Worker::Snapshots));
+    }
+    cluster.perform(Action::Call(FOLLOWER, 5, Call::Write));
+    cluster.perform(Action::Crash(FOLLOWER, 0));
+    drain(&mut cluster, |action| *action == Action::Deliver((LEADER, FOLLOWER), 0));
+    cluster.perform(Action::Start(FOLLOWER, 2));
+    let is_taking_snapshot =
+        |cluster: &Servers| cluster.host(FOLLOWER).expect("it runs").replica().is_taking_snapshot();
+    let (link, count) = cluster.busy_links().next().expect("the leader has answered");
+    cluster.perform(Action::Deliver(link, count - 1));
+    assert!(is_taking_snapshot(&cluster));
+    drain(&mut cluster, |_| false);
+    assert_eq!((cluster.violation(), is_taking_snapshot(&cluster)), (None, false));
+}
