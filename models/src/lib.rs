@@ -85,6 +85,7 @@ pub mod cluster;
 pub mod configurations;
 pub mod direct;
 pub mod explorer;
+pub mod host;
 pub mod inputs;
 pub mod properties;
 pub mod refinement;

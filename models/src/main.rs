@@ -119,6 +119,9 @@ enum Command {
         #[arg(long)]
         states: bool,
     },
+    /// Checks the model of the host, which makes a server's decisions beyond Raft. Exit status: 0 all properties hold or
+    /// all bugs are found, 1 otherwise, 2 bad arguments, 3 interrupted.
+    Host(cli::host::Arguments),
     /// Lists the configurations.
     List {
         /// The injected bugs instead.
@@ -159,6 +162,7 @@ fn main() -> ExitCode {
             ExitCode::from(status.unwrap_or_else(refuse))
         }
         Command::Simulate(simulation) => ExitCode::from(simulation.run()),
+        Command::Host(arguments) => ExitCode::from(cli::host::run(&arguments)),
         Command::Bugs { bugs, json, save, threads } => {
             ExitCode::from(cli::bugs::search(bugs, json, save.as_deref(), threads.unwrap_or_else(cores)))
         }

@@ -4,6 +4,7 @@ pub(crate) mod bugs;
 pub(crate) mod check;
 pub(crate) mod explore;
 pub(crate) mod figures;
+pub(crate) mod host;
 pub(crate) mod names;
 pub(crate) mod process;
 pub(crate) mod replay;

@@ -13,6 +13,7 @@ mod executions;
 mod explorer;
 mod gate;
 mod histories;
+mod host;
 mod layout;
 mod memo;
 mod old_paths;

@@ -1,0 +1,227 @@
+//! Injected bugs of the host. Each replaces one of its [`Rules`], and the model or the simulation must find it.
+
+use std::cell::Cell;
+
+use dkv::host::admission::LogPosition;
+use dkv::host::{Rules, Shipped};
+use dkv::raft::Index;
+use dkv::replica::Failure;
+use dkv::sim::servers::{Property, Run};
+
+use super::{SCENARIOS, empty_engine};
+use crate::checker::report::Verdict;
+use crate::search::progress::Watch;
+
+/// How many seeds the simulation gets for one bug, and how many rounds each runs.
+const SEEDS_MAX: u64 = 20_000;
+const ROUNDS: u64 = 3;
+
+macro_rules! bugs {
+    ($($bug:ident $name:literal $summary:literal in $scenario:expr, breaks [$($property:ident),*])*) => {
+        /// A bug of the host.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum HostBug {
+            $(#[doc = $summary] $bug),*
+        }
+
+        impl HostBug {
+            /// All bugs.
+            pub const ALL: &[HostBug] = &[$(HostBug::$bug),*];
+
+            /// Its name on the command line.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self { $(HostBug::$bug => $name),* }
+            }
+
+            /// The scenario of the model that finds it. Without one, only the simulation does.
+            #[must_use]
+            pub fn scenario(self) -> Option<&'static str> {
+                match self { $(HostBug::$bug => $scenario),* }
+            }
+
+            /// The properties that it can break.
+            fn breaks(self) -> &'static [Property] {
+                match self { $(HostBug::$bug => &[$(Property::$property),*]),* }
+            }
+        }
+    };
+}
+
+bugs! {
+    RequestIdsRandom "request-ids-random"
+        "Request ids start at a random number, as in release 0.1.0."
+        in Some("host-restart"), breaks [Progress]
+    RequestIdsFromZero "request-ids-from-zero"
+        "Request ids ascend across restarts, but start below those of release 0.1.0."
+        in Some("host-upgrade"), breaks [Progress]
+    RequestIdsUnreserved "request-ids-unreserved"
+        "A host issues ids that its durable generation does not cover."
+        in None, breaks [Progress, Linearizable, RefusedHasNoEffect, ExactlyOnce]
+    UnknownRetried "unknown-retried"
+        "A write whose outcome is unknown is proposed again."
+        in Some("host-duplicates"), breaks [ExactlyOnce, RefusedHasNoEffect]
+    TimeoutDeniesEffect "timeout-denies-effect"
+        "A write that times out in flight fails as refused."
+        in Some("host-timeout"), breaks [RefusedHasNoEffect]
+    ReadJoinsBatch "read-joins-batch"
+        "A read uses a ReadIndex that began before the read arrived."
+        in Some("host-reads"), breaks [Linearizable]
+    ReadNotRepeated "read-not-repeated"
+        "A lost ReadIndex is not requested again."
+        in Some("host-lost-read"), breaks [Progress]
+    FullDiskRefusesCopy "full-disk-refuses-copy"
+        "A leader with a full disk refuses the copy of a forward that it has taken, as in release 0.1.0."
+        in Some("host-full-disk"), breaks [RefusedHasNoEffect]
+    RefusedForwardForgotten "refused-forward-forgotten"
+        "A leader takes the copy of a forward that it refused while its disk was full, as in release 0.1.0."
+        in Some("host-full-disk"), breaks [RefusedHasNoEffect]
+    DeadMemberCounted "dead-member-counted"
+        "A silent member counts towards the quorum of a new configuration."
+        in Some("host-remove"), breaks [QuorumReachable]
+    SnapshotRemovedBeforeSync "snapshot-removed-before-sync"
+        "Old snapshots are removed before the log names the new one durably."
+        in None, breaks [SnapshotFiles]
+    SnapshotRemovedBeforeLoad "snapshot-removed-before-load"
+        "A snapshot is removed while the store has yet to load it."
+        in None, breaks [SnapshotFiles]
+    GenerationIgnored "generation-ignored"
+        "A directory from before the member's latest start is admitted."
+        in Some("host-stale-directory"), breaks [StaleDirectoryRefused]
+    PositionIgnored "position-ignored"
+        "A directory that lacks acknowledged entries is admitted."
+        in Some("host-stale-directory"), breaks [StaleDirectoryRefused]
+    ProbeRecorded "probe-recorded"
+        "A peer records a start that another peer refuses, as in release 0.1.0."
+        in Some("host-stale-directory"), breaks [OwnDirectoryAdmitted]
+}
+
+thread_local! {
+    static ACTIVE: Cell<Option<HostBug>> = const { Cell::new(None) };
+}
+
+/// Runs `body` with this bug active in this thread.
+pub(super) fn with_bug<T>(bug: Option<HostBug>, body: impl FnOnce() -> T) -> T {
+    let outer = ACTIVE.replace(bug);
+    let result = body();
+    ACTIVE.set(outer);
+    result
+}
+
+fn is(bug: HostBug) -> bool {
+    ACTIVE.get() == Some(bug)
+}
+
+/// The rules that ship, except for the active bug.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Injected;
+
+impl Rules for Injected {
+    fn first_request_id(floor: u64, offset: u64, random: u64) -> u64 {
+        match ACTIVE.get() {
+            Some(HostBug::RequestIdsRandom) => random,
+            Some(HostBug::RequestIdsFromZero) => offset,
+            _ => Shipped::first_request_id(floor, offset, random),
+        }
+    }
+
+    fn may_issue_id(reserved: i64) -> bool {
+        is(HostBug::RequestIdsUnreserved) || Shipped::may_issue_id(reserved)
+    }
+
+    fn may_retry(failure: Failure) -> bool {
+        is(HostBug::UnknownRetried) && failure == Failure::Unknown || Shipped::may_retry(failure)
+    }
+
+    fn failure_in_flight(earlier: Failure) -> Failure {
+        if is(HostBug::TimeoutDeniesEffect) { earlier } else { Shipped::failure_in_flight(earlier) }
+    }
+
+    fn read_joins_open_batch() -> bool {
+        is(HostBug::ReadJoinsBatch) || Shipped::read_joins_open_batch()
+    }
+
+    fn repeats_read() -> bool {
+        !is(HostBug::ReadNotRepeated) && Shipped::repeats_read()
+    }
+
+    fn is_unseen_forward(request: u64, highest_taken: Option<u64>) -> bool {
+        is(HostBug::FullDiskRefusesCopy) || Shipped::is_unseen_forward(request, highest_taken)
+    }
+
+    fn remembers_refused_forwards() -> bool {
+        !is(HostBug::RefusedForwardForgotten) && Shipped::remembers_refused_forwards()
+    }
+
+    fn is_reachable(was_heard: bool) -> bool {
+        is(HostBug::DeadMemberCounted) || Shipped::is_reachable(was_heard)
+    }
+
+    fn removal_waits_for_sync() -> bool {
+        !is(HostBug::SnapshotRemovedBeforeSync) && Shipped::removal_waits_for_sync()
+    }
+
+    fn may_remove_before(snapshot: Index, applied: Index) -> bool {
+        is(HostBug::SnapshotRemovedBeforeLoad) || Shipped::may_remove_before(snapshot, applied)
+    }
+
+    fn is_older_generation(generation: u64, known: u64) -> bool {
+        !is(HostBug::GenerationIgnored) && Shipped::is_older_generation(generation, known)
+    }
+
+    fn is_behind(position: LogPosition, acknowledged: LogPosition) -> bool {
+        !is(HostBug::PositionIgnored) && Shipped::is_behind(position, acknowledged)
+    }
+
+    fn records_probes() -> bool {
+        is(HostBug::ProbeRecorded) || Shipped::records_probes()
+    }
+}
+
+/// How a bug was found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The scenario or the seed.
+    pub place: String,
+    /// The name of the property that it broke.
+    pub property: &'static str,
+    /// What happened.
+    pub detail: String,
+}
+
+impl HostBug {
+    /// Looks for the bug in its scenario, or else in the simulation. Only a property that it is meant to break counts.
+    #[must_use]
+    pub fn find(self, watch: &Watch) -> Option<Finding> {
+        let Some(scenario) = SCENARIOS.iter().find(|scenario| Some(scenario.name) == self.scenario()) else {
+            return self.simulate(watch);
+        };
+        let Verdict::Violated { broken, .. } = scenario.check(Some(self), watch).verdict else { return None };
+        let is_expected = self.breaks().iter().any(|property| property.name() == broken.property);
+        is_expected.then(|| Finding {
+            place: scenario.name.to_owned(),
+            property: broken.property,
+            detail: broken.detail,
+        })
+    }
+
+    /// Looks for the bug in the simulation, seed by seed.
+    #[must_use]
+    pub fn simulate(self, watch: &Watch) -> Option<Finding> {
+        (0..SEEDS_MAX).take_while(|_| !watch.is_stopped()).find_map(|seed| {
+            let violation = with_bug(Some(self), || {
+                let mut run = Run::<_, Injected>::new(seed, empty_engine());
+                let _ = (0..ROUNDS).all(|_| run.round());
+                run.report().violation
+            });
+            let violation = violation.filter(|violation| self.breaks().contains(&violation.property))?;
+            Some(Finding {
+                place: format!("seed {seed}"),
+                property: violation.property.name(),
+                detail: violation.detail,
+            })
+        })
+    }
+}

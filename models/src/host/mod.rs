@@ -1,0 +1,183 @@
+//! A stateright model of the shipped [`Host`](dkv::host::Host): `cargo model host`.
+//!
+//! The state is a [`Cluster`] of simulated servers, the same one that `dkv sim servers` moves at random. A
+//! [`Scenario`] lists a few sequences of actions. The model explores every interleaving of those sequences with the
+//! delivery of messages, and with a budget of lost and duplicated ones. The cluster checks each
+//! [`Property`](dkv::sim::servers::Property) after every step.
+//!
+//! Restrictions: links are FIFO, a clock advances only where a scenario says so, and workers finish at once unless the
+//! scenario slows them down. The simulation has none of these restrictions.
+
+pub mod bugs;
+mod scenarios;
+
+use std::collections::BTreeMap;
+
+use dkv::host::{Outcome, Reply, Ticket};
+use dkv::kv::{BTreeEngine, Store};
+use dkv::sim::servers::{self, Action};
+use stateright::{Model, Property};
+
+use self::bugs::{HostBug, Injected, with_bug};
+use self::scenarios::Step;
+pub use self::scenarios::{SCENARIOS, Scenario};
+use crate::checker::exhaust::{Counters, Explored, watched};
+use crate::checker::report::{Report, Verdict};
+use crate::search::progress::Watch;
+
+/// Without an active bug, [`Injected`] runs the rules that ship. Using one type halves the compile time.
+type Cluster = servers::Cluster<BTreeEngine, Injected>;
+
+fn empty_engine() -> BTreeEngine {
+    <Store>::default().engine().clone()
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct State {
+    cluster: Cluster,
+    /// How many steps of each sequence are done.
+    done: Vec<usize>,
+    drops_left: u8,
+    duplicates_left: u8,
+    replies: BTreeMap<Ticket, Outcome>,
+}
+
+impl State {
+    fn has_succeeded(&self, ticket: Ticket) -> bool {
+        self.replies.get(&ticket).is_some_and(|outcome| !matches!(outcome, Err(_) | Ok(Reply::Rejected(_))))
+    }
+}
+
+/// An action of the cluster, and the sequence that it comes from, if any.
+type Move = (Action, Option<usize>);
+
+struct HostModel {
+    scenario: &'static Scenario,
+    bug: Option<HostBug>,
+    counters: Counters,
+}
+
+impl HostModel {
+    fn moves(&self, state: &State) -> Vec<Move> {
+        let cluster = &state.cluster;
+        let mut actions: Vec<Action> =
+            cluster.busy_workers().map(|(id, worker)| Action::Work(id, worker)).collect();
+        for (link, _) in cluster.busy_links() {
+            actions.push(Action::Deliver(link, 0));
+            actions.extend((state.drops_left > 0).then_some(Action::Drop(link)));
+            actions.extend((state.duplicates_left > 0).then_some(Action::Duplicate(link)));
+        }
+        let is_idle = actions.is_empty();
+        let sequences = self.scenario.sequences.iter().zip(&state.done).enumerate();
+        let scripted = sequences.filter_map(|(number, (steps, done))| match steps.get(*done)? {
+            Step::WhenIdle(_) if !is_idle => None,
+            Step::Now(action) | Step::WhenIdle(action) => Some((*action, Some(number))),
+        });
+        actions.into_iter().map(|action| (action, None)).chain(scripted).collect()
+    }
+
+    fn step(&self, state: &State, (action, sequence): Move) -> State {
+        let mut next = state.clone();
+        let cluster = &mut next.cluster;
+        cluster.perform(action);
+        match (action, sequence) {
+            (_, Some(number)) => next.done[number] += 1,
+            (Action::Drop(_), None) => next.drops_left -= 1,
+            (Action::Duplicate(_), None) => next.duplicates_left -= 1,
+            _ => {}
+        }
+        let is_fast = |worker: &_| !self.scenario.slow_workers.contains(worker);
+        while let Some((id, worker)) = { cluster.busy_workers().find(is_fast) }
+            && cluster.perform(Action::Work(id, worker))
+        {}
+        next.replies.extend(cluster.take_replies());
+        if self.moves(&next).is_empty()
+            && let Some(ticket) =
+                self.scenario.must_succeed.iter().find(|ticket| !next.has_succeeded(**ticket))
+        {
+            next.cluster.fail_progress(format!("request {ticket} ends with {:?}", next.replies.get(ticket)));
+        }
+        next
+    }
+}
+
+/// One `always` property for each property that the cluster checks.
+macro_rules! invariants {
+    ($($name:ident)*) => {
+        vec![$(Property::always(servers::Property::$name.name(), |_, state: &State| {
+            state.cluster.violation().is_none_or(|violation| violation.property != servers::Property::$name)
+        })),*]
+    };
+}
+
+impl Model for HostModel {
+    type State = State;
+    type Action = Move;
+
+    fn init_states(&self) -> Vec<State> {
+        let Scenario { sequences, drops, duplicates, .. } = self.scenario;
+        let cluster = with_bug(self.bug, || self.scenario.initial_cluster());
+        let done = vec![0; sequences.len()];
+        vec![State {
+            cluster,
+            done,
+            drops_left: *drops,
+            duplicates_left: *duplicates,
+            replies: BTreeMap::new(),
+        }]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Move>) {
+        if self.counters.expand() && state.cluster.violation().is_none() {
+            actions.extend(self.moves(state));
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Move) -> Option<State> {
+        self.counters.count(usize::from(action.1.is_some()));
+        Some(with_bug(self.bug, || self.step(state, action)))
+    }
+
+    fn format_action(&self, (action, _): &Move) -> String {
+        action.to_string()
+    }
+
+    fn properties(&self) -> Vec<Property<HostModel>> {
+        let mut properties = invariants! {
+            StateMachineSafety ExactlyOnce RefusedHasNoEffect Linearizable AnsweredInTime FullDiskRefuses SnapshotFiles
+            QuorumReachable StaleDirectoryRefused OwnDirectoryAdmitted Progress
+        };
+        let witness = |model: &HostModel, state: &State| (model.scenario.witness.1)(state);
+        properties.push(Property::sometimes(self.scenario.witness.0, witness));
+        // A property that the cluster gains later must not pass unnoticed.
+        properties
+            .push(Property::always("no_violation", |_, state: &State| state.cluster.violation().is_none()));
+        properties
+    }
+}
+
+impl Explored for HostModel {
+    const KINDS: &'static [&'static str] = &["environment", "scripted"];
+
+    fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    fn wrong(&self, state: &State) -> Option<String> {
+        state.cluster.violation().map(|violation| violation.detail.clone())
+    }
+}
+
+impl Scenario {
+    /// Visits every reachable state, with this bug or none. Without a bug, other counts than the pinned ones fail.
+    #[must_use]
+    pub fn check(&'static self, bug: Option<HostBug>, watch: &Watch) -> Report {
+        let model = || HostModel { scenario: self, bug, counters: Counters::default() };
+        let mut report = watched(self.name, Some(self.pinned.0), None, watch, &model);
+        let counts = (report.distinct_states, report.transitions);
+        if report.verdict == Verdict::Holds && bug.is_none() && counts != self.pinned {
+            report.verdict = Verdict::Changed { pinned: self.pinned };
+        }
+        report
+    }
+}

@@ -1,0 +1,268 @@
+//! The scenarios of the host model. Member `A` leads at the start of each.
+
+use std::time::Duration;
+
+use dkv::host::{MembershipError, Reply, Ticket};
+use dkv::raft::{NodeId, Refusal};
+use dkv::replica::Failure;
+use dkv::sim::servers::Action::{
+    Call, Copy, Crash, DiskFull, Elapse, RunOldRelease, Start, StartEmpty, StartFromCopy,
+};
+use dkv::sim::servers::Call::{AddLearner, AddVoter, Read, Remove, Transfer, Write};
+use dkv::sim::servers::{Action, Settings, Worker};
+
+use self::Step::{Now, WhenIdle};
+use super::{Cluster, State, empty_engine};
+
+const A: NodeId = NodeId(1);
+const B: NodeId = NodeId(2);
+const C: NodeId = NodeId(3);
+
+/// The random number of the first start. Later starts use lower ones.
+const FIRST_SEED: u64 = 1 << 62;
+
+const HEARTBEAT: Duration = Duration::from_millis(100);
+const ELECTION: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// When an action of a sequence may happen.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    Now(Action),
+    /// Only when no message is in flight and no worker has work.
+    WhenIdle(Action),
+}
+
+const TICK_A: Step = WhenIdle(Elapse(A, HEARTBEAT));
+const TICK_B: Step = WhenIdle(Elapse(B, HEARTBEAT));
+
+/// A bounded situation that the model exhausts.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Scenario {
+    /// Its name.
+    pub name: &'static str,
+    /// What it checks.
+    pub reason: &'static str,
+    /// Its distinct states and transitions. Other counts show that the host or the model has changed.
+    pub pinned: (usize, usize),
+    members: u64,
+    /// Leads to the initial state. After each action, this many heartbeat intervals pass at the leader.
+    setup: &'static [(Action, u8)],
+    /// Each sequence happens in order, interleaved with the others in every way.
+    pub(super) sequences: &'static [&'static [Step]],
+    pub(super) drops: u8,
+    pub(super) duplicates: u8,
+    pub(super) slow_workers: &'static [(NodeId, Worker)],
+    /// The requests that must have succeeded when nothing more can happen.
+    pub(super) must_succeed: &'static [Ticket],
+    /// A situation that must be reached, or the run is vacuous.
+    pub(super) witness: (&'static str, fn(&State) -> bool),
+}
+
+const DEFAULT: Scenario = Scenario {
+    name: "",
+    reason: "",
+    pinned: (0, 0),
+    members: 2,
+    setup: &[],
+    sequences: &[],
+    drops: 0,
+    duplicates: 0,
+    slow_workers: &[],
+    must_succeed: &[],
+    witness: ("request_succeeds", |state| state.has_succeeded(1)),
+};
+
+/// All scenarios.
+pub static SCENARIOS: [Scenario; 13] = [
+    Scenario {
+        name: "host-restart",
+        pinned: (16_985, 33_960),
+        reason: "a follower forwards more writes than the leader remembers, restarts, and writes again",
+        sequences: &[&[
+            Now(Call(B, 1, Write)),
+            Now(Call(B, 2, Write)),
+            Now(Call(B, 3, Write)),
+            Now(Crash(B, 0)),
+            Now(Start(B, 7)),
+            Now(Call(B, 4, Write)),
+            TICK_A,
+            TICK_A,
+            TICK_A,
+        ]],
+        slow_workers: &[(B, Worker::Admission)],
+        must_succeed: &[4],
+        witness: ("all_writes_succeed", |state| (1..=4).all(|ticket| state.has_succeeded(ticket))),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-upgrade",
+        pinned: (27, 32),
+        reason: "a follower writes after an upgrade, while the leader remembers the random ids of release 0.1.0",
+        setup: &[(Crash(B, 0), 0), (RunOldRelease(B, 0xfff0 << 48), 0)],
+        sequences: &[&[Now(Start(B, 7)), Now(Call(B, 1, Write)), TICK_A, TICK_A]],
+        must_succeed: &[1],
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-full-disk",
+        pinned: (32_225, 76_048),
+        reason: "a leader's disk fills and frees while a learner's forwards are duplicated",
+        members: 1,
+        setup: &[(Call(A, 9, AddLearner), 0), (Start(B, 7), 3)],
+        sequences: &[
+            &[Now(Call(B, 1, Write)), Now(Call(B, 2, Write))],
+            &[Now(DiskFull(A, true)), Now(DiskFull(A, false))],
+        ],
+        duplicates: 1,
+        slow_workers: &[(A, Worker::Apply)],
+        witness: ("refused_then_served", |state| {
+            state.replies.get(&1) == Some(&Err(Failure::Refused(Refusal::NoRoom))) && state.has_succeeded(2)
+        }),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-resign",
+        pinned: (1_112, 1_708),
+        reason: "a leader whose disk fills resigns while both members write",
+        sequences: &[&[Now(DiskFull(A, true))], &[Now(Call(B, 1, Write))], &[Now(Call(A, 2, Write))]],
+        witness: ("successor_serves", |state| state.cluster.leader() == Some(B) && state.has_succeeded(1)),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-reads",
+        pinned: (433, 718),
+        reason: "three reads at a follower share batches while the leader writes",
+        sequences: &[
+            &[Now(Call(B, 1, Read)), Now(Call(B, 2, Read)), Now(Call(B, 3, Read))],
+            &[Now(Call(A, 4, Write))],
+        ],
+        must_succeed: &[1, 2, 3, 4],
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-lost-read",
+        pinned: (52, 54),
+        reason: "a follower's read succeeds although any one message is lost",
+        sequences: &[&[Now(Call(B, 1, Read)), TICK_A, WhenIdle(Elapse(B, ELECTION)), TICK_A]],
+        drops: 1,
+        must_succeed: &[1],
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-transfer",
+        pinned: (1_307, 2_579),
+        reason: "a forwarded write is retried across a leadership transfer, with a duplicated message",
+        sequences: &[&[Now(Call(B, 1, Write))], &[Now(Call(A, 2, Transfer(B)))]],
+        duplicates: 1,
+        slow_workers: &[(A, Worker::Apply)],
+        witness: (
+            "served_by_the_new_leader",
+            |state| matches!(state.replies.get(&1), Some(Ok(Reply::Applied(entry, _))) if entry.term.0 == 2),
+        ),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-duplicates",
+        pinned: (1_870, 3_764),
+        reason: "the copy of a forward arrives after the leader has forgotten it, and the real answer may be lost",
+        members: 1,
+        setup: &[(Call(A, 9, AddLearner), 0), (Start(B, 7), 3)],
+        sequences: &[&[Now(Call(B, 1, Write)), Now(Call(B, 2, Write))]],
+        drops: 1,
+        duplicates: 1,
+        witness: ("outcome_unknown", |state| state.replies.get(&1) == Some(&Err(Failure::Unknown))),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-timeout",
+        pinned: (472, 882),
+        reason: "a write and a read time out at any moment",
+        sequences: &[&[Now(Call(B, 1, Write)), Now(Call(B, 2, Read)), Now(Elapse(B, REQUEST_TIMEOUT))]],
+        drops: 1,
+        witness: ("outcome_unknown", |state| state.replies.get(&1) == Some(&Err(Failure::Unknown))),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-add",
+        pinned: (659, 880),
+        reason: "an added member starts, catches up and promotes itself",
+        members: 1,
+        sequences: &[
+            &[Now(Call(A, 1, AddVoter)), Now(Start(B, 7)), TICK_A, TICK_B, TICK_A, TICK_B],
+            &[Now(Call(A, 2, Write))],
+        ],
+        must_succeed: &[1, 2],
+        witness: ("promoted", |state| {
+            state.cluster.host(B).is_some_and(|host| host.replica().node().configuration().is_voter(B))
+        }),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-remove",
+        pinned: (2_260, 5_012),
+        reason: "with one of three members dead, a live one can be removed only after the dead one",
+        members: 3,
+        setup: &[(Crash(C, 0), 25)],
+        sequences: &[&[Now(Call(A, 1, Remove(C)))], &[Now(Call(A, 2, Remove(B))), TICK_A]],
+        must_succeed: &[1],
+        witness: ("rejected", |state| {
+            state.replies.get(&2) == Some(&Ok(Reply::Rejected(MembershipError::TooFewStarted)))
+        }),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-remove-leader",
+        pinned: (47, 56),
+        reason: "a follower has the leader removed, which transfers leadership first",
+        sequences: &[&[Now(Call(B, 1, Remove(A))), TICK_B, TICK_B]],
+        must_succeed: &[1],
+        witness: ("successor_leads", |state| state.has_succeeded(1) && state.cluster.leader() == Some(B)),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-stale-directory",
+        pinned: (886, 1_922),
+        reason: "a member starts from a copy made at any moment, from an empty directory, and from its own",
+        members: 3,
+        sequences: &[
+            &[Now(Copy(B))],
+            &[
+                Now(Call(A, 1, Write)),
+                Now(Crash(B, 0)),
+                Now(StartFromCopy(B)),
+                Now(StartEmpty(B)),
+                Now(Start(B, 7)),
+                TICK_A,
+                WhenIdle(Crash(B, 0)),
+                Now(StartFromCopy(B)),
+            ],
+        ],
+        must_succeed: &[1],
+        ..DEFAULT
+    },
+];
+
+impl Scenario {
+    /// A cluster whose members have announced themselves, after the setup.
+    pub(super) fn initial_cluster(&self) -> Cluster {
+        let mut settings = Settings::new(self.members);
+        settings.limits.remembered_forwards_max = 1;
+        settings.ids_per_generation = 2;
+        let mut cluster = Cluster::new(settings, empty_engine(), FIRST_SEED);
+        let mut perform = |action| {
+            cluster.perform(action);
+            while let Some(next) = cluster.next_in_order() {
+                cluster.perform(next);
+            }
+        };
+        perform(Elapse(A, HEARTBEAT));
+        for (action, heartbeats) in self.setup {
+            perform(*action);
+            (0..*heartbeats).for_each(|_| perform(Elapse(A, HEARTBEAT)));
+        }
+        cluster.take_replies();
+        cluster
+    }
+}

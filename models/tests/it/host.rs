@@ -1,0 +1,43 @@
+//! The host model holds, and it or the simulation finds every injected bug of the host.
+
+use dkv_models::checker::report::Verdict;
+use dkv_models::host::SCENARIOS;
+use dkv_models::host::bugs::HostBug;
+use dkv_models::search::progress::Watch;
+
+#[test]
+fn every_scenario_holds_with_its_pinned_counts() {
+    for scenario in &SCENARIOS {
+        let report = scenario.check(None, &Watch::default());
+        assert_eq!(report.verdict, Verdict::Holds, "{}", report.line());
+    }
+}
+
+#[test]
+fn every_bug_is_found() {
+    for bug in HostBug::ALL {
+        assert!(bug.find(&Watch::default()).is_some(), "{}", bug.name());
+    }
+}
+
+#[test]
+fn the_simulation_finds_the_bugs_of_release_0_1_0_too() {
+    use HostBug::{FullDiskRefusesCopy, ProbeRecorded, RefusedForwardForgotten, RequestIdsRandom};
+    for bug in [RequestIdsRandom, FullDiskRefusesCopy, RefusedForwardForgotten, ProbeRecorded] {
+        assert!(bug.simulate(&Watch::default()).is_some(), "{}", bug.name());
+    }
+}
+
+#[test]
+fn every_rule_has_a_bug() {
+    let names = |text: &'static str| {
+        let signatures = text.lines().filter_map(|line| line.strip_prefix("    fn "));
+        signatures.filter_map(|signature| signature.split('(').next()).collect::<Vec<_>>()
+    };
+    let injected = names(include_str!("../../src/host/bugs.rs"));
+    let rules = names(include_str!("../../../src/host/rules.rs"));
+    assert!(
+        rules.len() > 10 && rules.iter().all(|rule| injected.contains(rule)),
+        "{rules:?} and {injected:?}"
+    );
+}
