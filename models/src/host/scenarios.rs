@@ -165,11 +165,11 @@ pub static SCENARIOS: [Scenario; 13] = [
     },
     Scenario {
         name: "host-duplicates",
-        pinned: (1_870, 3_764),
+        pinned: (1_902, 3_796),
         reason: "the copy of a forward arrives after the leader has forgotten it, and the real answer may be lost",
         members: 1,
         setup: &[(Call(A, 9, AddLearner), 0), (Start(B, 7), 3)],
-        sequences: &[&[Now(Call(B, 1, Write)), Now(Call(B, 2, Write))]],
+        sequences: &[&[Now(Call(B, 1, Write)), Now(Call(B, 2, Write)), TICK_B]],
         drops: 1,
         duplicates: 1,
         witness: ("outcome_unknown", |state| state.replies.get(&1) == Some(&Err(Failure::Unknown))),
