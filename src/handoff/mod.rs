@@ -54,7 +54,7 @@
 //!
 //! - `src/api` counts connections and the bytes of requests by a semaphore each. Room is tried for and never waited for,
 //!   and whoever finds none is refused.
-//! - In `src/node/transport/mod.rs` members of one process find each other in a map under a mutex, and a test says in another what
+//! - In `src/node/transport` members of one process find each other in a map under a mutex, and a test says in another what
 //!   goes wrong between them. Each is held to look something up, or to push what is found. Processes have neither.
 //! - Metrics are counters, and maps under a mutex that is held to find one. What they say together need not agree.
 //! - What nobody changes is behind an `Arc`, such as the directory. Tasks are tokio's.

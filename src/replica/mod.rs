@@ -1,8 +1,8 @@
 //! A replica: a node, its waiting clients and its snapshot policy as one pure value.
 //!
-//! Everything a server decides is decided here or in the node; the executor around it only carries out
-//! [`Effects`] and reports what happened as [`Input`]s. The simulated cluster, the models and the
-//! production server are three executors of this one value.
+//! The executor around it carries out [`Effects`] and reports what happened as [`Input`]s. The simulated
+//! cluster and the models step it directly. A server steps it through `host`, which adds the decisions that
+//! need a clock.
 //!
 //! ```text
 //!        Packet, Timeout, Persisted, Request, Applied, SnapshotWritten, …
@@ -95,7 +95,7 @@ impl TakenForwards {
     }
 }
 
-/// A server's whole decision making as one value.
+/// A node, its waiting clients and its snapshot policy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Replica<C, A, R = Raft> {
     node: Node<C, R>,
