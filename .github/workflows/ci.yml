@@ -8,5 +8,5 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: sudo apt-get update -q && sudo apt-get install -yq golang-go g++ make libssl-dev chromium chromium-driver z3 etcd-client etcd-server iproute2
+      - run: sudo .ci/install
       - run: .ci/run

@@ -1,0 +1,101 @@
+# shellcheck shell=bash
+# The step runner, and the checks that .ci/run and .ci/nightly run at different sizes.
+# The calling script changes to the repository's root and sets `seed`.
+: "${seed:?}"
+
+export CI=true CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
+# Without debug info, clippy and rustdoc share build scripts and procedural macros with the test build.
+export CARGO_PROFILE_DEV_DEBUG=0
+export MIMALLOC_ALLOW_LARGE_OS_PAGES=1
+
+out=${CARGO_TARGET_DIR:-target}
+mkdir -p "$out"
+
+# The checks run the programs of the test build, which have all assertions enabled. They are a quarter slower
+# than release builds, which costs less than a second build.
+dkv() { "$out/debug/dkv" "$@"; }
+model() { "$out/debug/dkv-models" "$@"; }
+conform() { "$out/debug/conform" "$@"; }
+
+fail() {
+    echo "$*" >&2
+    exit 1
+}
+
+# steps NAME...: calls the function step_NAME for each name and prints its duration. A failure ends the script.
+steps() {
+    for step in "$@"; do
+        step_began=$SECONDS
+        printf '\n== %s\n' "$step"
+        "step_${step//-/_}"
+        printf '== %s passed in %d s (%d s in total)\n' "$step" $((SECONDS - step_began)) "$SECONDS"
+    done
+    step=
+}
+
+# start_background NAME...: runs steps at the lowest priority, so that they use only idle processors.
+start_background() {
+    # Job control gives the steps their own process group, which on_exit can stop.
+    set -m
+    (
+        trap on_exit EXIT
+        renice -n 19 -p "$BASHPID" >/dev/null
+        steps "$@"
+    ) </dev/null >"$out/background.log" 2>&1 &
+    background=$!
+    set +m
+}
+
+# Waits for the background steps and prints their output.
+finish_background() {
+    local status=0
+    wait "$background" || status=$?
+    background=
+    cat "$out/background.log"
+    return "$status"
+}
+
+on_exit() {
+    [ -z "$step" ] || printf '== %s FAILED after %d s (seed %s)\n' "$step" $((SECONDS - step_began)) "$seed"
+    [ -z "$background" ] || kill -- "-$background" 2>/dev/null || true
+}
+step='' background=''
+trap on_exit EXIT
+
+step_install() { .ci/install; }
+
+# simulate SHORT LONG SERVERS: the numbers of short cluster runs, long cluster runs and server runs.
+simulate() {
+    dkv sim --seed "$seed" --seeds "$1" --steps 2000
+    dkv sim --seed "$seed" --seeds "$2" --steps 1000000
+    dkv sim servers --seed "$seed" --seeds "$3"
+}
+
+# conform_simulation SHORT LONG MEMBERS: checks simulated runs against the proved protocol. The arguments are
+# the numbers of short runs, long runs and runs with membership changes.
+conform_simulation() {
+    conform sim --seed "$seed" --seeds "$1"
+    conform sim --seed "$seed" --seeds "$2" --steps 1000000
+    conform sim --members --seed "$seed" --seeds "$3"
+}
+
+# record_torture MINUTES: injects faults into a cluster of real processes, which record their steps.
+record_torture() {
+    rm -rf "$out/torture"
+    dkv torture --seed "$seed" --minutes "$1" --record --out "$out/torture"
+}
+
+# Replays the recordings of record_torture one by one, then together under the cluster's invariants.
+step_replay() {
+    local recording recordings=("$out"/torture/recordings/*.rec)
+    for recording in "${recordings[@]}"; do
+        dkv replay "$recording"
+    done
+    dkv replay "${recordings[@]}" | tee "$out/torture/together.txt"
+    awk '/ depend on what is in no recording/ { left += $3 }
+         / steps of all together/ { checked = $5 }
+         END { exit checked <= left }' "$out/torture/together.txt" ||
+        fail "the joint replay left out most of the steps"
+    # Explores every possible order of the last steps. Exit status 3 means that there were too many orders.
+    model replay "${recordings[@]}" || [ $? = 3 ]
+}
