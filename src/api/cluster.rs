@@ -24,7 +24,9 @@ fn urls(mut urls: Vec<String>) -> Result<Vec<String>, Status> {
     let is_sound = |url: &String| {
         url.parse::<Uri>().is_ok_and(|uri| {
             let is_known = matches!(uri.scheme_str(), Some("http" | "https"));
-            is_known && uri.port_u16().is_some() && matches!(uri.path(), "" | "/") && uri.query().is_none()
+            // `Uri` reports a missing path as "/".
+            let has_path = uri.path() != "/" || url.ends_with('/');
+            is_known && uri.port_u16().is_some() && !has_path && uri.query().is_none()
         })
     };
     urls.sort();

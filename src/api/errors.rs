@@ -43,6 +43,16 @@ pub(super) fn speaks_tls<B>(request: &Request<B>) -> Response<Body> {
     http::text(StatusCode::BAD_REQUEST, http::TEXT, format!("{text}\n"))
 }
 
+/// The member knows of no leader.
+pub(super) fn no_leader() -> Status {
+    Status::unavailable("etcdserver: no leader")
+}
+
+/// There are no users. After this error, a client that was given a password continues without it.
+pub(super) fn auth_not_enabled() -> Status {
+    Status::failed_precondition("etcdserver: authentication is not enabled")
+}
+
 /// A key is empty.
 pub(super) fn empty_key() -> Status {
     Status::invalid_argument("etcdserver: key is not provided")
@@ -149,9 +159,7 @@ pub(super) fn failed(failure: Failure) -> Status {
         Failure::Refused(raft::Refusal::NoRoom) => {
             Status::resource_exhausted("etcdserver: mvcc: database space exceeded")
         }
-        Failure::Refused(raft::Refusal::NotLeader { hint: None }) => {
-            Status::unavailable("etcdserver: no leader")
-        }
+        Failure::Refused(raft::Refusal::NotLeader { hint: None }) => no_leader(),
         Failure::Refused(_) | Failure::Lost => Status::unavailable("etcdserver: leader changed"),
         Failure::Unknown => {
             Status::unavailable("etcdserver: request timed out, possibly due to previous leader failure")

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `/livez` | 200 if the member works, whoever leads; else it should be started again |
 //! | `/readyz` | 200 if it can serve clients: it votes, and what is committed can be read within a second |
-//! | `/health` | 200 while there is a leader and room on the disk, in JSON, as etcd's clients ask for it |
+//! | `/health` | 200 if there is room on the disk and a linearizable read succeeds within a second, in JSON |
 //! | `/metrics` | what it counts, for Prometheus ([`metrics`](super::metrics)) |
 //! | `/version` | the version of etcd whose API this is |
 //!
@@ -12,8 +12,7 @@
 //!
 //! `/livez` and `/readyz` consist of checks, as in etcd 3.6: `?verbose` names all of them, `?exclude=NAME` leaves one out,
 //! and `/readyz/NAME` asks for one alone. Those that fail are always named. `/health?exclude=NOSPACE` passes over a full disk.
-//!
-//! Left out: etcd's check for corruption. A member that finds its data damaged ends.
+//! `/health?serializable=true` reads locally, and so needs no leader.
 
 use std::time::Duration;
 
@@ -36,18 +35,21 @@ const JSON: &str = "application/json";
 /// What can be asked of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
+    DataCorruption,
     SerializableRead,
     LinearizableRead,
     NonLearner,
 }
 
 const LIVE: &[Check] = &[Check::SerializableRead];
-const READY: &[Check] = &[Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+const READY: &[Check] =
+    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 impl Check {
     /// As etcd calls it.
     fn name(self) -> &'static str {
         match self {
+            Check::DataCorruption => "data_corruption",
             Check::SerializableRead => "serializable_read",
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
@@ -74,7 +76,7 @@ enum CheckError {
 #[derive(Serialize)]
 struct Health {
     health: &'static str,
-    reason: &'static str,
+    reason: String,
 }
 
 /// The body of `/version`.
@@ -116,7 +118,7 @@ impl Api {
         }
         let query = request.uri().query().unwrap_or_default();
         match request.uri().path() {
-            "/health" => self.health(query),
+            "/health" => self.health(query).await,
             "/metrics" => text(StatusCode::OK, super::metrics::CONTENT_TYPE, self.metrics()),
             "/version" => json(StatusCode::OK, &Version { etcdserver: ETCD_VERSION, etcdcluster: "3.5.0" }),
             path => match checks(path) {
@@ -126,13 +128,17 @@ impl Api {
         }
     }
 
-    fn health(&self, query: &str) -> Response<Body> {
+    async fn health(&self, query: &str) -> Response<Body> {
+        let is_serializable = query.split('&').any(|part| part == "serializable=true");
+        let read = if is_serializable { Check::SerializableRead } else { Check::LinearizableRead };
         let reason = if self.lacks_space() && !excludes(query, "NOSPACE") {
-            "ALARM NOSPACE"
-        } else if self.client.standing().leader.is_none() {
-            "RAFT NO LEADER"
+            "ALARM NOSPACE".to_owned()
         } else {
-            return json(StatusCode::OK, &Health { health: "true", reason: "" });
+            match self.check_one(read).await {
+                Ok(()) => return json(StatusCode::OK, &Health { health: "true", reason: String::new() }),
+                Err(CheckError::NoLeader) => "RAFT NO LEADER".to_owned(),
+                Err(error) => format!("RANGE ERROR:{error}"),
+            }
         };
         json(StatusCode::SERVICE_UNAVAILABLE, &Health { health: "false", reason })
     }
@@ -163,6 +169,8 @@ impl Api {
     async fn check_one(&self, check: Check) -> Result<(), CheckError> {
         let standing = self.client.standing();
         match check {
+            // etcd keeps running with a corruption alarm. A member of dkv that finds corruption stops instead.
+            Check::DataCorruption => Ok(()),
             Check::SerializableRead => {
                 let first = self.client.view().range(&KeyRange::all()).next();
                 first.transpose().map(drop).map_err(CheckError::Engine)

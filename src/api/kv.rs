@@ -156,9 +156,6 @@ pub(super) fn put(request: PutRequest) -> Result<Put, Status> {
     if request.ignore_lease && lease != LeaseId::NONE {
         return Err(errors::refused(Refusal::LeaseProvided));
     }
-    if lease != LeaseId::NONE {
-        return Err(errors::lease_not_found());
-    }
     let PutRequest { key, value, prev_kv, ignore_value, ignore_lease, .. } = request;
     Ok(Put { key: Bytes::from(key), value: Bytes::from(value), lease, ignore_value, ignore_lease, prev_kv })
 }
@@ -196,14 +193,14 @@ pub(super) struct Reads {
     otherwise: Vec<Step>,
 }
 
-enum Step {
+pub(super) enum Step {
     Read(Read),
     Write,
     Txn(Reads),
 }
 
 impl Reads {
-    fn taken(&self, succeeded: bool) -> &[Step] {
+    pub(super) fn taken(&self, succeeded: bool) -> &[Step] {
         if succeeded { &self.then } else { &self.otherwise }
     }
 }
@@ -250,9 +247,6 @@ fn simple_step(request: Request) -> Result<(SimpleOp, Step), Status> {
     Ok(match request {
         Request::Range(request) => {
             let read = Read::of(&request)?;
-            if read.revision > 0 {
-                return Err(Status::unimplemented("a read in a transaction is of the present"));
-            }
             (SimpleOp::Range(read.range.clone()), Step::Read(read))
         }
         Request::Put(request) => (SimpleOp::Put(put(request)?), Step::Write),

@@ -6,9 +6,9 @@
 //! There is nothing to defragment: keys are in memory, and the log's files are written over in turn. So that request
 //! succeeds at once, for scripts that send it every night.
 //!
-//! Left out: alarms that somebody raises by hand, and how much of a backup is still to come, which nobody knows before it is
-//! written.
+//! Left out: alarms that somebody raises by hand.
 
+use prost::Message;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -17,7 +17,7 @@ use tonic::Status;
 use super::grpc::Deliver;
 use super::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    HashKvRequest, HashKvResponse, SnapshotRequest, SnapshotResponse,
+    HashKvRequest, HashKvResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
 };
 use super::page::events::statuses;
 use super::{Api, ETCD_VERSION, errors, reads};
@@ -36,7 +36,22 @@ struct Space {
     is_store_full: bool,
 }
 
+/// The response to `Hash`. Its request is empty.
+#[derive(Message)]
+pub(super) struct HashResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
+    #[prost(uint32, tag = "2")]
+    hash: u32,
+}
+
 impl Api {
+    /// The hash of the whole store. The store has no history, so this is the hash of its latest revision.
+    pub(super) async fn hash(&self) -> Result<HashResponse, Status> {
+        let HashKvResponse { header, hash, .. } = self.hash_kv(HashKvRequest::default()).await?;
+        Ok(HashResponse { header, hash })
+    }
+
     /// A number that members have in common if they hold the same keys at the same revision.
     pub(super) async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Status> {
         let view = self.client.view();
@@ -105,9 +120,12 @@ impl Api {
         let (cluster, header) = (self.cluster, self.header(view.position().revision));
         Ok(move |send: Deliver<'_, SnapshotResponse>| {
             let _held = place;
+            // As in etcd, the checksum at the end does not count.
+            let mut remaining_bytes = backup::content_bytes(&view, &configuration)?;
             backup::write(&view, cluster, &configuration, |piece| {
+                remaining_bytes = remaining_bytes.saturating_sub(piece.len() as u64);
                 let (header, blob, version) = (Some(header.clone()), piece.to_vec(), ETCD_VERSION.to_owned());
-                send(&SnapshotResponse { header, remaining_bytes: 0, blob, version })
+                send(&SnapshotResponse { header, remaining_bytes, blob, version })
             })
         })
     }

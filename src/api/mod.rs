@@ -1,11 +1,11 @@
 //! The API of etcd v3, so that its clients can use a cluster of dkv as they are.
 //!
 //! gRPC and plain HTTP share a port. What is served so far: the services `KV` (but `Compact`), `Cluster` and `Maintenance`, and
-//! gRPC's health service. Everything else answers Unimplemented. Every member takes every request; what needs the leader finds
+//! gRPC's `health` service. Everything else answers Unimplemented. Every member takes every request; what needs the leader finds
 //! it. What there is for browsers, probes and Prometheus is in `http`.
 //!
 //! `connections` takes whoever comes, `authority` mends what old clients send, `grpc` reads requests and writes answers.
-//! `kv` says what requests about keys mean, `reads` what a read sees, `cluster` what is asked about members, `maintenance` what
+//! `kv` says what requests about keys mean, `txn` how a transaction is run, `reads` what a read sees, `cluster` what is asked about members, `maintenance` what
 //! operators ask for, `errors` what is answered when they are not carried out, [`messages`] what is on the wire. `log` and `metrics`
 //! tell an operator of it, and [`page`] shows it to a browser. `diagnostics` is dkv's own service, which reports a
 //! member's problems to `dkv doctor`.
@@ -21,6 +21,7 @@ mod connections;
 pub(crate) mod diagnostics;
 mod errors;
 mod grpc;
+mod health;
 mod http;
 mod kv;
 mod log;
@@ -29,6 +30,7 @@ pub mod messages;
 mod metrics;
 pub mod page;
 mod reads;
+mod txn;
 
 use std::sync::Arc;
 
@@ -42,14 +44,13 @@ pub use self::connections::{Port, serve};
 pub use self::diagnostics::read_refusal;
 use self::grpc::{Answer, Intake, Work};
 use self::messages::{
-    DeleteRangeRequest, DeleteRangeResponse, HealthCheckRequest, HealthCheckResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, ResponseHeader, ServingStatus, StatusRequest, StatusResponse,
-    TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    ResponseHeader, StatusRequest, StatusResponse,
 };
 use self::page::Reporter;
 use self::page::events::Viewers;
 pub use self::reads::LEAST_REVISION;
-use crate::kv::{Command, Op, Outcome, Revision, View};
+use crate::kv::{Command, LeaseId, Op, Outcome, Revision, View};
 use crate::node::client::Client;
 use crate::replica::Failure;
 use crate::tls::Credentials;
@@ -108,6 +109,9 @@ impl Api {
         match uri.path() {
             // Pages of others can have a browser send anything else here.
             _ if !is_grpc(&request) => self.page(&request).await,
+            _ if health::requires_leader(request.headers()) && self.client.standing().leader.is_none() => {
+                health::refuse(request.into_body()).await
+            }
             "/etcdserverpb.KV/Range" => {
                 let least = reads::least_revision(request.headers());
                 intake.unary_or_work(request, |request| self.range(request, least)).await
@@ -116,7 +120,10 @@ impl Api {
             "/etcdserverpb.KV/DeleteRange" => {
                 intake.unary_or_work(request, |request| self.delete_range(request)).await
             }
-            "/etcdserverpb.KV/Txn" => intake.unary_or_work(request, |request| self.txn(request)).await,
+            "/etcdserverpb.KV/Txn" => {
+                let least = reads::least_revision(request.headers());
+                intake.unary_or_work(request, |request| self.txn(request, least)).await
+            }
             "/etcdserverpb.Cluster/MemberList" => {
                 intake.unary(request, |request| self.member_list(request)).await
             }
@@ -136,6 +143,7 @@ impl Api {
                 intake.unary(request, |request| self.move_leader(request)).await
             }
             "/etcdserverpb.Maintenance/Status" => intake.unary(request, |request| self.status(request)).await,
+            "/etcdserverpb.Maintenance/Hash" => intake.unary(request, |()| self.hash()).await,
             "/etcdserverpb.Maintenance/HashKV" => {
                 intake.unary(request, |request| self.hash_kv(request)).await
             }
@@ -146,7 +154,11 @@ impl Api {
             "/etcdserverpb.Maintenance/Snapshot" => {
                 intake.stream(request, |request| self.snapshot(request)).await
             }
-            "/grpc.health.v1.Health/Check" => intake.unary(request, |request| self.check(request)).await,
+            "/grpc.health.v1.Health/Check" => intake.unary(request, health::check).await,
+            "/grpc.health.v1.Health/Watch" => self.watch_health(request).await,
+            "/etcdserverpb.Auth/Authenticate" => {
+                intake.unary(request, |()| async { Err::<(), _>(errors::auth_not_enabled()) }).await
+            }
             diagnostics::METHOD => intake.unary(request, |()| async { Ok(self.problems()) }).await,
             path => Status::unimplemented(format!("dkv does not serve {path} yet")).into_http(),
         }
@@ -181,7 +193,11 @@ impl Api {
     }
 
     async fn put(&self, request: PutRequest) -> Result<PutResponse, Status> {
-        match self.propose(Op::Put(kv::put(request)?)).await? {
+        let put = kv::put(request)?;
+        if put.lease != LeaseId::NONE {
+            return Err(errors::lease_not_found());
+        }
+        match self.propose(Op::Put(put)).await? {
             (header, Outcome::Put(outcome), _) => Ok(kv::put_response(header, outcome.prev_kv)),
             (_, other, _) => unreachable!("a put is answered with {other:?}"),
         }
@@ -193,16 +209,6 @@ impl Api {
                 kv::delete_response(header, outcome.deleted, outcome.prev_kvs)
             })),
             (_, other, _) => unreachable!("a delete is answered with {other:?}"),
-        }
-    }
-
-    async fn txn(&self, request: TxnRequest) -> Result<Answer<TxnResponse>, Status> {
-        let kv::Transaction { txn, reads } = kv::transaction(request)?;
-        match self.propose(Op::Txn(txn)).await? {
-            (header, Outcome::Txn(outcome), size_bytes) => {
-                Ok(written(size_bytes, move || reads.answer(outcome, header)))
-            }
-            (_, other, _) => unreachable!("a transaction is answered with {other:?}"),
         }
     }
 
@@ -224,7 +230,8 @@ impl Api {
             header: Some(self.header(position.revision)),
             version: ETCD_VERSION.to_owned(),
             leader: standing.leader.map_or(0, |leader| leader.0),
-            raft_index: standing.last.0,
+            // The view may be newer than the status.
+            raft_index: standing.commit.max(position.applied.index).0,
             raft_term: standing.term.0,
             raft_applied_index: position.applied.index.0,
             errors: self.status_errors(),
@@ -233,18 +240,6 @@ impl Api {
             db_size_in_use: size_bytes,
             db_size_quota: bytes(self.client.quota_bytes()),
         })
-    }
-
-    async fn check(&self, request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
-        if !request.service.is_empty() {
-            return Err(Status::not_found("unknown service"));
-        }
-        let status = if self.client.standing().leader.is_some() {
-            ServingStatus::Serving
-        } else {
-            ServingStatus::NotServing
-        };
-        Ok(HealthCheckResponse { status: status.into() })
     }
 }
 

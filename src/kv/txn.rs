@@ -214,7 +214,7 @@ impl IntoIterator for Changes {
 
 impl Compare {
     /// Whether the condition holds in the state `view`.
-    fn holds(&self, view: &impl View) -> Result<bool, EngineError> {
+    pub(crate) fn holds(&self, view: &impl View) -> Result<bool, EngineError> {
         let mut is_empty = true;
         for found in view.range(&self.keys) {
             is_empty = false;

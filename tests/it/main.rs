@@ -11,6 +11,7 @@ mod demo;
 mod directory;
 mod doctor;
 mod etcd;
+mod faults;
 mod formats;
 mod handoff;
 mod hostile;

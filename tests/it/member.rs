@@ -80,7 +80,7 @@ impl Serve {
     }
 
     /// Sends its process a signal, by the name that `kill` has for it.
-    fn signal(&self, name: &str) {
+    pub(crate) fn signal(&self, name: &str) {
         succeed(Command::new("kill").arg(name).arg(self.program.id().to_string()));
     }
 

@@ -78,6 +78,16 @@ pub fn write<E: From<EngineError>>(
     take(&hash.finalize())
 }
 
+/// The length of a backup without its SHA-256. This encodes the store once, and keeps nothing.
+pub(crate) fn content_bytes(view: &SharedEngine, configuration: &Configuration) -> Result<u64, EngineError> {
+    let mut length_bytes = snapshot_file(view.position().applied, configuration, &[]).len() as u64;
+    write_snapshot::<Shipped, EngineError>(view, CHUNK_BYTES, |piece| {
+        length_bytes += piece.len() as u64;
+        Ok(())
+    })?;
+    Ok((length_bytes + TRAILER_BYTES).next_multiple_of(BLOCK_BYTES))
+}
+
 fn wrong(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }

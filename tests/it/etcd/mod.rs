@@ -7,7 +7,7 @@
 //! `PROPTEST_CASES` and `PROPTEST_RNG_SEED` choose other cases; a case has a hundred requests on average. Needs `etcd`
 //! (Debian: `etcd-server`), and was written with 3.4.
 //!
-//! Left out, because dkv does not have it: reads of earlier revisions, revisions of reads in transactions, leases,
+//! Left out, because dkv does not have it: reads of earlier revisions, leases that exist,
 //! transactions nested more than once. Left out, because etcd does not define it: the order of equals in a sorted answer of
 //! more than twelve keys. Left out, because dkv refuses it on purpose: sorts and compares of unknown kinds, at which etcd 3.4
 //! guesses or stops.

@@ -20,8 +20,8 @@ pub(super) fn case() -> impl Strategy<Value = Vec<Request>> {
 
 fn request() -> impl Strategy<Value = Request> {
     prop_oneof![
-        8 => put(true).prop_map(Request::Put),
-        6 => range(true).prop_map(Request::Range),
+        8 => put().prop_map(Request::Put),
+        6 => range(6).prop_map(Request::Range),
         2 => delete().prop_map(Request::DeleteRange),
         6 => txn().prop_map(Request::Txn),
     ]
@@ -56,9 +56,9 @@ fn choice(known: i32) -> impl Strategy<Value = i32> {
     prop_oneof![2 => Just(0), 2 => 0..known]
 }
 
-fn range(is_alone: bool) -> impl Strategy<Value = RangeRequest> {
-    // The present, the future.
-    let revision = if is_alone { vec![0, 0, 0, 0, 0, 0, 1, -1] } else { vec![0] };
+/// For each read at the present or a future revision, `plain` reads name none.
+fn range(plain: usize) -> impl Strategy<Value = RangeRequest> {
+    let revision = [vec![0; plain], vec![1, -1]].concat();
     let limit = select(vec![0, 0, 0, 1, 2, 3, 20, -1]);
     let filters = (distance(), distance(), distance(), distance(), rarely(3));
     let flags = (any::<bool>(), rarely(5), rarely(8));
@@ -86,9 +86,9 @@ fn range(is_alone: bool) -> impl Strategy<Value = RangeRequest> {
     )
 }
 
-fn put(is_alone: bool) -> impl Strategy<Value = PutRequest> {
-    // Leases are looked for when a transaction is carried out, and dkv has none to find.
-    let lease = rarely(40).prop_map(move |has_lease| i64::from(has_lease && is_alone) * 7);
+fn put() -> impl Strategy<Value = PutRequest> {
+    // No lease exists.
+    let lease = rarely(40).prop_map(|has_lease| i64::from(has_lease) * 7);
     (key(), value(), lease, any::<bool>(), rarely(6), rarely(6)).prop_map(
         |(key, value, lease, prev_kv, ignore_value, ignore_lease)| {
             // Mostly without what contradicts it.
@@ -138,8 +138,8 @@ fn compare() -> impl Strategy<Value = Compare> {
 
 fn simple() -> impl Strategy<Value = RequestOp> {
     let request = prop_oneof![
-        40 => put(false).prop_map(|request| Some(Request::Put(request))),
-        30 => range(false).prop_map(|request| Some(Request::Range(request))),
+        40 => put().prop_map(|request| Some(Request::Put(request))),
+        30 => range(20).prop_map(|request| Some(Request::Range(request))),
         20 => delete().prop_map(|request| Some(Request::DeleteRange(request))),
         1 => Just(None),
     ];

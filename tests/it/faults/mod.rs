@@ -1,0 +1,3 @@
+//! Faults that operators meet, one module for each kind.
+
+mod etcd_clients;
