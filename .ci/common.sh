@@ -11,8 +11,8 @@ export MIMALLOC_ALLOW_LARGE_OS_PAGES=1
 out=${CARGO_TARGET_DIR:-target}
 mkdir -p "$out"
 
-# The checks run the programs of the test build, which have all assertions enabled. They are a quarter slower
-# than release builds, which costs less than a second build.
+# The checks run the programs of the test build, which have all assertions enabled. They are slower than
+# release builds, which costs less than a second build.
 dkv() { "$out/debug/dkv" "$@"; }
 model() { "$out/debug/dkv-models" "$@"; }
 conform() { "$out/debug/conform" "$@"; }
