@@ -30,6 +30,9 @@ pub(crate) struct Problems {
     pub(crate) is_store_full: bool,
     #[prost(message, repeated, tag = "3")]
     pub(crate) refused_peers: Vec<RefusedPeer>,
+    /// A message for each thread that has stalled.
+    #[prost(string, repeated, tag = "10")]
+    pub(crate) stalls: Vec<String>,
 }
 
 /// A peer whose connections the member refuses.
@@ -61,7 +64,7 @@ impl Problems {
             (self.is_disk_full || self.is_store_full).then(|| format!("memberID:{own_id} {NO_SPACE}"));
         let refusals = self.refused_peers.iter();
         let refusals = refusals.map(|peer| format!("member {:x}{REFUSED}{}", peer.member_id, peer.message));
-        alarm.into_iter().chain(refusals)
+        alarm.into_iter().chain(refusals).chain(self.stalls.iter().cloned())
     }
 
     /// Recovers the problems from the sentences of a server that lacks [`METHOD`].
@@ -78,6 +81,7 @@ impl Problems {
             is_disk_full: has_alarm && !is_over_quota,
             is_store_full: has_alarm && is_over_quota,
             refused_peers: refused_peers.collect(),
+            ..Problems::default()
         }
     }
 }
@@ -100,6 +104,7 @@ impl Api {
         });
         Problems {
             is_disk_full: !self.client.has_room(),
+            stalls: self.client.stalls().iter().map(ToString::to_string).collect(),
             is_store_full: self.client.filling() == Filling::Full,
             refused_peers: refused_peers.collect(),
         }

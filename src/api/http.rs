@@ -24,6 +24,7 @@ use tonic::body::Body;
 
 use super::{Api, ETCD_VERSION, errors};
 use crate::kv::{EngineError, KeyRange, View};
+use crate::node::monitor::stalls::Stall;
 use crate::replica::Failure;
 
 /// A member that cannot read so fast is not ready. Programs that ask give up about then.
@@ -39,20 +40,27 @@ enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    Progress,
 }
 
-const LIVE: &[Check] = &[Check::SerializableRead];
-const READY: &[Check] =
-    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+const LIVE: &[Check] = &[Check::SerializableRead, Check::Progress];
+const READY: &[Check] = &[
+    Check::DataCorruption,
+    Check::SerializableRead,
+    Check::LinearizableRead,
+    Check::NonLearner,
+    Check::Progress,
+];
 
 impl Check {
-    /// As etcd calls it.
+    /// Its name. etcd's checks have etcd's names.
     fn name(self) -> &'static str {
         match self {
             Check::DataCorruption => "data_corruption",
             Check::SerializableRead => "serializable_read",
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
+            Check::Progress => "thread_progress",
         }
     }
 }
@@ -70,6 +78,8 @@ enum CheckError {
     Timeout,
     #[error("the member has no vote")]
     Learner,
+    #[error(transparent)]
+    Stalled(Stall),
 }
 
 /// The body of `/health`. As in etcd, `health` is a string.
@@ -133,6 +143,8 @@ impl Api {
         let read = if is_serializable { Check::SerializableRead } else { Check::LinearizableRead };
         let reason = if self.lacks_space() && !excludes(query, "NOSPACE") {
             "ALARM NOSPACE".to_owned()
+        } else if !self.client.stalls().is_empty() {
+            "THREAD STALLED".to_owned()
         } else {
             match self.check_one(read).await {
                 Ok(()) => return json(StatusCode::OK, &Health { health: "true", reason: String::new() }),
@@ -182,6 +194,9 @@ impl Api {
             },
             Check::NonLearner if standing.configuration.is_voter(standing.id) => Ok(()),
             Check::NonLearner => Err(CheckError::Learner),
+            Check::Progress => {
+                self.client.stalls().pop().map_or(Ok(()), |stall| Err(CheckError::Stalled(stall)))
+            }
         }
     }
 }

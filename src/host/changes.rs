@@ -69,6 +69,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 changes,
             });
         }
+        if changes
+            .iter()
+            .any(|change| matches!(change, MemberChange::AddLearner(id) if self.is_duplicate(*id)))
+        {
+            return self.conclude(key, Ok(Reply::Rejected(MembershipError::UrlExists)), out);
+        }
         if let Some(objection) = self.replica.objection(&changes, |peer| self.is_reachable(peer)) {
             // Followers hear only the leader. So a new leader needs time to learn which peers are up.
             let may_pass = matches!(objection, Objection::NotInSync | Objection::TooFewStarted);
@@ -90,7 +96,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.step_replica(ReplicaInput::Request(request), out);
     }
 
-    fn is_reachable(&self, peer: NodeId) -> bool {
+    /// Whether a member to be added is in the configuration already, by its id or a peer URL. Concurrent requests pass
+    /// the check at their own members, so the leader repeats it.
+    fn is_duplicate(&self, id: NodeId) -> bool {
+        let urls = self.roster.note(id).map(|metadata| metadata.peer_urls).unwrap_or_default();
+        let configuration = self.node().configuration();
+        self.node().is_leader()
+            && (configuration.contains(id) || self.is_url_taken(configuration, None, &urls))
+    }
+
+    pub(super) fn is_reachable(&self, peer: NodeId) -> bool {
         let is_recent = |at: &Duration| self.now < *at + 2 * self.config.timeouts.election;
         H::is_reachable(self.heard.get(&peer).is_some_and(is_recent))
     }

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::metadata::Roster;
-use super::{MembershipError, Packet, ReplicaEffects, ReplicaInput};
+use super::{MembershipError, Packet, ReplicaEffects, ReplicaInput, Thread};
 use crate::kv::Response;
 use crate::raft::ready::Stage;
 use crate::raft::{
@@ -81,7 +81,7 @@ pub enum Input {
     Packet(Packet),
     /// These requests arrived together. Their proposals become one log write, and their reads one ReadIndex.
     Requests(Vec<(Ticket, Request)>),
-    /// The callers of these [parked](super::Host::parked) requests are gone. The requests end without a reply.
+    /// The callers of these [cancellable](super::Host::cancellable) requests are gone. The requests end without a reply.
     Cancel(Vec<Ticket>),
     /// The [deadline](super::Host::deadline) has passed. Pass waiting packets in first: they may reset timers.
     Tick,
@@ -91,6 +91,9 @@ pub enum Input {
     Roster(Roster),
     /// The disk became full, or has space again.
     DiskFull(bool),
+    /// A sample of the [threads](Thread::ALL): which have had work and made no progress since the previous sample.
+    /// Send one every heartbeat interval.
+    Stuck([bool; Thread::ALL.len()]),
     /// The generation of the latest [`Effect::ReserveGeneration`] is durable.
     GenerationReserved,
     /// The leader answered an [`Effect::ForwardChange`], or could not be reached.
@@ -120,6 +123,8 @@ pub enum Effect {
         /// What to change.
         changes: Vec<MemberChange>,
     },
+    /// Tell the operator that a thread has stalled, or makes progress again.
+    Stalled(Thread, bool),
     /// Make this generation [durable](super::admission::Admission::reserve), and report
     /// [`Input::GenerationReserved`].
     ReserveGeneration(u64),

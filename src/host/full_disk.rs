@@ -1,20 +1,31 @@
-//! What a member refuses while its disk is full.
+//! What a member refuses while disks are full.
 //!
 //! The log keeps one preallocated segment, so writes under way can finish. A leader refuses new proposals and
 //! resigns. A follower keeps appending what the leader sends, but ignores a request to take over.
 //!
+//! Such a follower will soon be unable to acknowledge entries, so it answers each heartbeat with a *notice*. A leader
+//! refuses proposals while the voters with space are no quorum. The notice is the refusal of a forward with id 0, which
+//! release 0.1.0 ignores.
+//!
 //! A refusal promises that the proposal has no effect. The network may duplicate a forward, and the replica's
 //! duplicate detection does not see the forwards refused here. This module therefore tracks them itself.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
+use core::time::Duration;
 
 use super::{Effect, Host, Output, Packet, Rules};
-use crate::raft::{Envelope, Message, NodeId, Refusal, Term};
+use crate::codec::kv::note;
+use crate::raft::{Bytes, Envelope, Message, NodeId, Refusal, RequestId, Term};
 use crate::replica::{self, Failure, Forward};
+
+/// The id in a notice. No request has it.
+const NOTICE: RequestId = RequestId(0);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct FullDisk {
     pub(super) is_full: bool,
+    /// Until when each peer's latest notice holds.
+    full_peers: BTreeMap<NodeId, Duration>,
     /// The term that `forwards` is about. The replica takes no forward of another term.
     term: Term,
     forwards: BTreeMap<NodeId, Forwards>,
@@ -49,28 +60,67 @@ impl Forwards {
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
-    pub(super) fn leads_with_full_disk(&self) -> bool {
-        self.full_disk.is_full && self.node().is_leader()
+    /// Whether this member should neither stay nor become the leader.
+    pub(super) fn is_unfit_to_lead(&self) -> bool {
+        self.full_disk.is_full || self.longest_stall().is_some()
+    }
+
+    pub(super) fn has_full_disk(&self, peer: NodeId) -> bool {
+        H::heeds_full_followers()
+            && self.full_disk.full_peers.get(&peer).is_some_and(|until| self.now < *until)
+    }
+
+    /// Whether this member leads and must refuse a command. Edits of member metadata may use the followers' reserve,
+    /// so that an operator can replace them.
+    pub(super) fn lacks_space_for(&self, command: &Bytes) -> bool {
+        self.node().is_leader()
+            && (self.full_disk.is_full || self.quorum_is_full() && note(command).is_none())
+    }
+
+    fn quorum_is_full(&self) -> bool {
+        if !self.full_disk.full_peers.keys().any(|peer| self.has_full_disk(*peer)) {
+            return false;
+        }
+        let can_append =
+            |id: &&NodeId| **id == self.node().id() || self.is_reachable(**id) && !self.has_full_disk(**id);
+        let is_blocked = |voters: &BTreeSet<NodeId>| {
+            voters.iter().any(|id| self.has_full_disk(*id))
+                && 2 * voters.iter().filter(can_append).count() <= voters.len()
+        };
+        let configuration = self.node().configuration();
+        is_blocked(&configuration.voters) || configuration.outgoing.as_ref().is_some_and(is_blocked)
     }
 
     /// Returns whether a packet goes to the replica. Answers a forward that does not.
     pub(super) fn screen_packet(&mut self, packet: &Packet, out: &mut Output) -> bool {
+        let mut refuse = |request, failure| {
+            let forward = Forward::Answer { request, outcome: Err(failure) };
+            out.effects.push(Effect::Send(Packet::Forward { from: packet.to(), to: packet.from(), forward }));
+        };
         match *packet {
             Packet::Raft { envelope: Envelope { message: Message::TimeoutNow, .. }, .. } => {
-                !self.full_disk.is_full
+                !self.is_unfit_to_lead()
             }
-            Packet::Forward { from, to, forward: Forward::Propose { request, term, .. } }
+            Packet::Raft { envelope: Envelope { message: Message::Heartbeat { .. }, .. }, .. } => {
+                if self.full_disk.is_full {
+                    refuse(NOTICE, Failure::Refused(Refusal::NoRoom));
+                }
+                true
+            }
+            Packet::Forward { from, forward: Forward::Answer { request: NOTICE, .. }, .. } => {
+                self.full_disk.full_peers.insert(from, self.now + self.config.timeouts.election);
+                false
+            }
+            Packet::Forward { from, forward: Forward::Propose { request, term, ref command }, .. }
                 if self.node().is_leader() && term == self.node().term() =>
             {
+                let lacks_space = self.lacks_space_for(command);
                 let state = &mut self.full_disk;
                 if state.term != term {
                     (state.term, state.forwards) = (term, BTreeMap::new());
                 }
-                let forwards = state.forwards.entry(from).or_default();
-                let Some(failure) = forwards.screen::<H>(request.0, state.is_full) else { return true };
-                let forward = Forward::Answer { request, outcome: Err(failure) };
-                out.effects.push(Effect::Send(Packet::Forward { from: to, to: from, forward }));
-                false
+                let failure = state.forwards.entry(from).or_default().screen::<H>(request.0, lacks_space);
+                failure.map(|failure| refuse(request, failure)).is_none()
             }
             _ => true,
         }

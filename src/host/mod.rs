@@ -10,7 +10,8 @@
 //! | which id a request gets | `ids` |
 //! | when a request is batched, tried again or given up | `requests` |
 //! | which reads share a ReadIndex, and when it is repeated | `reads` |
-//! | what a member refuses while its disk is full | `full_disk` |
+//! | what a member refuses while disks are full | `full_disk` |
+//! | when a thread counts as stalled, and what follows | `watchdog` |
 //! | whether a leader begins a configuration change | `changes` |
 //! | the steps that add, promote, update or remove a member | `procedures` |
 //! | when a snapshot file may be removed | `snapshots` |
@@ -23,8 +24,8 @@
 //!
 //! * Every request gets exactly one [`Effect::Reply`], unless it is cancelled or the process stops.
 //! * A write, read or transfer is answered within [`Timeouts::patience`].
-//! * A request that fails with anything but [`Failure::Unknown`](crate::replica::Failure::Unknown) has no effect
-//!   and never will.
+//! * A write that fails with anything but [`Failure::Unknown`](crate::replica::Failure::Unknown) has no effect and
+//!   never will. A membership change that fails in that way leaves the configuration as it was, but may leave metadata.
 //! * The replica gets only inputs that are legal without a host, so the proofs and models of the replica apply.
 
 pub mod admission;
@@ -39,6 +40,7 @@ mod reads;
 mod requests;
 mod rules;
 mod snapshots;
+mod watchdog;
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -60,6 +62,8 @@ use self::reads::Reads;
 use self::requests::Requests;
 pub use self::rules::{Rules, Shipped};
 use self::snapshots::SnapshotFiles;
+pub use self::watchdog::Thread;
+use self::watchdog::Watchdog;
 use crate::kv::Response;
 use crate::raft::{Bytes, Message, Node, NodeId, Raft, Term, Timer};
 use crate::random::Random;
@@ -148,6 +152,7 @@ pub struct Host<R = Raft, H = Shipped> {
     reads: Reads,
     procedures: Procedures,
     full_disk: FullDisk,
+    watchdog: Watchdog,
     snapshots: SnapshotFiles,
     rules: PhantomData<H>,
 }
@@ -176,6 +181,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             reads: Reads::default(),
             procedures: Procedures::default(),
             full_disk: FullDisk::default(),
+            watchdog: Watchdog::default(),
             rules: PhantomData,
         };
         host.pass_on(effects, out);
@@ -224,11 +230,15 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::Requests(requests) => {
                 requests.into_iter().for_each(|(ticket, request)| self.accept(ticket, request));
             }
-            Input::Cancel(tickets) => self.requests.cancel_parked(tickets),
+            Input::Cancel(tickets) => {
+                self.procedures.cancel(&tickets);
+                self.requests.cancel_parked(tickets);
+            }
             Input::Tick => self.tick(out),
             Input::Report(report) => self.step_replica(report, out),
             Input::Roster(roster) => self.roster = roster,
             Input::DiskFull(is_full) => self.full_disk.is_full = is_full,
+            Input::Stuck(threads) => self.watch_threads(threads, out),
             Input::GenerationReserved => self.ids.reserved(),
             Input::ChangeAnswered(request, outcome) => self.take_outcome(request, outcome, out),
         }

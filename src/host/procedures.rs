@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use super::metadata::{Metadata, address};
+use super::metadata::{Metadata, Roster, address};
 use super::requests::{Caller, Operation};
 use super::{Effect, Host, MembershipError, Outcome, Output, Reply, Request, Rules, Ticket};
 use crate::codec::to_bytes;
@@ -31,8 +31,9 @@ use crate::replica::{self, Failure};
 /// The pause before an announcement is tried again.
 const ANNOUNCE_PAUSE: Duration = Duration::from_millis(100);
 
-/// The pause before a leader with a full disk tries again to resign.
-const RESIGN_PAUSE: Duration = Duration::from_millis(500);
+/// The pause before a leader tries again to resign. A transfer delays writes, so the pause grows with a stall.
+const RESIGN_PAUSE_MIN: Duration = Duration::from_millis(500);
+const RESIGN_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// How long the reply to a change waits until the change is applied here, so that the member list shows it.
 const APPLY_WAIT: Duration = Duration::from_secs(1);
@@ -50,6 +51,8 @@ struct Procedure {
     steps: VecDeque<Step>,
     /// Whether the current step waits for a request.
     is_waiting: bool,
+    /// Whether it has made a request that may change something. From then on it runs to its end.
+    has_written: bool,
     /// The outcome of that request, until the step takes it.
     received: Option<Outcome>,
     /// The procedure's own outcome if no further step fails.
@@ -61,7 +64,7 @@ enum Purpose {
     Client(Ticket),
     /// Publishes this member's metadata, and promotes it if it was added as a voter. Repeats until it succeeds.
     Announce,
-    /// Resigns because the disk is full.
+    /// Resigns because the disk is full or a thread has stalled.
     Resign,
 }
 
@@ -113,6 +116,15 @@ enum Next {
     Reject(MembershipError),
 }
 
+impl Procedure {
+    fn cancellable(&self) -> Option<Ticket> {
+        match self.purpose {
+            Purpose::Client(ticket) if !self.has_written => Some(ticket),
+            _ => None,
+        }
+    }
+}
+
 impl Procedures {
     pub(super) fn is_empty(&self) -> bool {
         self.running.is_empty()
@@ -126,16 +138,33 @@ impl Procedures {
         waits.min()
     }
 
-    /// Hands a procedure the outcome of its request.
+    /// Hands a procedure the outcome of its request, unless it was cancelled.
     pub(super) fn resume(&mut self, number: u64, outcome: Outcome) {
-        let procedure = self.running.get_mut(&number).expect("a procedure outlives its request");
-        (procedure.is_waiting, procedure.received) = (false, Some(outcome));
+        if let Some(procedure) = self.running.get_mut(&number) {
+            (procedure.is_waiting, procedure.received) = (false, Some(outcome));
+        }
+    }
+
+    /// The clients' procedures that have only read so far.
+    pub(super) fn cancellable(&self) -> impl Iterator<Item = Ticket> {
+        self.running.values().filter_map(Procedure::cancellable)
+    }
+
+    pub(super) fn cancel(&mut self, tickets: &[Ticket]) {
+        self.running
+            .retain(|_, procedure| procedure.cancellable().is_none_or(|ticket| !tickets.contains(&ticket)));
     }
 
     fn begin(&mut self, purpose: Purpose, steps: Vec<Step>) {
         let steps = steps.into();
-        let procedure =
-            Procedure { purpose, steps, is_waiting: false, received: None, outcome: Ok(Reply::Done) };
+        let procedure = Procedure {
+            purpose,
+            steps,
+            is_waiting: false,
+            has_written: false,
+            received: None,
+            outcome: Ok(Reply::Done),
+        };
         self.running.insert(self.next_number, procedure);
         self.next_number += 1;
     }
@@ -185,13 +214,22 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         steps
     }
 
-    /// A transfer to each other voter, the most promising first. A voter whose disk is full ignores its transfer.
+    fn must_resign(&self) -> bool {
+        self.node().is_leader() && self.is_unfit_to_lead()
+    }
+
+    /// A transfer to each other voter, the most promising first. A voter that is unfit ignores its transfer.
     fn transfers(&self) -> Vec<Step> {
         let node = self.node();
         let peers = node.progress().into_iter().flatten();
         let mut voters: Vec<_> =
             peers.filter(|(id, _)| **id != node.id() && node.configuration().voters.contains(id)).collect();
-        voters.sort_by_key(|(_, progress)| Reverse((progress.heard, progress.match_index)));
+        voters.sort_by_key(|(id, progress)| {
+            (
+                self.has_full_disk(**id),
+                Reverse((self.is_reachable(**id), progress.heard, progress.match_index)),
+            )
+        });
         voters.into_iter().map(|(id, _)| Step::Transfer(*id)).collect()
     }
 
@@ -202,7 +240,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.advance_procedure(number, out);
         }
         let is_resigning = |procedure: &Procedure| procedure.purpose == Purpose::Resign;
-        if self.leads_with_full_disk() && !self.procedures.running.values().any(is_resigning) {
+        if self.must_resign() && !self.procedures.running.values().any(is_resigning) {
             let number = self.procedures.next_number;
             self.procedures.begin(Purpose::Resign, self.transfers());
             self.advance_procedure(number, out);
@@ -223,6 +261,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 }
                 Next::Request(operation) => {
                     procedure.is_waiting = true;
+                    procedure.has_written |= operation != Operation::Read;
                     self.submit(Caller::Procedure(number), operation);
                 }
                 Next::Wait => {}
@@ -249,7 +288,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Step::RequireLearner(id) if roster.configuration.is_voter(*id) => {
                 return Next::Reject(MembershipError::NotLearner);
             }
-            Step::RequireFreeUrls(own, urls) if self.is_url_taken(*own, urls) => {
+            Step::RequireFreeUrls(own, urls) if self.is_url_taken(&roster.configuration, *own, urls) => {
                 return Next::Reject(MembershipError::UrlExists);
             }
             // A concurrent request may have taken the same id. Then the loop goes on with the next one.
@@ -288,10 +327,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             (Step::Transfer(_), Ok(_)) => procedure.steps.clear(),
             (Step::Transfer(_), Err(_)) => {
                 if procedure.purpose == Purpose::Resign {
-                    if !self.leads_with_full_disk() {
+                    if !self.must_resign() {
                         procedure.steps.clear();
                     } else if procedure.steps.is_empty() {
-                        procedure.steps.push_back(Step::Wait(Condition::Never, self.now + RESIGN_PAUSE));
+                        let pause = self
+                            .longest_stall()
+                            .unwrap_or_default()
+                            .clamp(RESIGN_PAUSE_MIN, RESIGN_PAUSE_MAX);
+                        procedure.steps.push_back(Step::Wait(Condition::Never, self.now + pause));
                     }
                 }
             }
@@ -338,8 +381,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
-    fn is_url_taken(&self, own: Option<NodeId>, urls: &[String]) -> bool {
-        let members = self.roster.list(&self.config.initial_members);
+    pub(super) fn is_url_taken(&self, among: &Configuration, own: Option<NodeId>, urls: &[String]) -> bool {
+        let roster = Roster { configuration: among.clone(), members: self.roster.members.clone() };
+        let members = roster.list(&self.config.initial_members);
         let others = members.iter().filter(|member| Some(member.id) != own);
         let mut taken = others.flat_map(|member| &member.note.peer_urls);
         taken.any(|taken| urls.iter().any(|url| address(url) == address(taken)))

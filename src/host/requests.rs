@@ -123,9 +123,9 @@ impl Requests {
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
-    /// The requests that wait for another attempt. They have had no effect so far.
-    pub fn parked(&self) -> impl Iterator<Item = Ticket> {
-        self.requests.parked_tickets().map(|(_, ticket)| ticket)
+    /// The requests that have had no effect so far, and would go on without their callers.
+    pub fn cancellable(&self) -> impl Iterator<Item = Ticket> {
+        self.requests.parked_tickets().map(|(_, ticket)| ticket).chain(self.procedures.cancellable())
     }
 
     pub(super) fn submit(&mut self, caller: Caller, operation: Operation) {
@@ -160,8 +160,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             pending.leadership = leadership;
             pending.failure = H::failure_in_flight(pending.failure);
             match pending.operation.clone() {
-                Operation::Propose(_) if self.leads_with_full_disk() => {
+                Operation::Propose(command) if self.lacks_space_for(&command) => {
                     self.finish(key, Err(Failure::Refused(Refusal::NoRoom)), out);
+                }
+                Operation::Propose(_) if self.cannot_apply() => {
+                    self.park(key, Failure::Refused(Refusal::NotLeader { hint: None }));
                 }
                 Operation::Propose(command) => proposals.push((self.begin_attempt(key), command)),
                 Operation::Read => self.reads.join::<H>(key),

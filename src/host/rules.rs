@@ -2,6 +2,7 @@
 
 use core::fmt::Debug;
 use core::hash::Hash;
+use core::time::Duration;
 
 use super::admission::LogPosition;
 use crate::raft::{Index, Refusal};
@@ -54,6 +55,16 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
     /// Whether a refused forward is remembered, so that a copy is refused too when the disk has space again.
     fn remembers_refused_forwards() -> bool {
         true
+    }
+
+    /// Whether a leader counts a follower that has reported a full disk as unable to take entries.
+    fn heeds_full_followers() -> bool {
+        true
+    }
+
+    /// Whether a thread that has been stuck for this long has stalled.
+    fn is_stalled(stuck_for: Duration, limit: Duration) -> bool {
+        stuck_for >= limit
     }
 
     /// Whether a peer counts towards a future quorum, given whether it was heard within two election timeouts.

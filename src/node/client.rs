@@ -10,6 +10,7 @@ use super::group::driver::Call;
 use super::membership::admission::Refusals;
 use super::monitor::metrics::Metrics;
 use super::monitor::quota::Filling;
+use super::monitor::stalls::Stall;
 use super::monitor::status::Status;
 use super::storage::engine::SharedEngine;
 use crate::codec::to_bytes;
@@ -53,6 +54,7 @@ pub struct Client {
     pub(super) view: Watch<Index, SharedEngine>,
     pub(super) status: Watch<u64, RaftStatus>,
     pub(super) has_space: Watch<u64, bool>,
+    pub(super) stalls: Watch<u64, Vec<Stall>>,
     pub(super) quota_bytes: u64,
     pub(super) refusals: Watch<u64, Refusals>,
     pub(super) metrics: Arc<Metrics>,

@@ -16,7 +16,7 @@ use super::group::driver::Driver;
 use super::group::{self, Restored, random, recorder};
 use super::membership::admission::{self, AdmissionFiles, Command};
 use super::membership::{member_file, wait_for_removal};
-use super::monitor::{event_log, quota};
+use super::monitor::{event_log, quota, stalls};
 use super::process::{Event, Process};
 use super::storage::bootstrap;
 use super::storage::disk::{Directory, Disk};
@@ -164,6 +164,7 @@ impl<R: Rules> Server<R> {
             error = handle_events(&mut events, &log, linger, &admission) => Err(error),
             never = log_disk_space(&client.has_space, &log) => never,
             never = quota::watch(&client, &log) => never,
+            never = stalls::watch(&client, &log) => never,
             never = event_log::watch(&client, &log) => never,
             never = save_positions(&admission) => never,
             () = wait_for_removal(&client.roster, client.standing().id) => {

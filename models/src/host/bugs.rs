@@ -1,6 +1,7 @@
 //! Injected bugs of the host. Each replaces one of its [`Rules`], and the model or the simulation must find it.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use dkv::host::admission::LogPosition;
 use dkv::host::{Rules, Shipped};
@@ -77,6 +78,12 @@ bugs! {
     RefusedForwardForgotten "refused-forward-forgotten"
         "A leader takes the copy of a forward that it refused while its disk was full, as in release 0.1.0."
         in Some("host-full-disk"), breaks [RefusedHasNoEffect]
+    FullFollowersIgnored "full-followers-ignored"
+        "A leader takes writes although its followers' disks are full, as in release 0.1.0."
+        in Some("host-followers-full"), breaks [Progress]
+    StallUnnoticed "stall-unnoticed"
+        "A leader whose log or store hangs keeps leading, as in release 0.1.0."
+        in None, breaks [Progress]
     DeadMemberCounted "dead-member-counted"
         "A silent member counts towards the quorum of a new configuration."
         in Some("host-remove"), breaks [QuorumReachable]
@@ -152,6 +159,14 @@ impl Rules for Injected {
 
     fn remembers_refused_forwards() -> bool {
         !is(HostBug::RefusedForwardForgotten) && Shipped::remembers_refused_forwards()
+    }
+
+    fn heeds_full_followers() -> bool {
+        !is(HostBug::FullFollowersIgnored) && Shipped::heeds_full_followers()
+    }
+
+    fn is_stalled(stuck_for: Duration, limit: Duration) -> bool {
+        !is(HostBug::StallUnnoticed) && Shipped::is_stalled(stuck_for, limit)
     }
 
     fn is_reachable(was_heard: bool) -> bool {

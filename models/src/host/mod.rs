@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 
 use dkv::host::{Outcome, Reply, Ticket};
 use dkv::kv::{BTreeEngine, Store};
+use dkv::raft::Refusal;
+use dkv::replica::Failure;
 use dkv::sim::servers::{self, Action};
 use stateright::{Model, Property};
 
@@ -43,6 +45,10 @@ struct State {
 }
 
 impl State {
+    fn lacked_space(&self, ticket: Ticket) -> bool {
+        self.replies.get(&ticket) == Some(&Err(Failure::Refused(Refusal::NoRoom)))
+    }
+
     fn has_succeeded(&self, ticket: Ticket) -> bool {
         self.replies.get(&ticket).is_some_and(|outcome| !matches!(outcome, Err(_) | Ok(Reply::Rejected(_))))
     }
@@ -91,9 +97,10 @@ impl HostModel {
             && cluster.perform(Action::Work(id, worker))
         {}
         next.replies.extend(cluster.take_replies());
-        if self.moves(&next).is_empty()
-            && let Some(ticket) =
-                self.scenario.must_succeed.iter().find(|ticket| !next.has_succeeded(**ticket))
+        let Scenario { must_succeed, must_lack_space, .. } = self.scenario;
+        let failed = must_succeed.iter().find(|ticket| !next.has_succeeded(**ticket));
+        if let Some(ticket) = failed.or(must_lack_space.iter().find(|ticket| !next.lacked_space(**ticket)))
+            && self.moves(&next).is_empty()
         {
             next.cluster.fail_progress(format!("request {ticket} ends with {:?}", next.replies.get(ticket)));
         }

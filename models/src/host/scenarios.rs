@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dkv::host::{MembershipError, Reply, Ticket};
-use dkv::raft::{NodeId, Refusal};
+use dkv::raft::NodeId;
 use dkv::replica::Failure;
 use dkv::sim::servers::Action::{
     Call, Copy, Crash, DiskFull, Elapse, RunOldRelease, Start, StartEmpty, StartFromCopy,
@@ -56,6 +56,8 @@ pub struct Scenario {
     pub(super) slow_workers: &'static [(NodeId, Worker)],
     /// The requests that must have succeeded when nothing more can happen.
     pub(super) must_succeed: &'static [Ticket],
+    /// The requests that must have been refused for lack of space by then.
+    pub(super) must_lack_space: &'static [Ticket],
     /// A situation that must be reached, or the run is vacuous.
     pub(super) witness: (&'static str, fn(&State) -> bool),
 }
@@ -71,11 +73,12 @@ const DEFAULT: Scenario = Scenario {
     duplicates: 0,
     slow_workers: &[],
     must_succeed: &[],
+    must_lack_space: &[],
     witness: ("request_succeeds", |state| state.has_succeeded(1)),
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 13] = [
+pub static SCENARIOS: [Scenario; 14] = [
     Scenario {
         name: "host-restart",
         pinned: (16_985, 33_960),
@@ -117,17 +120,32 @@ pub static SCENARIOS: [Scenario; 13] = [
         ],
         duplicates: 1,
         slow_workers: &[(A, Worker::Apply)],
-        witness: ("refused_then_served", |state| {
-            state.replies.get(&1) == Some(&Err(Failure::Refused(Refusal::NoRoom))) && state.has_succeeded(2)
-        }),
+        witness: ("refused_then_served", |state| state.lacked_space(1) && state.has_succeeded(2)),
         ..DEFAULT
     },
     Scenario {
         name: "host-resign",
-        pinned: (1_112, 1_708),
+        pinned: (1_152, 1_794),
         reason: "a leader whose disk fills resigns while both members write",
         sequences: &[&[Now(DiskFull(A, true))], &[Now(Call(B, 1, Write))], &[Now(Call(A, 2, Write))]],
         witness: ("successor_serves", |state| state.cluster.leader() == Some(B) && state.has_succeeded(1)),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-followers-full",
+        pinned: (36, 43),
+        reason: "writes are refused while a quorum lacks disk space, and succeed when it has space again",
+        sequences: &[&[
+            Now(DiskFull(B, true)),
+            TICK_A,
+            WhenIdle(Call(A, 2, Write)),
+            Now(Call(B, 3, Write)),
+            WhenIdle(DiskFull(B, false)),
+            Now(Elapse(A, ELECTION)),
+            Now(Call(B, 1, Write)),
+        ]],
+        must_succeed: &[1],
+        must_lack_space: &[2, 3],
         ..DEFAULT
     },
     Scenario {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::pulse::Pulse;
 use super::snapshot_worker::Job;
 use crate::codec::kv::{ApplyError, read_snapshot};
 use crate::handoff::{Publisher, Receiver, Sender, block_on};
@@ -10,7 +11,7 @@ use crate::host::{ApplyWork, Input, ReplicaInput, apply_entry};
 use crate::kv::{Engine, SESSION_TTL_ENTRIES, Shipped, Store};
 use crate::node::error::ServerError;
 use crate::node::storage::applied_hint::AppliedHint;
-use crate::node::storage::disk::Disk;
+use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::engine::SharedEngine;
 use crate::node::storage::snapshots::Snapshots;
 use crate::raft::{Bytes, Configuration, Durable, EntryId, Index, Payload, SnapshotMeta};
@@ -49,9 +50,9 @@ fn load<D: Disk>(
 }
 
 /// The state of the apply thread.
-pub(super) struct Applier<D: Disk> {
+pub(super) struct Applier<D: Disk, F> {
     pub(super) store: ServerStore,
-    pub(super) hint: AppliedHint<D::File>,
+    pub(super) hint: AppliedHint<F>,
     pub(super) roster: Roster,
     pub(super) files: Snapshots<Arc<D>>,
     pub(super) views: Publisher<Index, SharedEngine>,
@@ -60,14 +61,15 @@ pub(super) struct Applier<D: Disk> {
     pub(super) report: Sender<Input>,
 }
 
-impl<D: Disk> Applier<D> {
+impl<D: Disk, F: DiskFile> Applier<D, F> {
     /// Runs until the server stops.
     ///
     /// # Errors
     /// An entry or a snapshot cannot be applied. No member may skip one.
-    pub(super) fn run(mut self, mut work: Receiver<ApplyWork>) -> Result<(), ServerError> {
+    pub(super) fn run(mut self, mut work: Receiver<ApplyWork>, pulse: &Pulse) -> Result<(), ServerError> {
         let mut batch = Vec::new();
         while block_on(work.take(&mut batch)).is_ok() {
+            let _busy = pulse.busy();
             let (mut reports, mut snapshots, mut configuration) = (Vec::new(), Vec::new(), None);
             for work in batch.drain(..) {
                 match work {
@@ -80,6 +82,7 @@ impl<D: Disk> Applier<D> {
                     ApplyWork::Entries { entries, wants_responses, snapshot } => {
                         let mut responses = Vec::new();
                         for entry in &entries {
+                            pulse.beat();
                             let response = apply_entry(&mut self.store, entry)?.filter(|_| wants_responses);
                             responses.extend(response.map(|response| (entry.id, response)));
                             if let Payload::Configuration(next) = &entry.payload {
@@ -144,7 +147,8 @@ mod tests {
             (watch(Index::ZERO, store.engine().clone()).0, watch(Index::ZERO, Roster::default()).0);
         let (hint, _) = AppliedHint::open(&disk, 1).expect("the disk works");
         let (files, roster) = (Snapshots::new(disk), Roster::default());
-        let ended = Applier { store, hint, roster, files, views, rosters, jobs, report }.run(batch);
+        let ended = Applier { store, hint, roster, files, views, rosters, jobs, report }
+            .run(batch, &Pulse::default());
         (ended.is_ok(), count(reports), count(snapshots))
     }
 

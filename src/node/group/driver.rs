@@ -15,25 +15,29 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use super::pulse::Pulse;
 use super::recorder::Recorder;
 use super::snapshot_worker::Job;
 use crate::handoff::{Publisher, Receiver, Responder, Sender, Watch, answer};
 use crate::host::admission::LogPosition;
-use crate::host::{ApplyWork, Effect, Host, Input, Outcome, Output, Packet, Request, SnapshotWork, Ticket};
+use crate::host::{
+    ApplyWork, Effect, Host, Input, Outcome, Output, Packet, Request, SnapshotWork, Thread, Ticket,
+};
 use crate::node::client::RaftStatus;
 use crate::node::membership::admission;
 use crate::node::monitor::metrics::Metrics;
+use crate::node::monitor::stalls::Stall;
 use crate::node::monitor::status::Status;
 use crate::node::transport::ForwardedChange;
 use crate::node::transport::peers::{Lane, Peers};
 use crate::raft::{Bytes, MemberChange, Message, NodeId, Refusal, RequestId, Write};
 use crate::replica::{Failure, Rules};
 
-/// How often the loop looks for parked requests whose clients have gone.
+/// How often the loop looks for waiting requests whose clients have gone.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long the loop sleeps when the host has no deadline.
-const IDLE_SLEEP: Duration = Duration::from_secs(1);
+/// How often the loop samples the worker threads for the host's watchdog.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a [`Client`](crate::node::client::Client) sends to the loop.
 pub(crate) enum Call {
@@ -47,6 +51,8 @@ pub(super) struct Channels {
     pub(super) reports: Receiver<Input>,
     pub(super) packets: Receiver<Packet>,
     pub(super) has_space: Watch<u64, bool>,
+    pub(super) pulses: [Arc<Pulse>; Thread::ALL.len()],
+    pub(super) stalls: Publisher<u64, Vec<Stall>>,
     pub(super) log: Sender<Write<Bytes>>,
     pub(super) apply: Sender<ApplyWork>,
     pub(super) snapshots: Sender<Job>,
@@ -74,6 +80,9 @@ pub(crate) struct Driver<R> {
     /// When the oldest unanswered heartbeat went to each peer, for the round-trip metric.
     heartbeats: BTreeMap<NodeId, Instant>,
     swept_at: Instant,
+    sample_at: Instant,
+    samples: [Option<u64>; Thread::ALL.len()],
+    stalls: (u64, Vec<Stall>),
     is_disk_full: bool,
     status: RaftStatus,
     status_version: u64,
@@ -102,6 +111,9 @@ impl<R: Rules> Driver<R> {
             outstanding: JoinSet::new(),
             heartbeats: BTreeMap::new(),
             swept_at: epoch,
+            sample_at: epoch,
+            samples: [None; Thread::ALL.len()],
+            stalls: (0, Vec::new()),
             is_disk_full: false,
         };
         driver.recorder.record(&mut driver.output);
@@ -116,7 +128,7 @@ impl<R: Rules> Driver<R> {
         let mut timer = pin!(sleep_until(self.epoch));
         loop {
             let wake_at =
-                self.host.deadline().map_or_else(|| Instant::now() + IDLE_SLEEP, |at| self.epoch + at);
+                self.host.deadline().map_or(self.sample_at, |at| self.sample_at.min(self.epoch + at));
             if timer.deadline() != wake_at {
                 timer.as_mut().reset(wake_at);
             }
@@ -140,6 +152,7 @@ impl<R: Rules> Driver<R> {
                 return;
             }
             self.follow_disk();
+            self.sample_threads();
             self.cancel_abandoned();
             reports.drain(..).for_each(|report| self.step(report));
             packets.drain(..).for_each(|packet| self.receive(packet));
@@ -166,14 +179,24 @@ impl<R: Rules> Driver<R> {
         }
     }
 
+    fn sample_threads(&mut self) {
+        let now = Instant::now();
+        if self.sample_at <= now {
+            self.sample_at = now + SAMPLE_INTERVAL;
+            let are_stuck =
+                std::array::from_fn(|at| self.channels.pulses[at].is_stuck(&mut self.samples[at]));
+            self.step(Input::Stuck(are_stuck));
+        }
+    }
+
     /// Keeps the host from retrying for clients that have gone.
     fn cancel_abandoned(&mut self) {
-        if self.host.parked().next().is_none() || self.swept_at.elapsed() < SWEEP_INTERVAL {
+        if self.host.cancellable().next().is_none() || self.swept_at.elapsed() < SWEEP_INTERVAL {
             return;
         }
         self.swept_at = Instant::now();
         let is_abandoned = |ticket: &Ticket| self.responders.get(ticket).is_none_or(Responder::is_abandoned);
-        let tickets: Vec<Ticket> = self.host.parked().filter(is_abandoned).collect();
+        let tickets: Vec<Ticket> = self.host.cancellable().filter(is_abandoned).collect();
         if !tickets.is_empty() {
             tickets.iter().for_each(|ticket| drop(self.responders.remove(ticket)));
             self.step(Input::Cancel(tickets));
@@ -239,6 +262,13 @@ impl<R: Rules> Driver<R> {
                 }
                 Effect::ForwardChange { request, leader, changes } => {
                     self.forward_change(request, leader, changes)
+                }
+                Effect::Stalled(thread, is_stalled) => {
+                    let (version, stalls) = &mut self.stalls;
+                    stalls.retain(|stall| stall.0 != thread);
+                    stalls.extend(is_stalled.then_some(Stall(thread)));
+                    *version += 1;
+                    self.channels.stalls.publish(*version, stalls.clone());
                 }
                 Effect::ReserveGeneration(generation) => {
                     let (responder, reserved) = answer();

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::io;
 use std::thread;
 
+use super::pulse::Pulse;
 use crate::handoff::{Receiver, Sender, commit_in_groups};
 use crate::host::{Input, ReplicaInput};
 use crate::node::monitor::metrics::Metrics;
@@ -23,13 +24,14 @@ pub(super) fn run<D: Disk>(
     reports: &Sender<Input>,
     spares: &Sender<()>,
     metrics: &Metrics,
+    pulse: &Pulse,
 ) -> io::Result<()> {
     let wal = RefCell::new(wal);
     let sync = |batch: &mut Vec<Write<Bytes>>| {
         let mut wal = wal.borrow_mut();
         let segment = wal.segment();
         loop {
-            match wal.append(batch) {
+            match pulse.during(|| wal.append(batch)) {
                 Ok(()) => break,
                 Err(AppendError::Full) if reports.is_abandoned() => return Err(None),
                 // The writes are kept, and reads go on meanwhile.
@@ -49,7 +51,7 @@ pub(super) fn run<D: Disk>(
         let count = u32::try_from(count).expect("fewer writes are outstanding");
         drop(reports.push(Input::Report(ReplicaInput::Persisted(count))));
         // No request waits for this. If it fails, the next append reports the error.
-        drop(wal.borrow_mut().mark_end());
+        drop(pulse.during(|| wal.borrow_mut().mark_end()));
     };
     // `None` means that the server stopped.
     commit_in_groups(&mut writes, sync, announce).or_else(|error| error.map_or(Ok(()), Err))
@@ -74,7 +76,8 @@ mod tests {
         let entry = Entry { id, payload: Payload::Command(Bytes::from(vec![7; 4096])) };
         to_log.push(Write { entries: vec![entry], ..Write::default() }).expect("it is taken");
         thread::scope(|scope| {
-            let log = scope.spawn(|| run(wal, writes, &reports, &spares, &Metrics::default()));
+            let log =
+                scope.spawn(|| run(wal, writes, &reports, &spares, &Metrics::default(), &Pulse::default()));
             // The server goes, whether the log has met the full disk by now or not.
             drop((to_log, to_server));
             assert!(log.join().expect("it does not panic").is_ok(), "nothing failed");

@@ -14,6 +14,7 @@
 pub(crate) mod apply;
 pub(crate) mod driver;
 mod log_writer;
+mod pulse;
 pub mod recorder;
 mod snapshot_worker;
 
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use self::apply::{Applier, ServerStore};
 use self::driver::{Channels, Driver};
+use self::pulse::{Pulse, Pulsing};
 use self::recorder::{Recorder, now_us};
 use super::client::{Client, RaftStatus};
 use super::error::ServerError;
@@ -41,7 +43,7 @@ use super::transport::peers::Peers;
 use crate::handoff::{Sender, Watch, queue, watch};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
-use crate::host::{self, Host, Output, ReplicaEffects};
+use crate::host::{self, Host, Output, ReplicaEffects, Thread};
 use crate::kv::Response;
 use crate::raft::{Bytes, Configuration, Durable, Limits, Node, SnapshotMeta};
 use crate::recording::format::Start;
@@ -152,6 +154,11 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             None => Recorder::default(),
         };
         let (report, reports) = queue(UNBOUNDED);
+        let pulses: [Arc<Pulse>; Thread::ALL.len()] = Default::default();
+        let [log_pulse, apply_pulse, snapshot_pulse] = pulses.clone();
+        let files =
+            |pulse: &Arc<Pulse>| Snapshots::new(Arc::new(Pulsing(Arc::clone(&directory), Arc::clone(pulse))));
+        let (apply_files, worker_files) = (files(&apply_pulse), files(&snapshot_pulse));
 
         let (want_segment, wanted) = queue(1);
         want_segment.push(()).expect("the queue is empty");
@@ -164,23 +171,26 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
 
         let (log, writes) = queue(UNBOUNDED);
         let (persisted, metrics) = (report.clone(), Arc::clone(&process.metrics));
-        process
-            .spawn("log", move || Ok(log_writer::run(wal, writes, &persisted, &want_segment, &metrics)?))?;
+        process.spawn("log", move || {
+            Ok(log_writer::run(wal, writes, &persisted, &want_segment, &metrics, &log_pulse)?)
+        })?;
 
         let (snapshots, jobs) = queue(UNBOUNDED);
-        let (files, finished) = (Snapshots::new(Arc::clone(&directory)), report.clone());
-        process.spawn("snapshots", move || Ok(snapshot_worker::run(files, jobs, &finished)?))?;
+        let finished = report.clone();
+        process.spawn("snapshots", move || Ok(snapshot_worker::run(worker_files, jobs, &finished)?))?;
 
         let (apply, work) = queue(UNBOUNDED);
         let (views, view) = watch(applied, store.engine().clone());
         let (rosters, latest_roster) = watch(applied, roster.clone());
-        let (files, jobs) = (Snapshots::new(directory), snapshots.clone());
+        let (files, jobs) = (apply_files, snapshots.clone());
         let applier = Applier { store, hint, roster: roster.clone(), files, views, rosters, jobs, report };
-        process.spawn("apply", move || applier.run(work))?;
+        process.spawn("apply", move || applier.run(work, &apply_pulse))?;
 
         let (call, calls) = queue(WAITING_REQUESTS_MAX);
         let (status, latest_status) = watch(0, RaftStatus::of(node));
+        let (stalls, latest_stalls) = watch(0, Vec::new());
         let client = Client {
+            stalls: latest_stalls,
             roster: latest_roster,
             initial_members: Arc::new(if settings.is_founder {
                 settings.members.clone()
@@ -208,6 +218,8 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             reports,
             packets,
             has_space,
+            pulses,
+            stalls,
             log,
             apply,
             snapshots,

@@ -4,4 +4,5 @@ pub mod digest;
 pub(crate) mod event_log;
 pub mod metrics;
 pub mod quota;
+pub(crate) mod stalls;
 pub mod status;

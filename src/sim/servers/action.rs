@@ -23,6 +23,8 @@ pub enum Call {
     AddVoter,
     /// Add a member that stays a learner.
     AddLearner,
+    /// Add a learner with the same peer URL as every other such call.
+    AddTwin,
     /// Promote a learner.
     Promote(NodeId),
     /// Remove a member.
@@ -47,6 +49,7 @@ impl Call {
             Call::Read => Request::Read,
             Call::AddVoter => Request::AddMember { peer_urls: peer_urls(), is_learner: false },
             Call::AddLearner => Request::AddMember { peer_urls: peer_urls(), is_learner: true },
+            Call::AddTwin => Request::AddMember { peer_urls: vec!["http://twin".into()], is_learner: true },
             Call::Promote(id) => Request::PromoteMember(id),
             Call::Remove(id) => Request::RemoveMember(id),
             Call::Update(id) => Request::UpdateMember(id, peer_urls()),
@@ -73,6 +76,8 @@ pub enum Action {
     Elapse(NodeId, Duration),
     /// Send a request to a member. Tickets are unique and below 2⁶³.
     Call(NodeId, Ticket, Call),
+    /// The client of a request goes away.
+    Abandon(NodeId, Ticket),
     /// Fill a member's disk, or free it.
     DiskFull(NodeId, bool),
     /// Kill a member. This many of its unsynced log writes survive.
@@ -101,6 +106,7 @@ impl fmt::Display for Action {
             Action::Work(id, worker) => write!(f, "{id} runs its {worker:?} worker"),
             Action::Elapse(id, duration) => write!(f, "{duration:?} pass at {id}"),
             Action::Call(id, ticket, call) => write!(f, "request {ticket} at {id}: {call:?}"),
+            Action::Abandon(id, ticket) => write!(f, "request {ticket} at {id} is abandoned"),
             Action::DiskFull(id, true) => write!(f, "the disk of {id} fills"),
             Action::DiskFull(id, false) => write!(f, "the disk of {id} has space"),
             Action::Crash(id, 0) => write!(f, "{id} crashes and loses its unsynced writes"),

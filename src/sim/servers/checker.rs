@@ -211,6 +211,11 @@ impl Checker {
         }
     }
 
+    /// The host has agreed to cancel a request, which promises that it has no effect and gets no reply.
+    pub(super) fn cancel(&mut self, ticket: Ticket) -> Checked {
+        self.reply(ticket, &Err(Failure::Lost), Index::ZERO)
+    }
+
     /// A member's clock has reached `now`, and the member has had its tick.
     pub(super) fn check_deadlines(&self, member: NodeId, now: Duration) -> Checked {
         let is_late =

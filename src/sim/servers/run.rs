@@ -40,6 +40,7 @@ enum Event {
     Read,
     Membership,
     Transfer,
+    Abandon,
     Drop,
     Duplicate,
     Reorder,
@@ -53,11 +54,12 @@ enum Event {
 }
 
 /// Each event with its highest rate, per thousand steps.
-const RATES: [(Event, u64); 14] = [
+const RATES: [(Event, u64); 15] = [
     (Event::Write, 150),
     (Event::Read, 100),
     (Event::Membership, 12),
     (Event::Transfer, 6),
+    (Event::Abandon, 30),
     (Event::Drop, 80),
     (Event::Duplicate, 120),
     (Event::Reorder, 80),
@@ -148,6 +150,10 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
             }
         }
         self.recover();
+        if self.random.chance(300) {
+            self.stall_leader();
+            self.recover();
+        }
         self.probe();
         self.report.rounds += 1;
         self.cluster.violation().is_none()
@@ -218,6 +224,10 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
             (Event::Write, _) => self.call(id, Call::Write),
             (Event::Read, _) => self.call(id, Call::Read),
             (Event::Transfer, _) => self.call(leader, Call::Transfer(id)),
+            (Event::Abandon, _) => {
+                let ticket = self.next_ticket.saturating_sub(self.random.below(4));
+                self.perform(Action::Abandon(id, ticket));
+            }
             (Event::Membership, _) => self.change_members(id, other),
             (Event::Drop, Some((link, _))) => self.perform(Action::Drop(link)),
             (Event::Duplicate, Some((link, _))) => self.perform(Action::Duplicate(link)),
@@ -288,7 +298,7 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
 
     /// Delivers all messages and does all work.
     fn drain(&mut self) {
-        while let Some(action) = self.cluster.next_in_order() {
+        while let Some(action) = self.cluster.next_unless(|worker| self.stalled.contains(worker)) {
             self.perform(action);
         }
     }
@@ -320,6 +330,29 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
         }
         let unrest = self.cluster.unrest().unwrap_or_else(|| "the leader keeps changing".into());
         self.cluster.fail_progress(format!("the cluster does not recover: {unrest}"));
+    }
+
+    /// Stalls the leader's log or store in a healthy cluster. Writes must resume within five election timeouts.
+    fn stall_leader(&mut self) {
+        let Some(host) = self.cluster.leader().and_then(|leader| self.cluster.host(leader)) else { return };
+        let (leader, voters) =
+            (host.replica().node().id(), host.replica().node().configuration().voters.clone());
+        let others: Vec<NodeId> =
+            self.cluster.configured().filter(|id| *id != leader && voters.contains(id)).collect();
+        let Some(at) = self.pick(&others).filter(|_| 2 * others.len() > voters.len()) else { return };
+        let worker = *self.random.pick(&[Worker::Log, Worker::Apply]);
+        self.stalled.insert((leader, worker));
+        let before = self.report.succeeded;
+        for _ in 0..5 * TIMEOUTS.election.div_duration_f32(TIMEOUTS.heartbeat) as u64 {
+            self.call(at, Call::Write);
+            self.heartbeat_interval();
+            if self.report.succeeded > before {
+                return;
+            }
+        }
+        self.cluster.fail_progress(format!(
+            "no write succeeds at {at} while the {worker:?} worker of {leader} is stalled"
+        ));
     }
 
     /// Requires a write and a read to succeed at every member, without any timeout.

@@ -70,6 +70,8 @@ pub(super) struct Process<E, H> {
     pub(super) snapshots: VecDeque<SnapshotJob>,
     pub(super) reservation: Option<u64>,
     pub(super) is_disk_full: bool,
+    /// The workers that have had work and done none since the clock last advanced.
+    pub(super) waiting: BTreeSet<Worker>,
     /// The peers' incarnations that have a connection to this process, by run.
     pub(super) connections: BTreeSet<(NodeId, u64)>,
     /// For the checks: when each peer was last heard, and the highest position that it has shown this process.
@@ -114,6 +116,14 @@ pub(super) fn content<E: Engine>(store: &Store<E>) -> Vec<u8> {
 }
 
 impl<E: Engine, H: Rules> Server<E, H> {
+    /// Samples the workers for the host's watchdog.
+    pub(super) fn sample(&mut self) -> Input {
+        let workers = [Worker::Log, Worker::Apply, Worker::Snapshots];
+        let busy = workers.into_iter().filter(|worker| self.has_work(*worker)).collect();
+        let waiting = self.process.as_mut().map(|process| core::mem::replace(&mut process.waiting, busy));
+        Input::Stuck(workers.map(|worker| waiting.as_ref().is_some_and(|waiting| waiting.contains(&worker))))
+    }
+
     pub(super) fn has_work(&self, worker: Worker) -> bool {
         self.process.as_ref().is_some_and(|process| match worker {
             Worker::Log => self.directory.disk.pending() > 0,
@@ -127,6 +137,7 @@ impl<E: Engine, H: Rules> Server<E, H> {
     pub(super) fn work(&mut self, worker: Worker, checker: &mut Checker) -> Result<Worked, Violation> {
         let Server { directory, process: Some(process), .. } = self else { unreachable!("it has work") };
         let (disk, mut worked) = (&mut directory.disk, Worked::default());
+        process.waiting.remove(&worker);
         let report = match worker {
             Worker::Log => Some(ReplicaInput::Persisted(disk.sync::<FaithfulDisk>(usize::MAX) as u32)),
             Worker::Apply => {

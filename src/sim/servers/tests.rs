@@ -1,7 +1,7 @@
-//! Regression tests for bugs that the simulation of servers has found.
+//! Regression tests for bugs of the host.
 
 use super::{Action, Call, Cluster, Settings, Worker};
-use crate::host::Shipped;
+use crate::host::{MembershipError, Reply, Shipped, Timeouts};
 use crate::kv::{BTreeEngine, Store};
 use crate::raft::NodeId;
 
@@ -45,4 +45,37 @@ fn a_member_with_an_overdue_snapshot_survives_an_old_answer_as_its_first_input()
     assert!(is_taking_snapshot(&cluster));
     drain(&mut cluster, |_| false);
     assert_eq!((cluster.violation(), is_taking_snapshot(&cluster)), (None, false));
+}
+
+fn started(members: u64) -> Servers {
+    let mut cluster = Servers::new(Settings::new(members), <Store>::default().engine().clone(), 1);
+    drain(&mut cluster, |_| false);
+    cluster
+}
+
+fn member_count(cluster: &Servers) -> usize {
+    cluster.host(LEADER).expect("it runs").replica().node().configuration().members().count()
+}
+
+#[test]
+fn a_membership_change_stops_if_its_client_leaves_before_it_has_written() {
+    let mut cluster = started(3);
+    cluster.perform(Action::Call(FOLLOWER, 1, Call::Remove(NodeId(3))));
+    assert!(cluster.perform(Action::Abandon(FOLLOWER, 1)));
+    drain(&mut cluster, |_| false);
+    assert_eq!((member_count(&cluster), cluster.take_replies(), cluster.violation()), (3, Vec::new(), None));
+}
+
+#[test]
+fn concurrent_requests_add_one_peer_url_once() {
+    let mut cluster = started(3);
+    cluster.perform(Action::Call(LEADER, 1, Call::AddTwin));
+    cluster.perform(Action::Call(FOLLOWER, 2, Call::AddTwin));
+    for _ in 0..3 {
+        drain(&mut cluster, |_| false);
+        cluster.perform(Action::Elapse(FOLLOWER, Timeouts::default().heartbeat));
+    }
+    let outcomes: Vec<_> = cluster.take_replies().into_iter().map(|(_, outcome)| outcome).collect();
+    assert!(outcomes.contains(&Ok(Reply::Rejected(MembershipError::UrlExists))), "{outcomes:?}");
+    assert_eq!((member_count(&cluster), outcomes.len()), (4, 2));
 }

@@ -41,7 +41,7 @@ impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [seeds, steps, rounds, succeeded, failed] =
             [self.seeds, self.steps, self.rounds, self.requests_succeeded, self.requests_failed].map(grouped);
-        write!(f, "whole servers: {seeds} seeds, {steps} steps, {rounds} recoveries; ")?;
+        write!(f, "whole servers: seeds {seeds}, steps {steps}, recoveries {rounds}; ")?;
         write!(f, "{succeeded} requests succeeded and {failed} failed under faults")
     }
 }

@@ -221,6 +221,11 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
             let remedy = "Free space on this member's disk. The member resumes by itself";
             findings.push(Finding::new(address, Problem::FullDisk, reason, remedy));
         }
+        for stall in &problems.stalls {
+            let remedy = "Check this member's disk and the kernel log. The member resumes by itself when the disk does. \
+                          Otherwise replace the member";
+            findings.push(Finding::new(address, Problem::StalledThread, stall.clone(), remedy));
+        }
         if let Some((gap, is_ahead)) = clock {
             let (seconds, way) = (gap.as_secs(), if *is_ahead { "ahead of" } else { "behind" });
             let reason = format!("its clock is at least {seconds} seconds {way} this machine's");

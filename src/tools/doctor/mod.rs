@@ -38,6 +38,8 @@ pub(crate) enum Problem {
     ForeignDirectory,
     /// A member lags behind the others, or has lost data that it once had.
     StaleMember,
+    /// A thread of a member makes no progress.
+    StalledThread,
     /// The disk is full.
     FullDisk,
     /// The store has reached its quota.
@@ -79,6 +81,7 @@ impl fmt::Display for Problem {
             Problem::MissingSegment => "missing segment",
             Problem::ForeignDirectory => "foreign directory",
             Problem::StaleMember => "stale member",
+            Problem::StalledThread => "stalled thread",
             Problem::FullDisk => "full disk",
             Problem::FullStore => "full store",
             Problem::ClockStep => "clock step",

@@ -108,6 +108,7 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
             snapshots: VecDeque::new(),
             reservation: None,
             is_disk_full: false,
+            waiting: BTreeSet::new(),
             connections: BTreeSet::new(),
             seen: BTreeMap::new(),
         };

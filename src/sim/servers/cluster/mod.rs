@@ -153,7 +153,15 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
     /// The next action of a cluster without faults whose clocks stand still, if there is one.
     #[must_use]
     pub fn next_in_order(&self) -> Option<Action> {
-        let work = self.busy_workers().map(|(id, worker)| Action::Work(id, worker));
+        self.next_unless(|_| false)
+    }
+
+    /// The same, while some workers are stalled.
+    pub(super) fn next_unless(&self, is_stalled: impl Fn(&(NodeId, Worker)) -> bool) -> Option<Action> {
+        let work = self
+            .busy_workers()
+            .filter(|worker| !is_stalled(worker))
+            .map(|(id, worker)| Action::Work(id, worker));
         let deliveries = self.busy_links().map(|(link, _)| Action::Deliver(link, 0));
         work.chain(deliveries).next().filter(|_| self.violation.is_none())
     }
@@ -188,6 +196,13 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
                 let Some(now) = self.process(at).map(|process| process.clock) else { return Ok(false) };
                 self.checker.begin(ticket, at, call, now + self.settings.timeouts.patience);
                 self.step(at, Input::Requests(vec![(ticket, call.request(ticket))]))?;
+            }
+            Action::Abandon(at, ticket) => {
+                if !self.host(at).is_some_and(|host| host.cancellable().any(|waiting| waiting == ticket)) {
+                    return Ok(false);
+                }
+                self.checker.cancel(ticket)?;
+                self.step(at, Input::Cancel(vec![ticket]))?;
             }
             Action::DiskFull(id, is_full) => {
                 let Some(process) = self.process_mut(id) else { return Ok(false) };
@@ -286,7 +301,9 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
         let Some(process) = self.process_mut(id) else { return Ok(false) };
         process.clock += duration;
         let now = process.clock;
-        if process.host.deadline().is_some_and(|deadline| deadline <= now) {
+        let sample = self.server_mut(id).expect("it runs").sample();
+        self.step(id, sample)?;
+        if self.host(id).and_then(Host::deadline).is_some_and(|deadline| deadline <= now) {
             self.step(id, Input::Tick)?;
         }
         self.checker.check_deadlines(id, now).map(|()| true)
@@ -313,6 +330,7 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
                 Effect::Send(packet) => self.send_packet(packet),
                 Effect::Apply(work) => process.apply.push_back(work),
                 Effect::Snapshot(work) => process.snapshots.push_back(SnapshotJob::Host(work)),
+                Effect::Stalled(..) => {}
                 Effect::ReserveGeneration(generation) => process.reservation = Some(generation),
                 Effect::ForwardChange { request, leader, changes } => {
                     self.send((id, leader), Body::Change(request, changes))

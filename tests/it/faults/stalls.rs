@@ -1,0 +1,195 @@
+//! A leader whose disk hangs resigns and says so, and a leader whose followers' disks are full refuses writes.
+
+use std::future::pending;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use dkv::api::{self, Api, Port};
+use dkv::kv::{Command, Op, Put};
+use dkv::node::client::Client;
+use dkv::node::disk::simulated::SimulatedDisk;
+use dkv::node::disk::{Disk, DiskFile};
+use dkv::node::server::Server;
+use dkv::node::transport::Hub;
+use dkv::raft::{Raft, Refusal};
+use dkv::replica::Failure;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use crate::network::settings;
+
+/// What happens to writes to files whose names begin with a prefix.
+#[derive(Clone, Copy, PartialEq)]
+enum Fault {
+    Hang(&'static str),
+    Full(&'static str),
+}
+
+#[derive(Default)]
+struct Switch(Mutex<Option<Fault>>, Condvar);
+
+impl Switch {
+    fn set(&self, fault: Option<Fault>) {
+        *self.0.lock().expect("it is not poisoned") = fault;
+        self.1.notify_all();
+    }
+}
+
+/// A disk, or one of its files with that file's name.
+struct Faulty<T>(T, Arc<Switch>, String);
+
+impl Disk for Faulty<SimulatedDisk> {
+    type File = Faulty<<SimulatedDisk as Disk>::File>;
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        self.0.names()
+    }
+
+    fn open(&self, name: &str) -> io::Result<Self::File> {
+        Ok(Faulty(self.0.open(name)?, self.1.clone(), name.to_owned()))
+    }
+
+    fn create(&self, name: &str) -> io::Result<Self::File> {
+        Ok(Faulty(self.0.create(name)?, self.1.clone(), name.to_owned()))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.0.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.remove(name)
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        self.0.sync_names()
+    }
+}
+
+impl<F: DiskFile> DiskFile for Faulty<F> {
+    fn length_bytes(&self) -> io::Result<u64> {
+        self.0.length_bytes()
+    }
+
+    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.0.read_at(offset, bytes)
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let hangs = |fault: &mut _| matches!(*fault, Some(Fault::Hang(prefix)) if self.2.starts_with(prefix));
+        let fault = self.1.0.lock().expect("it is not poisoned");
+        let fault = *self.1.1.wait_while(fault, hangs).expect("it is not poisoned");
+        match fault {
+            Some(Fault::Full(prefix)) if self.2.starts_with(prefix) => Err(io::ErrorKind::StorageFull.into()),
+            _ => self.0.write_at(offset, bytes),
+        }
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.0.sync()
+    }
+}
+
+struct Member {
+    client: Client,
+    switch: Arc<Switch>,
+    log: Arc<Mutex<String>>,
+    address: std::net::SocketAddr,
+}
+
+impl Member {
+    async fn start(id: u64, hub: Hub) -> Member {
+        let addresses = ["a", "b", "c"].map(str::to_owned);
+        let settings = settings(id, Duration::from_secs(2), "unused".into(), &addresses);
+        let switch = Arc::new(Switch::default());
+        let disk = Faulty(SimulatedDisk::new(), switch.clone(), String::new());
+        let server = Server::<Raft>::start_on(disk, &settings, hub).await.expect("it starts");
+        let (client, log) = (server.client.clone(), Arc::new(Mutex::new(String::new())));
+        let lines = log.clone();
+        tokio::spawn(
+            server.run(move |_, line| lines.lock().expect("it is not poisoned").push_str(line), pending()),
+        );
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let address = listener.local_addr().expect("it is bound");
+        tokio::spawn(api::serve(listener, Port::default(), Arc::new(Api::new(client.clone(), 7))));
+        Member { client, switch, log, address }
+    }
+
+    fn leads(&self) -> bool {
+        let status = self.client.standing();
+        status.leader == Some(status.id)
+    }
+
+    async fn put(&self) -> Result<(), Failure> {
+        self.client.propose(&Command::new(Op::Put(Put::new("key", "v".repeat(500).as_str())))).await.map(drop)
+    }
+
+    async fn get(&self, path: &str) -> String {
+        let (mut stream, mut page) =
+            (TcpStream::connect(self.address).await.expect("it listens"), String::new());
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.expect("it reads");
+        stream.read_to_string(&mut page).await.expect("it answers");
+        page
+    }
+}
+
+async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !holds().await {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(Duration::from_secs(120), wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+}
+
+/// Three members, the leader first.
+async fn cluster() -> [Member; 3] {
+    let hub = Hub::default();
+    let mut members = [
+        Member::start(0, hub.clone()).await,
+        Member::start(1, hub.clone()).await,
+        Member::start(2, hub).await,
+    ];
+    eventually("a first write", async || members[0].put().await.is_ok()).await;
+    members.sort_by_key(|member| !member.leads());
+    members
+}
+
+#[tokio::test]
+async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_recovers() {
+    // The apply thread writes the file `committed`.
+    for (files, thread) in [("", "log"), ("committed", "apply"), ("snapshot", "snapshot")] {
+        let [stalled, other, _] = &cluster().await;
+        stalled.switch.set(Some(Fault::Hang(files)));
+        let message = format!("the {thread} thread has made no progress");
+        eventually(&message, async || {
+            other.put().await.ok();
+            stalled.get("/livez").await.contains(&message)
+        })
+        .await;
+        eventually("a write under a new leader", async || !stalled.leads() && other.put().await.is_ok())
+            .await;
+        for probe in ["/livez", "/readyz", "/health"] {
+            assert!(stalled.get(probe).await.starts_with("HTTP/1.0 503"), "{probe}");
+        }
+        assert!(stalled.log.lock().expect("it is not poisoned").contains(&message));
+        stalled.switch.set(None);
+        eventually("recovery", async || {
+            stalled.get("/livez").await.ends_with("ok\n") && stalled.put().await.is_ok()
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn writes_are_refused_while_most_disks_are_full() {
+    let members = &cluster().await;
+    members[1..].iter().for_each(|member| member.switch.set(Some(Fault::Full("spare"))));
+    let refused = Err(Failure::Refused(Refusal::NoRoom));
+    eventually("a refusal", async || members[0].put().await == refused).await;
+    assert!(members[0].client.has_room());
+    members[1].switch.set(None);
+    eventually("a write with two free disks", async || members[0].put().await.is_ok()).await;
+}
