@@ -21,6 +21,7 @@
 //! leader wrote after its last heartbeat; a lost vote in the copy's own term.
 
 use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
 use core::fmt;
 use core::marker::PhantomData;
 
@@ -236,8 +237,8 @@ impl<H: Rules> Admission<H> {
     /// Takes the confirmation back, because a peer refused the incarnation late.
     pub fn withdraw(&mut self) {
         let Record { identity, start, others } = &mut self.record;
-        if !others.contains_key(&identity.member) {
-            others.insert(identity.member, *start);
+        if let Entry::Vacant(unconfirmed) = others.entry(identity.member) {
+            unconfirmed.insert(*start);
             *start = Incarnation { generation: start.generation - 1, token: 0, ..*start };
         }
     }
