@@ -11,6 +11,7 @@ use super::messages::{
 };
 use super::{Api, errors};
 use crate::kv::Revision;
+use crate::node::client::MEMBERS_MAX;
 use crate::node::notes::Listed;
 use crate::raft::NodeId;
 
@@ -56,6 +57,11 @@ impl Api {
     }
 
     pub(super) async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
+        if self.client.members().len() >= MEMBERS_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "a cluster can have at most {MEMBERS_MAX} members"
+            )));
+        }
         let added = self.client.add_member(urls(request.peer_urls)?, request.is_learner);
         let id = added.await.map_err(errors::denied)?;
         let members = self.members();

@@ -21,6 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::authority::Legal;
+use super::budget::Share;
 use super::{Api, errors};
 use crate::tls::{self, Credentials, Stream};
 
@@ -30,6 +31,10 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
 /// How many requests of one connection are under way.
 const REQUESTS_MAX: u32 = 256;
+
+/// How many calls a client may cancel before the server has started them. Past that, the connection is closed as a
+/// rapid-reset attack. The limit is far above [`REQUESTS_MAX`], because cancelled calls pile up while a member is paused.
+const EARLY_CANCELLATIONS_MAX: usize = 10_000;
 
 /// How long the beginning of a connection, or the header of a request in HTTP/1, may take.
 const BEGINNING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,6 +94,7 @@ pub async fn serve(listener: TcpListener, port: Port, api: Arc<Api>) {
         .keep_alive_interval(SILENCE)
         .keep_alive_timeout(SIGN_OF_LIFE_TIMEOUT)
         .max_concurrent_streams(REQUESTS_MAX)
+        .max_pending_accept_reset_streams(EARLY_CANCELLATIONS_MAX)
         .initial_stream_window_size(REQUEST_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let server = Arc::new(server);
@@ -130,7 +136,9 @@ async fn open(stream: TcpStream, port: &Port) -> io::Result<(Stream, Service)> {
 }
 
 async fn talk(server: &auto::Builder<TokioExecutor>, stream: Stream, service: Service, api: &Arc<Api>) {
-    let answer = service_fn(|request| {
+    let share = Share::of(&api.intake.budget);
+    let answer = service_fn(|mut request: http::Request<_>| {
+        request.extensions_mut().insert(Arc::clone(&share));
         let api = Arc::clone(api);
         async move {
             Ok::<_, Infallible>(match service {

@@ -4,6 +4,10 @@ use ::http::{Request, Response, StatusCode};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::budget::CONNECTION_RESERVED_BYTES;
+use super::estimate::WRITE_REPLY_BYTES_MAX;
+use super::reads::LISTED_KEY_BYTES;
+use super::reply::REPLY_BYTES_MAX;
 use super::{http, is_grpc};
 use crate::kv::{EngineError, Refusal};
 use crate::node::membership::Denial;
@@ -66,6 +70,29 @@ pub(super) fn too_large() -> Status {
 /// More is under way than there is room for.
 pub(super) fn too_many() -> Status {
     Status::resource_exhausted("etcdserver: too many requests")
+}
+
+/// A reply is larger than gRPC clients can read.
+pub(super) fn reply_too_large(bytes: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "the reply would have {bytes} bytes, and the limit is {REPLY_BYTES_MAX}: read the keys in pages"
+    ))
+}
+
+/// A write would return too much. It was not proposed.
+pub(super) fn write_reply_too_large() -> Status {
+    Status::resource_exhausted(format!(
+        "the reply to this write could exceed {} MiB, so nothing was written: ask for fewer keys, or omit prev_kv",
+        WRITE_REPLY_BYTES_MAX >> 20
+    ))
+}
+
+/// A read needs a list of more keys than a connection has memory for.
+pub(super) fn too_many_keys() -> Status {
+    Status::resource_exhausted(format!(
+        "a sorted range or a transaction can return at most {} keys: set a limit, or read a smaller range",
+        CONNECTION_RESERVED_BYTES / LISTED_KEY_BYTES
+    ))
 }
 
 /// There is no such lease. None can be granted yet.

@@ -5,16 +5,15 @@
 //!
 //! Left out: reads of earlier revisions, which the store does not keep.
 
-use std::cmp::Ordering;
-
 use tonic::Status;
 
 use super::errors;
 use super::messages::{
     self, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, Request, RequestOp, ResponseHeader, ResponseOp, SortOrder, SortTarget,
-    TargetUnion, TxnRequest, TxnResponse,
+    RangeRequest, RangeResponse, Request, RequestOp, ResponseHeader, SortOrder, SortTarget, TargetUnion,
+    TxnRequest, TxnResponse,
 };
+use super::reply::{Field, Reply};
 use crate::kv::{
     Compare, Delete, KeyRange, KeyValue, LeaseId, Put, Range, RangeOutcome, Refusal, Relation, SimpleOp,
     SimpleOutcome, TXN_OPS_MAX, Target, Txn, TxnOp, TxnOpOutcome, TxnOutcome,
@@ -29,17 +28,17 @@ fn keys(key: &[u8], range_end: &[u8]) -> Result<KeyRange, Status> {
     }
 }
 
-fn wire(kv: KeyValue) -> messages::KeyValue {
-    let record = kv.record;
-    messages::KeyValue {
-        key: kv.key.as_slice().to_vec(),
-        create_revision: record.create_revision.0.cast_signed(),
-        mod_revision: record.mod_revision.0.cast_signed(),
-        version: record.version.cast_signed(),
-        value: record.value.to_vec(),
-        lease: record.lease.0,
-    }
-}
+/// The field numbers of the keys in [`RangeResponse`], [`PutResponse`] and [`DeleteRangeResponse`].
+const KVS: u8 = 2;
+const PREV_KV: Field = Field { number: 2, keys_only: false };
+const PREV_KVS: Field = Field { number: 3, keys_only: false };
+
+/// The field number of the responses in [`TxnResponse`], and those of the variants of [`messages::Response`].
+const RESPONSES: u8 = 3;
+const RANGE: u8 = 1;
+const PUT: u8 = 2;
+const DELETE_RANGE: u8 = 3;
+const TXN: u8 = 4;
 
 // --- reads ---------------------------------------------------------------------------------------
 
@@ -50,15 +49,23 @@ pub(super) struct Read {
     pub(super) range: Range,
     /// 0 for the present.
     pub(super) revision: i64,
-    shape: Shape,
+    pub(super) shape: Shape,
 }
 
 /// What is made of the keys that the store found.
 #[derive(Clone, Copy, Debug)]
-struct Shape {
-    order: Option<(SortTarget, bool)>,
-    limit: usize,
-    keys_only: bool,
+pub(super) struct Shape {
+    /// The sort target, and whether the order is descending. `None` is the store's own order.
+    pub(super) order: Option<(SortTarget, bool)>,
+    /// `usize::MAX` if the client set none.
+    pub(super) limit: usize,
+    pub(super) field: Field,
+    pub(super) filter: Filter,
+}
+
+/// The least and the greatest revisions of the keys that a read returns. 0 is no bound.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Filter {
     modified: (i64, i64),
     created: (i64, i64),
 }
@@ -77,7 +84,12 @@ impl Read {
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let modified = (request.min_mod_revision, request.max_mod_revision);
         let created = (request.min_create_revision, request.max_create_revision);
-        let shape = Shape { order, limit, keys_only: request.keys_only, modified, created };
+        let shape = Shape {
+            order,
+            limit: if limit == 0 { usize::MAX } else { limit },
+            field: Field { number: KVS, keys_only: request.keys_only },
+            filter: Filter { modified, created },
+        };
         let is_plain = shape.is_plain();
         let range = Range {
             keys,
@@ -93,15 +105,19 @@ impl Read {
         Ok(Read { range, revision: request.revision.max(0), shape })
     }
 
-    /// The answer, from what the store found.
-    pub(super) fn answer(&self, found: RangeOutcome, header: ResponseHeader) -> RangeResponse {
-        let RangeOutcome { kvs, mut more, count } = found;
-        let mut kvs: Vec<_> = kvs.into_iter().map(wire).collect();
-        if !self.shape.is_plain() && !self.range.count_only {
-            more |= self.shape.apply(&mut kvs);
-        }
-        RangeResponse { header: Some(header), kvs, more, count: count.cast_signed() }
+    /// The reply, from what the store found.
+    fn answer(&self, found: RangeOutcome, header: ResponseHeader) -> Reply {
+        let RangeOutcome { mut kvs, mut more, count } = found;
+        kvs.retain(|kv| self.shape.filter.passes(kv));
+        more |= kvs.len() > self.shape.limit;
+        self.shape.sort_and_limit(&mut kvs);
+        range_response(header, more, count).with_list(self.shape.field, kvs)
     }
+}
+
+/// A range response without its keys.
+pub(super) fn range_response(header: ResponseHeader, more: bool, count: u64) -> Reply {
+    Reply::of(&RangeResponse { header: Some(header), kvs: Vec::new(), more, count: count.cast_signed() })
 }
 
 impl Shape {
@@ -111,35 +127,34 @@ impl Shape {
     }
 
     fn is_filtered(self) -> bool {
-        self.modified != (0, 0) || self.created != (0, 0)
+        self.filter.modified != (0, 0) || self.filter.created != (0, 0)
     }
 
-    /// Returns whether the limit left something out.
-    fn apply(self, kvs: &mut Vec<messages::KeyValue>) -> bool {
+    /// Sorts in place, with ties in the order of their keys, and drops the keys beyond the limit.
+    pub(super) fn sort_and_limit(self, kvs: &mut Vec<KeyValue>) {
+        if let Some((target, is_descending)) = self.order {
+            kvs.sort_unstable_by(|a, b| {
+                let ordering = match target {
+                    SortTarget::Key => a.key.cmp(&b.key),
+                    SortTarget::Version => a.record.version.cmp(&b.record.version),
+                    SortTarget::Create => a.record.create_revision.cmp(&b.record.create_revision),
+                    SortTarget::Mod => a.record.mod_revision.cmp(&b.record.mod_revision),
+                    SortTarget::Value => a.record.value.cmp(&b.record.value),
+                };
+                (if is_descending { ordering.reverse() } else { ordering }).then_with(|| a.key.cmp(&b.key))
+            });
+        }
+        kvs.truncate(self.limit);
+    }
+}
+
+impl Filter {
+    pub(super) fn passes(self, KeyValue { record, .. }: &KeyValue) -> bool {
         let within = |(least, most): (i64, i64), revision: i64| {
             (least == 0 || revision >= least) && (most == 0 || revision <= most)
         };
-        kvs.retain(|kv| within(self.modified, kv.mod_revision) && within(self.created, kv.create_revision));
-        if let Some((target, is_descending)) = self.order {
-            let compare = |a: &messages::KeyValue, b: &messages::KeyValue| -> Ordering {
-                match target {
-                    SortTarget::Key => a.key.cmp(&b.key),
-                    SortTarget::Version => a.version.cmp(&b.version),
-                    SortTarget::Create => a.create_revision.cmp(&b.create_revision),
-                    SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
-                    SortTarget::Value => a.value.cmp(&b.value),
-                }
-            };
-            kvs.sort_by(|a, b| if is_descending { compare(b, a) } else { compare(a, b) });
-        }
-        let is_cut = self.limit > 0 && kvs.len() > self.limit;
-        if is_cut {
-            kvs.truncate(self.limit);
-        }
-        if self.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value.clear());
-        }
-        is_cut
+        within(self.modified, record.mod_revision.0.cast_signed())
+            && within(self.created, record.create_revision.0.cast_signed())
     }
 }
 
@@ -160,21 +175,19 @@ pub(super) fn put(request: PutRequest) -> Result<Put, Status> {
     Ok(Put { key: Bytes::from(key), value: Bytes::from(value), lease, ignore_value, ignore_lease, prev_kv })
 }
 
-pub(super) fn put_response(header: ResponseHeader, prev_kv: Option<KeyValue>) -> PutResponse {
-    PutResponse { header: Some(header), prev_kv: prev_kv.map(wire) }
+pub(super) fn put_response(header: ResponseHeader, prev_kv: Option<KeyValue>) -> Reply {
+    Reply::of(&PutResponse { header: Some(header), prev_kv: None })
+        .with_list(PREV_KV, Vec::from_iter(prev_kv))
 }
 
 pub(super) fn delete(request: &DeleteRangeRequest) -> Result<Delete, Status> {
     Ok(Delete { keys: keys(&request.key, &request.range_end)?, prev_kv: request.prev_kv })
 }
 
-pub(super) fn delete_response(
-    header: ResponseHeader,
-    deleted: u64,
-    prev_kvs: Vec<KeyValue>,
-) -> DeleteRangeResponse {
-    let prev_kvs = prev_kvs.into_iter().map(wire).collect();
-    DeleteRangeResponse { header: Some(header), deleted: deleted.cast_signed(), prev_kvs }
+pub(super) fn delete_response(header: ResponseHeader, deleted: u64, prev_kvs: Vec<KeyValue>) -> Reply {
+    let response =
+        DeleteRangeResponse { header: Some(header), deleted: deleted.cast_signed(), prev_kvs: Vec::new() };
+    Reply::of(&response).with_list(PREV_KVS, prev_kvs)
 }
 
 // --- transactions --------------------------------------------------------------------------------
@@ -287,7 +300,7 @@ fn compare(compare: messages::Compare) -> Result<Compare, Status> {
 
 impl Reads {
     /// The answer to the whole, whose header has the revision after it.
-    pub(super) fn answer(&self, outcome: TxnOutcome, header: ResponseHeader) -> TxnResponse {
+    pub(super) fn answer(&self, outcome: TxnOutcome, header: ResponseHeader) -> Reply {
         let succeeded = outcome.succeeded;
         let has_changed = outcome.outcomes.iter().any(|outcome| match outcome {
             TxnOpOutcome::Simple(outcome) => changes(outcome),
@@ -299,18 +312,27 @@ impl Reads {
         let responses = steps.map(|(step, outcome)| match (step, outcome) {
             (Step::Txn(reads), TxnOpOutcome::Txn(nested)) => {
                 let steps = reads.taken(nested.succeeded).iter().zip(nested.outcomes);
-                let responses = steps.map(|(step, outcome)| at.response(step, outcome)).collect();
-                // As etcd has it, whose header tells nothing here.
-                let header = Some(ResponseHeader::default());
-                let response = TxnResponse { header, succeeded: nested.succeeded, responses };
-                ResponseOp { response: Some(messages::Response::Txn(response)) }
+                let responses = steps.map(|(step, outcome)| at.response(step, outcome));
+                // etcd leaves the header of a nested transaction empty.
+                (TXN, txn_response(ResponseHeader::default(), nested.succeeded, responses))
             }
             (step, TxnOpOutcome::Simple(outcome)) => at.response(step, outcome),
             (_, TxnOpOutcome::Txn(_)) => unreachable!("outcomes mirror the steps"),
         });
-        let responses = responses.collect();
-        TxnResponse { header: Some(header), succeeded, responses }
+        txn_response(header, succeeded, responses)
     }
+}
+
+/// Each response comes with the field number of its variant.
+fn txn_response(
+    header: ResponseHeader,
+    succeeded: bool,
+    responses: impl Iterator<Item = (u8, Reply)>,
+) -> Reply {
+    let empty = Reply::of(&TxnResponse { header: Some(header), succeeded, responses: Vec::new() });
+    responses.fold(empty, |txn, (variant, response)| {
+        txn.with_nested(RESPONSES, Reply::of(&()).with_nested(variant, response))
+    })
 }
 
 /// Whether a step changed a key.
@@ -335,21 +357,16 @@ impl At {
         ResponseHeader { revision: self.revision + i64::from(self.has_changed), ..ResponseHeader::default() }
     }
 
-    fn response(&mut self, step: &Step, outcome: SimpleOutcome) -> ResponseOp {
+    fn response(&mut self, step: &Step, outcome: SimpleOutcome) -> (u8, Reply) {
         self.has_changed |= changes(&outcome);
         let header = self.header();
-        let response = match (step, outcome) {
-            (Step::Read(read), SimpleOutcome::Range(found)) => {
-                messages::Response::Range(read.answer(found, header))
-            }
-            (_, SimpleOutcome::Put(outcome)) => {
-                messages::Response::Put(put_response(header, outcome.prev_kv))
-            }
+        match (step, outcome) {
+            (Step::Read(read), SimpleOutcome::Range(found)) => (RANGE, read.answer(found, header)),
+            (_, SimpleOutcome::Put(outcome)) => (PUT, put_response(header, outcome.prev_kv)),
             (_, SimpleOutcome::Deleted(outcome)) => {
-                messages::Response::DeleteRange(delete_response(header, outcome.deleted, outcome.prev_kvs))
+                (DELETE_RANGE, delete_response(header, outcome.deleted, outcome.prev_kvs))
             }
             (_, SimpleOutcome::Range(_)) => unreachable!("outcomes mirror the steps"),
-        };
-        ResponseOp { response: Some(response) }
+        }
     }
 }

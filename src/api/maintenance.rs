@@ -10,7 +10,6 @@
 
 use prost::Message;
 use serde::Deserialize;
-use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
@@ -20,13 +19,10 @@ use super::messages::{
     HashKvRequest, HashKvResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
 };
 use super::page::events::statuses;
-use super::{Api, ETCD_VERSION, errors, reads};
+use super::{Api, ETCD_VERSION, reads};
 use crate::kv::View;
 use crate::node::backup;
 use crate::node::quota::Filling;
-
-/// As many backups are sent at a time: each holds what the store was when it began, and a thread.
-static BACKUPS: Semaphore = Semaphore::const_new(4);
 
 /// The part of a member's `/status` that decides whether it has an alarm.
 #[derive(Deserialize)]
@@ -115,11 +111,9 @@ impl Api {
         &self,
         _request: SnapshotRequest,
     ) -> Result<impl FnOnce(Deliver<'_, SnapshotResponse>) -> Result<(), Status> + use<>, Status> {
-        let place = BACKUPS.try_acquire().map_err(|_| errors::too_many())?;
         let (view, configuration) = (self.client.view(), self.client.standing().configuration);
         let (cluster, header) = (self.cluster, self.header(view.position().revision));
         Ok(move |send: Deliver<'_, SnapshotResponse>| {
-            let _held = place;
             // As in etcd, the checksum at the end does not count.
             let mut remaining_bytes = backup::content_bytes(&view, &configuration)?;
             backup::write(&view, cluster, &configuration, |piece| {

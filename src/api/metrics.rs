@@ -32,6 +32,26 @@ use crate::raft::NodeId;
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
+/// The methods whose series exist from the start, so that `rate` sees their first call and their first failure.
+const METHODS: [&str; 16] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/Put",
+    "/etcdserverpb.KV/DeleteRange",
+    "/etcdserverpb.KV/Txn",
+    "/etcdserverpb.Cluster/MemberList",
+    "/etcdserverpb.Cluster/MemberAdd",
+    "/etcdserverpb.Cluster/MemberRemove",
+    "/etcdserverpb.Cluster/MemberUpdate",
+    "/etcdserverpb.Cluster/MemberPromote",
+    "/etcdserverpb.Maintenance/MoveLeader",
+    "/etcdserverpb.Maintenance/Status",
+    "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Maintenance/HashKV",
+    "/etcdserverpb.Maintenance/Alarm",
+    "/etcdserverpb.Maintenance/Defragment",
+    "/etcdserverpb.Maintenance/Snapshot",
+];
+
 /// Counters of gRPC calls.
 #[derive(Debug)]
 pub(super) struct Calls {
@@ -47,9 +67,11 @@ pub(super) struct Calls {
 
 impl Default for Calls {
     fn default() -> Calls {
+        let codes: BTreeMap<_, _> =
+            (Code::Ok as i32..=Code::Unauthenticated as i32).map(|code| (code, 0)).collect();
         Calls {
-            started: Mutex::default(),
-            handled: Mutex::default(),
+            started: Mutex::new(METHODS.map(|path| (path.to_owned(), 0)).into()),
+            handled: Mutex::new(METHODS.map(|path| (path.to_owned(), codes.clone())).into()),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
             start: SystemTime::now(),
@@ -102,7 +124,8 @@ fn member_label(name: &'static str, member: NodeId) -> Labels {
 
 fn method_labels(path: &str) -> Labels {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
-    vec![("grpc_type", "unary".into()), ("grpc_service", service.into()), ("grpc_method", method.into())]
+    let kind = if matches!(method, "Snapshot" | "Watch") { "server_stream" } else { "unary" };
+    vec![("grpc_type", kind.into()), ("grpc_service", service.into()), ("grpc_method", method.into())]
 }
 
 /// Passes metrics to the library's encoder.
@@ -238,6 +261,13 @@ impl MemberMetrics {
             "etcd_network_peer_received_bytes_total",
             "Bytes received from a peer.",
             traffic.iter().map(|(id, peer)| (member_label("From", *id), peer.received_bytes.get())).collect(),
+        )?;
+        let others = status.configuration.members().filter(|id| *id != status.id);
+        out.family(
+            MetricType::Counter,
+            "etcd_network_peer_sent_failures_total",
+            "Failed attempts to reach a peer.",
+            others.map(|id| (member_label("To", id), self.client.metrics().send_failures(id))).collect(),
         )?;
         if status.leader == Some(status.id) {
             let is_silent = |id| traffic.get(&id).is_some_and(|peer| peer.is_silent.load(Ordering::Relaxed));

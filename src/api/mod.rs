@@ -10,16 +10,22 @@
 //! tell an operator of it, and [`page`] shows it to a browser. `diagnostics` is dkv's own service, which reports a
 //! member's problems to `dkv doctor`.
 //!
+//! `call` tracks the deadline and the outcome of a call. `reply` encodes a reply piece by piece, `sender` sends the pieces,
+//! `budget` limits their memory, and `estimate` refuses a write whose reply would be too large. docs/limits.md lists the limits.
+//!
 //! A store of etcd keeps its history until it is compacted. This one keeps the latest revision alone, which is to
 //! clients as if it were compacted at once, always.
 //!
 //! Left out, so far: watches, leases, compaction, authentication, JSON.
 
 mod authority;
+mod budget;
+mod call;
 mod cluster;
 mod connections;
 pub(crate) mod diagnostics;
 mod errors;
+mod estimate;
 mod grpc;
 mod health;
 mod http;
@@ -30,6 +36,8 @@ pub mod messages;
 mod metrics;
 pub mod page;
 mod reads;
+mod reply;
+mod sender;
 mod txn;
 
 use std::sync::Arc;
@@ -40,19 +48,20 @@ use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use tonic::body::Body;
 
+use self::budget::Share;
 pub use self::connections::{Port, serve};
 pub use self::diagnostics::read_refusal;
-use self::grpc::{Answer, Intake, Work};
+use self::estimate::Footprint;
+use self::grpc::Intake;
 use self::messages::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    ResponseHeader, StatusRequest, StatusResponse,
+    DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, StatusRequest, StatusResponse,
 };
 use self::page::Reporter;
 use self::page::events::Viewers;
 pub use self::reads::LEAST_REVISION;
+use self::reply::Reply;
 use crate::kv::{Command, LeaseId, Op, Outcome, Revision, View};
 use crate::node::client::Client;
-use crate::replica::Failure;
 use crate::tls::Credentials;
 
 /// The version of etcd whose API this is, as clients ask for it before they use what came later.
@@ -114,15 +123,15 @@ impl Api {
             }
             "/etcdserverpb.KV/Range" => {
                 let least = reads::least_revision(request.headers());
-                intake.unary_or_work(request, |request| self.range(request, least)).await
+                intake.reply(request, |request, share| self.range(request, least, share)).await
             }
-            "/etcdserverpb.KV/Put" => intake.unary(request, |request| self.put(request)).await,
+            "/etcdserverpb.KV/Put" => intake.reply(request, |request, share| self.put(request, share)).await,
             "/etcdserverpb.KV/DeleteRange" => {
-                intake.unary_or_work(request, |request| self.delete_range(request)).await
+                intake.reply(request, |request, share| self.delete_range(request, share)).await
             }
             "/etcdserverpb.KV/Txn" => {
                 let least = reads::least_revision(request.headers());
-                intake.unary_or_work(request, |request| self.txn(request, least)).await
+                intake.reply(request, |request, share| self.txn(request, least, share)).await
             }
             "/etcdserverpb.Cluster/MemberList" => {
                 intake.unary(request, |request| self.member_list(request)).await
@@ -178,36 +187,38 @@ impl Api {
         &self,
         request: RangeRequest,
         least: Result<Revision, Status>,
-    ) -> Result<Answer<RangeResponse>, Status> {
+        share: Arc<Share>,
+    ) -> Result<Reply, Status> {
         let read = kv::Read::of(&request)?;
         let view = self.seen(request.serializable, least?).await?;
         let revision = view.position().revision;
         reads::is_kept(read.revision, revision)?;
-        let (header, is_short) = (self.header(revision), reads::is_short(&view, &read.range.keys));
-        let answer = move || Ok(read.answer(view.read(&read.range)?, header));
-        if is_short {
-            answer().map(Answer::Ready)
-        } else {
-            Ok(Answer::Work(Work { run: Box::new(answer), in_vain: errors::too_many() }))
-        }
+        reads::reply(view, read, self.header(revision), &share).await
     }
 
-    async fn put(&self, request: PutRequest) -> Result<PutResponse, Status> {
+    async fn put(&self, request: PutRequest, share: Arc<Share>) -> Result<Reply, Status> {
         let put = kv::put(request)?;
         if put.lease != LeaseId::NONE {
             return Err(errors::lease_not_found());
         }
+        let reservation = self.reserve_for_write(Footprint::of_put(&put), &share).await?;
         match self.propose(Op::Put(put)).await? {
-            (header, Outcome::Put(outcome), _) => Ok(kv::put_response(header, outcome.prev_kv)),
+            (header, Outcome::Put(outcome), _) => {
+                Ok(kv::put_response(header, outcome.prev_kv).with_reservation(reservation))
+            }
             (_, other, _) => unreachable!("a put is answered with {other:?}"),
         }
     }
 
-    async fn delete_range(&self, request: DeleteRangeRequest) -> Result<Answer<DeleteRangeResponse>, Status> {
-        match self.propose(Op::Del(kv::delete(&request)?)).await? {
-            (header, Outcome::Deleted(outcome), size_bytes) => Ok(written(size_bytes, move || {
-                kv::delete_response(header, outcome.deleted, outcome.prev_kvs)
-            })),
+    async fn delete_range(&self, request: DeleteRangeRequest, share: Arc<Share>) -> Result<Reply, Status> {
+        let delete = kv::delete(&request)?;
+        let reservation = self.reserve_for_write(Footprint::of_delete(&delete), &share).await?;
+        match self.propose(Op::Del(delete)).await? {
+            (header, Outcome::Deleted(outcome), size_bytes) => {
+                let reply = move || Ok(kv::delete_response(header, outcome.deleted, outcome.prev_kvs));
+                let reply = share.compute(size_bytes <= reads::SHORT_BYTES, reply).await?;
+                Ok(reply.with_reservation(reservation))
+            }
             (_, other, _) => unreachable!("a delete is answered with {other:?}"),
         }
     }
@@ -241,14 +252,6 @@ impl Api {
             db_size_quota: bytes(self.client.quota_bytes()),
         })
     }
-}
-
-/// The answer to something that was done, which has so many bytes.
-fn written<O>(size_bytes: u64, write: impl FnOnce() -> O + Send + 'static) -> Answer<O> {
-    if size_bytes <= reads::SHORT_BYTES {
-        return Answer::Ready(write());
-    }
-    Answer::Work(Work { run: Box::new(|| Ok(write())), in_vain: errors::failed(Failure::Unknown) })
 }
 
 fn is_grpc<B>(request: &Request<B>) -> bool {

@@ -15,8 +15,12 @@
 use http::HeaderMap;
 use tonic::Status;
 
+use super::budget::Share;
+use super::kv::{self, Read};
+use super::messages::{ResponseHeader, SortTarget};
+use super::reply::{Reply, Scan};
 use super::{Api, errors};
-use crate::kv::{KeyRange, Revision, View};
+use crate::kv::{KeyRange, KeyValue, Revision, View};
 use crate::node::SharedEngine;
 
 /// The metadata that names the revision which a read has to see, in decimal digits.
@@ -40,22 +44,75 @@ pub(super) fn is_kept(asked: i64, latest: Revision) -> Result<(), Status> {
     }
 }
 
-/// What may be read, and written to the wire, while everybody else waits.
-const SHORT_KEYS: usize = 256;
+/// How many keys, and how many bytes, the thread that serves all clients handles without a pause.
+pub(super) const SHORT_KEYS: usize = 1024;
 pub(super) const SHORT_BYTES: u64 = 256 << 10;
 
-/// Whether a range holds no more than that. All of it is looked at to answer a read, whatever its limit.
-pub(super) fn is_short(view: &impl View, keys: &KeyRange) -> bool {
-    if let KeyRange::One(_) = keys {
-        return true;
+/// The memory for one key in a list. The list shares the key and the value with the store.
+pub(super) const LISTED_KEY_BYTES: usize = size_of::<KeyValue>();
+
+/// The result of one pass over a range.
+#[derive(Default)]
+struct Tally {
+    /// All keys of the range.
+    count: u64,
+    /// The keys that pass the filter.
+    passed: usize,
+    /// The encoded length of those among them that are within the limit, in the store's order.
+    length: usize,
+}
+
+impl Tally {
+    fn of(view: &SharedEngine, Read { range, shape, .. }: &Read) -> Result<Tally, Status> {
+        let mut tally = Tally::default();
+        for kv in view.range(&range.keys) {
+            let kv = kv?;
+            tally.count += 1;
+            if !range.count_only && shape.filter.passes(&kv) {
+                tally.passed += 1;
+                tally.length += if tally.passed <= shape.limit { shape.field.encoded_len(&kv) } else { 0 };
+            }
+        }
+        Ok(tally)
     }
-    let mut left_bytes = SHORT_BYTES;
-    view.range(keys).enumerate().all(|(at, found)| {
-        let value_bytes = found.map_or(0, |found| found.record.value.len() as u64);
-        let is_within = at < SHORT_KEYS && value_bytes <= left_bytes;
-        left_bytes = left_bytes.saturating_sub(value_bytes);
-        is_within
-    })
+}
+
+/// The reply to a read. Keys in the store's order are encoded straight from the view. Any other order needs a list.
+pub(super) async fn reply(
+    view: SharedEngine,
+    read: Read,
+    header: ResponseHeader,
+    share: &Share,
+) -> Result<Reply, Status> {
+    let is_short =
+        matches!(read.range.keys, KeyRange::One(_)) || view.range(&read.range.keys).nth(SHORT_KEYS).is_none();
+    let counted = share.compute(is_short, move || Ok((Tally::of(&view, &read)?, view, read)));
+    let (tally, view, Read { range, shape, .. }) = counted.await?;
+    let reply = kv::range_response(header, tally.passed > shape.limit, tally.count);
+    let Some((target, _)) = shape.order.filter(|_| tally.passed > 1) else {
+        let scan =
+            Scan { view, keys: range.keys, filter: shape.filter, count: tally.passed.min(shape.limit) };
+        return Ok(reply.with_scan(shape.field, scan, tally.length));
+    };
+    // With a limit, the list is sorted and cut whenever it reaches twice the limit.
+    let capacity = tally.passed.min(shape.limit.saturating_mul(2));
+    let reservation = share.reserve(capacity * LISTED_KEY_BYTES).await?;
+    let sort = move || {
+        let mut kvs = Vec::with_capacity(capacity);
+        let candidates = if range.limit == 0 { usize::MAX } else { range.limit as usize };
+        for kv in view.range(&range.keys).take(candidates) {
+            let kv = kv?;
+            if shape.filter.passes(&kv) {
+                if kvs.len() == capacity {
+                    shape.sort_and_limit(&mut kvs);
+                }
+                kvs.push(kv);
+            }
+        }
+        shape.sort_and_limit(&mut kvs);
+        Ok(reply.with_list(shape.field, kvs).with_reservation(reservation))
+    };
+    share.compute(is_short && target != SortTarget::Value, sort).await
 }
 
 impl Api {

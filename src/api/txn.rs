@@ -12,20 +12,20 @@
 
 use std::sync::Arc;
 
-use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
 
-use super::grpc::{Answer, Work};
+use super::budget::Share;
+use super::estimate::{Footprint, reserve_for_read};
 use super::kv::{self, Reads, Step, Transaction};
-use super::messages::{Request, RequestOp, ResponseHeader, TxnRequest, TxnResponse};
-use super::{Api, errors, reads, written};
+use super::messages::{Request, RequestOp, ResponseHeader, TxnRequest};
+use super::reply::Reply;
+use super::{Api, errors, reads};
 use crate::kv::{
-    EngineError, KeyRange, LeaseId, Op, Outcome, Put, Range, Refusal, Response, Revision, SimpleOp,
-    SimpleOutcome, Txn, TxnOp, TxnOpOutcome, TxnOutcome, View,
+    EngineError, KeyRange, LeaseId, Op, Outcome, Put, Range, Refusal, Revision, SimpleOp, SimpleOutcome, Txn,
+    TxnOp, TxnOpOutcome, TxnOutcome, View,
 };
 use crate::node::SharedEngine;
 use crate::raft::Bytes;
-use crate::replica::Failure;
 
 /// How often a transaction is proposed whose compares change between the view and the log.
 const ATTEMPTS_MAX: usize = 4;
@@ -38,7 +38,8 @@ impl Api {
         &self,
         request: TxnRequest,
         least: Result<Revision, Status>,
-    ) -> Result<Answer<TxnResponse>, Status> {
+        share: Arc<Share>,
+    ) -> Result<Reply, Status> {
         let is_serializable = is_serializable(&request);
         let transaction = kv::transaction(request)?;
         let (mut writes, mut needs_view) = (false, false);
@@ -47,14 +48,17 @@ impl Api {
             needs_view |= has_lease(op) || revision_of(step) > 0;
         });
         if !writes {
-            return self.read_txn(transaction, self.seen(is_serializable, least?).await?);
+            return self.read_txn(transaction, self.seen(is_serializable, least?).await?, &share).await;
         }
-        if needs_view {
-            return self.checked_txn(Arc::new(transaction)).await;
-        }
-        let Transaction { txn, reads } = transaction;
-        let (header, outcome, size_bytes) = self.propose_txn(txn).await?;
-        Ok(written(size_bytes, move || reads.answer(outcome, header)))
+        let reservation = self.reserve_for_write(Footprint::of_txn(&transaction.txn), &share).await?;
+        let reply = if needs_view {
+            self.checked_txn(Arc::new(transaction), &share).await?
+        } else {
+            let Transaction { txn, reads } = transaction;
+            let (header, outcome, size_bytes) = self.propose_txn(txn).await?;
+            share.compute(size_bytes <= reads::SHORT_BYTES, move || Ok(reads.answer(outcome, header))).await?
+        };
+        Ok(reply.with_reservation(reservation))
     }
 
     async fn propose_txn(&self, txn: Txn) -> Result<(ResponseHeader, TxnOutcome, u64), Status> {
@@ -65,29 +69,29 @@ impl Api {
     }
 
     /// Answers a transaction that only reads.
-    fn read_txn(&self, transaction: Transaction, view: SharedEngine) -> Result<Answer<TxnResponse>, Status> {
-        let revision = view.position().revision;
-        let header = self.header(revision);
-        if !transaction.reads_single_keys() {
-            let run = move || Ok(transaction.reads.answer(transaction.read(&view)?, header));
-            return Ok(Answer::Work(Work { run: Box::new(run), in_vain: errors::too_many() }));
-        }
-        let response = Response { revision, outcome: Outcome::Txn(transaction.read(&view)?) };
-        let size_bytes = response.size_bytes();
-        let Outcome::Txn(outcome) = response.outcome else { unreachable!("it was just built") };
-        Ok(written(size_bytes, move || transaction.reads.answer(outcome, header)))
+    async fn read_txn(
+        &self,
+        transaction: Transaction,
+        view: SharedEngine,
+        share: &Share,
+    ) -> Result<Reply, Status> {
+        let reservation = reserve_for_read(&transaction.txn, &view, share).await?;
+        let (header, is_short) = (self.header(view.position().revision), transaction.reads_single_keys());
+        let reply = move || {
+            Ok(transaction.reads.answer(transaction.read(&view)?, header).with_reservation(reservation))
+        };
+        share.compute(is_short, reply).await
     }
 
     /// Runs a transaction that writes, and names a lease or a revision.
-    async fn checked_txn(&self, transaction: Arc<Transaction>) -> Result<Answer<TxnResponse>, Status> {
+    async fn checked_txn(&self, transaction: Arc<Transaction>, share: &Share) -> Result<Reply, Status> {
         let mut attempts = 0;
         loop {
             attempts += 1;
             let view = self.client.read().await.map_err(errors::failed)?;
             let (checked, seen) = (Arc::clone(&transaction), view.clone());
             // A compare may cover the whole store.
-            let check = spawn_blocking(move || checked.check(&seen)).await;
-            check.map_err(|error| Status::internal(error.to_string()))??;
+            share.compute(false, move || checked.check(&seen)).await?;
             let (txn, failure) = transaction.proposal(view.position().revision)?;
             match (self.propose_txn(txn).await, failure) {
                 (Ok((header, mut outcome, _)), _) => {
@@ -95,8 +99,7 @@ impl Api {
                         transaction.fill_in(&view, &mut outcome)?;
                         Ok(transaction.reads.answer(outcome, header))
                     };
-                    let in_vain = errors::failed(Failure::Unknown);
-                    return Ok(Answer::Work(Work { run: Box::new(run), in_vain }));
+                    return share.compute(false, run).await;
                 }
                 // The store has aborted it, and nothing has changed.
                 (Err(status), Some(failure)) if status.code() == Code::InvalidArgument => {

@@ -15,11 +15,15 @@ use super::monitor::status::Status;
 use super::storage::engine::SharedEngine;
 use crate::codec::to_bytes;
 use crate::handoff::{Refused, Sender, Watch, answer};
+use crate::host::admission::PEERS_MAX;
 use crate::host::metadata::{Metadata, Roster};
 use crate::host::{Outcome, Reply, Request};
 use crate::kv::{Command, Response, Revision, View};
 use crate::raft::{Bytes, Configuration, EntryId, Index, Node, NodeId, Refusal, Rules, Term};
 use crate::replica::Failure;
+
+/// How many members a cluster can have, learners included.
+pub(crate) const MEMBERS_MAX: usize = PEERS_MAX + 1;
 
 /// The outcome of a proposal: its entry and the store's response, or the failure.
 pub type Proposed = Result<(EntryId, Response), Failure>;
@@ -66,13 +70,13 @@ impl Client {
     /// # Errors
     /// The failure says whether the command may still take effect. It is unknown if the server stops meanwhile.
     pub async fn propose(&self, command: &Command) -> Proposed {
-        let _pending = self.metrics.begin_proposal();
+        let mut proposal = self.metrics.begin_proposal();
         let outcome = if command.op.may_put() && self.filling() == Filling::Full {
             Err(Failure::Refused(Refusal::NoRoom))
         } else {
             self.request(Request::Propose(Bytes::from(to_bytes(command)))).await
         };
-        self.metrics.proposals_failed.add(u64::from(outcome.is_err()));
+        proposal.has_succeeded = outcome.is_ok();
         outcome.map(|reply| match reply {
             Reply::Applied(id, response) => (id, response),
             other => unreachable!("a proposal is answered with {other:?}"),

@@ -223,7 +223,7 @@ async fn whoever_has_asked_is_answered_before_a_server_stops() {
         grpc.unary(Request::new(get), PathAndQuery::from_static(method), codec).await.map(drop)
     });
     let mut counted = String::new();
-    while !counted.contains("grpc_server_started_total{") {
+    while !counted.contains("grpc_method=\"Range\"} 1") {
         counted.clear();
         let mut other = TcpStream::connect(place).await.expect("it serves");
         let request = b"GET /metrics HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";

@@ -129,6 +129,7 @@ pub struct Metrics {
     /// The time to sync one batch of the log. Buckets range from 1 ms to 8.2 s, as in etcd.
     pub log_syncs: Times,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
+    send_failures: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Default for Metrics {
@@ -140,6 +141,7 @@ impl Default for Metrics {
             proposals_failed: Counter::default(),
             log_syncs: Times::new(Duration::from_millis(1), 14),
             traffic: Mutex::default(),
+            send_failures: Mutex::default(),
         }
     }
 }
@@ -163,18 +165,33 @@ impl Metrics {
         self.traffic.lock().expect("the lock is not poisoned").clone()
     }
 
+    /// Counts a failed attempt to reach a peer.
+    pub(crate) fn count_send_failure(&self, member: NodeId) {
+        *self.send_failures.lock().expect("the lock is not poisoned").entry(member).or_default() += 1;
+    }
+
+    /// How many attempts to reach a peer have failed.
+    pub(crate) fn send_failures(&self, member: NodeId) -> u64 {
+        self.send_failures.lock().expect("the lock is not poisoned").get(&member).copied().unwrap_or(0)
+    }
+
     /// Counts a proposal. Dropping the returned guard counts its end.
-    pub(crate) fn begin_proposal(&self) -> impl Drop {
+    pub(crate) fn begin_proposal(&self) -> Proposal<'_> {
         self.proposals.add(1);
-        Proposal(&self.proposals_ended)
+        Proposal { metrics: self, has_succeeded: false }
     }
 }
 
-struct Proposal<'a>(&'a Counter);
+/// A pending proposal. One that its client abandons counts as failed.
+pub(crate) struct Proposal<'a> {
+    metrics: &'a Metrics,
+    pub(crate) has_succeeded: bool,
+}
 
 impl Drop for Proposal<'_> {
     fn drop(&mut self) {
-        self.0.add(1);
+        self.metrics.proposals_failed.add(u64::from(!self.has_succeeded));
+        self.metrics.proposals_ended.add(1);
     }
 }
 
@@ -199,6 +216,6 @@ mod tests {
         let pending = metrics.begin_proposal();
         assert_eq!((metrics.proposals.get(), metrics.proposals_ended.get()), (1, 0));
         drop(pending);
-        assert_eq!(metrics.proposals_ended.get(), 1);
+        assert_eq!((metrics.proposals_ended.get(), metrics.proposals_failed.get()), (1, 1));
     }
 }

@@ -1,5 +1,6 @@
 //! Faults that operators meet, one module for each kind.
 
 mod etcd_clients;
+mod replies;
 mod restarts;
 mod stalls;

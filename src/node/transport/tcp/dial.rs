@@ -164,6 +164,7 @@ impl Dialer {
                     last_warning = reason;
                 }
             }
+            self.process.metrics.count_send_failure(to);
             sleep(backoff).await;
             backoff = BACKOFF_MAX.min(backoff * 2);
         }

@@ -1,0 +1,224 @@
+//! The memory and the threads that replies may use: a budget for the member, and a share of it for each connection.
+//!
+//! | resource | held | when it runs out |
+//! |---|---|---|
+//! | small replies | until they are written to the socket | the reply is sent like a large one |
+//! | pieces of large replies | until they are written to the socket | each connection continues with one piece of its own |
+//! | reservations, for what must be built whole | until the reply is encoded | replies that nobody reads are ended |
+//! | turns on other threads | while keys are counted or sorted | the request waits |
+//!
+//! A client that stops reading therefore blocks no other connection.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use prost::bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::errors;
+
+/// A reply of up to this size is small. A larger one is sent in pieces of this size.
+pub(super) const PIECE_BYTES: usize = 32 << 10;
+
+const MEMBER_SMALL_BYTES: usize = 16 << 20;
+const MEMBER_PIECES: usize = (64 << 20) / PIECE_BYTES;
+const CONNECTION_PIECES: usize = (8 << 20) / PIECE_BYTES;
+
+const MEMBER_RESERVED_BYTES: usize = 256 << 20;
+pub(super) const CONNECTION_RESERVED_BYTES: usize = 128 << 20;
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+const MEMBER_TURNS: usize = 8;
+const CONNECTION_TURNS: usize = 2;
+
+fn semaphore(permits: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(permits))
+}
+
+async fn acquire(semaphore: &Arc<Semaphore>, permits: u32) -> OwnedSemaphorePermit {
+    Arc::clone(semaphore).acquire_many_owned(permits).await.expect("the semaphore is never closed")
+}
+
+/// What all replies of a member may use together.
+pub(super) struct Budget {
+    small_bytes: Arc<Semaphore>,
+    pieces: Arc<Semaphore>,
+    reserved_bytes: Arc<Semaphore>,
+    turns: Arc<Semaphore>,
+    /// How many requests wait for `reserved_bytes`.
+    waiting: AtomicUsize,
+}
+
+impl Default for Budget {
+    fn default() -> Budget {
+        Budget {
+            small_bytes: semaphore(MEMBER_SMALL_BYTES),
+            pieces: semaphore(MEMBER_PIECES),
+            reserved_bytes: semaphore(MEMBER_RESERVED_BYTES),
+            turns: semaphore(MEMBER_TURNS),
+            waiting: AtomicUsize::new(0),
+        }
+    }
+}
+
+/// What the replies of one connection may use.
+pub(super) struct Share {
+    member: Arc<Budget>,
+    /// One piece that does not count against the member's budget.
+    own_piece: Arc<Semaphore>,
+    pieces: Arc<Semaphore>,
+    reserved_bytes: Arc<Semaphore>,
+    turns: Arc<Semaphore>,
+}
+
+/// A part of a share or of the budget. Dropping it gives it back.
+pub(super) struct Permit {
+    _connection: Option<OwnedSemaphorePermit>,
+    _member: Option<OwnedSemaphorePermit>,
+}
+
+impl Permit {
+    /// Keeps the permit until HTTP/2 has written or discarded the bytes.
+    pub(super) fn attach(self, bytes: Vec<u8>) -> Bytes {
+        Bytes::from_owner(Charged { bytes, _permit: self })
+    }
+}
+
+struct Charged {
+    bytes: Vec<u8>,
+    _permit: Permit,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Share {
+    pub(super) fn of(member: &Arc<Budget>) -> Arc<Share> {
+        Arc::new(Share {
+            member: Arc::clone(member),
+            own_piece: semaphore(1),
+            pieces: semaphore(CONNECTION_PIECES),
+            reserved_bytes: semaphore(CONNECTION_RESERVED_BYTES),
+            turns: semaphore(CONNECTION_TURNS),
+        })
+    }
+
+    /// Memory for a whole reply, if the reply is small and the memory is free now.
+    pub(super) fn small(&self, bytes: usize) -> Option<Permit> {
+        let bytes = (bytes <= PIECE_BYTES).then_some(bytes as u32)?;
+        let member = Arc::clone(&self.member.small_bytes).try_acquire_many_owned(bytes).ok()?;
+        Some(Permit { _connection: None, _member: Some(member) })
+    }
+
+    /// Waits for memory for one piece.
+    pub(super) async fn piece(&self) -> Permit {
+        let shared = async {
+            let connection = acquire(&self.pieces, 1).await;
+            Permit { _connection: Some(connection), _member: Some(acquire(&self.member.pieces, 1).await) }
+        };
+        tokio::select! {
+            biased;
+            permit = shared => permit,
+            own = acquire(&self.own_piece, 1) => Permit { _connection: Some(own), _member: None },
+        }
+    }
+
+    /// Reserves memory for something that is built whole, such as a sorted list. Small amounts need no reservation.
+    pub(super) async fn reserve(&self, bytes: usize) -> Result<Option<Permit>, Status> {
+        if bytes <= PIECE_BYTES {
+            return Ok(None);
+        }
+        if bytes > CONNECTION_RESERVED_BYTES {
+            return Err(errors::too_many_keys());
+        }
+        let reserve = async {
+            let connection = acquire(&self.reserved_bytes, bytes as u32).await;
+            let _waiting = Waiting::new(&self.member.waiting);
+            let member = acquire(&self.member.reserved_bytes, bytes as u32).await;
+            Some(Permit { _connection: Some(connection), _member: Some(member) })
+        };
+        timeout(RESERVATION_TIMEOUT, reserve).await.map_err(|_| errors::too_many())
+    }
+
+    /// Whether a request waits for memory that other replies have reserved.
+    pub(super) fn is_contended(&self) -> bool {
+        self.member.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    /// Runs `work` here if it is short, and on another thread otherwise, because this thread also serves the peers.
+    pub(super) async fn compute<T: Send + 'static>(
+        &self,
+        is_short: bool,
+        work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        if is_short {
+            return work();
+        }
+        let turns = (acquire(&self.turns, 1).await, acquire(&self.member.turns, 1).await);
+        // The thread keeps its turn even if the client cancels the call.
+        let done = spawn_blocking(move || {
+            let _turns = turns;
+            work()
+        });
+        done.await.map_err(|error| Status::internal(error.to_string()))?
+    }
+}
+
+/// Counts one waiting request until it is dropped.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl Waiting<'_> {
+    fn new(count: &AtomicUsize) -> Waiting<'_> {
+        count.fetch_add(1, Ordering::Relaxed);
+        Waiting(count)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    fn take_all_pieces(share: &Share) -> Vec<Permit> {
+        let next = || match pin!(share.piece()).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(permit) => Some(permit),
+            Poll::Pending => None,
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn a_connection_gets_its_share_and_always_one_piece() {
+        let budget = Arc::default();
+        let shares: Vec<_> = (0..10).map(|_| Share::of(&budget)).collect();
+        let held: Vec<_> = shares.iter().map(|share| take_all_pieces(share)).collect();
+        let counts: Vec<_> = held.iter().map(Vec::len).collect();
+        assert_eq!(counts, [257, 257, 257, 257, 257, 257, 257, 257, 1, 1]);
+        assert!(shares[9].small(PIECE_BYTES).is_some(), "small replies have memory of their own");
+        drop(held);
+        assert_eq!(take_all_pieces(&shares[9]).len(), 257);
+    }
+
+    #[tokio::test]
+    async fn a_reservation_beyond_the_share_is_refused() {
+        let share = Share::of(&Arc::default());
+        assert!(share.reserve(CONNECTION_RESERVED_BYTES).await.is_ok_and(|permit| permit.is_some()));
+        let refusal = share.reserve(CONNECTION_RESERVED_BYTES + 1).await.err().map(|status| status.code());
+        assert_eq!(refusal, Some(tonic::Code::ResourceExhausted));
+    }
+}

@@ -1,0 +1,159 @@
+//! Estimates the response to a command from a view, so that a command with too large a response is never proposed.
+//!
+//! Every member builds the response when it applies the entry, and the leader sends it whole to a follower that forwarded
+//! the command. No member can refuse at that point. The estimate counts both branches of a transaction, and the keys that
+//! the transaction itself puts. It cannot count what other clients write between the estimate and the entry.
+
+use tonic::Status;
+
+use super::budget::{CONNECTION_RESERVED_BYTES, Permit, Share};
+use super::grpc::REQUEST_BYTES_MAX;
+use super::reads::{LISTED_KEY_BYTES, SHORT_KEYS};
+use super::{Api, errors};
+use crate::kv::{Delete, KeyRange, Put, Range, SimpleOp, Txn, TxnOp, View};
+use crate::node::SharedEngine;
+use crate::raft::Bytes;
+
+/// The largest response to a write: its keys, its values and [`LISTED_KEY_BYTES`] for each key.
+pub(super) const WRITE_REPLY_BYTES_MAX: usize = 64 << 20;
+
+/// The parts of a command that decide the size of its response.
+#[derive(Default)]
+pub(super) struct Footprint {
+    /// The ranges whose keys the response holds.
+    returned: Vec<Range>,
+    /// The key and the length of the value of each put in a transaction.
+    puts: Vec<(Bytes, usize)>,
+    deletes: Vec<KeyRange>,
+    /// Whether the response is built from a view. It then shares its keys and values with the store.
+    is_read: bool,
+}
+
+impl Footprint {
+    pub(super) fn of_put(put: &Put) -> Footprint {
+        let mut footprint = Footprint::default();
+        footprint.add_previous(put);
+        footprint
+    }
+
+    pub(super) fn of_delete(delete: &Delete) -> Footprint {
+        let mut footprint = Footprint::default();
+        footprint.add_delete(delete);
+        footprint
+    }
+
+    pub(super) fn of_txn(txn: &Txn) -> Footprint {
+        let mut footprint = Footprint::default();
+        txn.then.iter().chain(&txn.otherwise).for_each(|op| match op {
+            TxnOp::Simple(op) => footprint.add(op),
+            TxnOp::Txn(txn) => txn.then.iter().chain(&txn.otherwise).for_each(|op| footprint.add(op)),
+        });
+        footprint
+    }
+
+    fn add(&mut self, op: &SimpleOp) {
+        match op {
+            SimpleOp::Range(range) if range.count_only => {}
+            SimpleOp::Range(range) => self.returned.push(range.clone()),
+            SimpleOp::Put(put) => {
+                self.puts.push((put.key.clone(), put.value.len()));
+                self.add_previous(put);
+            }
+            SimpleOp::Delete(delete) => self.add_delete(delete),
+        }
+    }
+
+    fn add_previous(&mut self, put: &Put) {
+        self.returned.extend(put.prev_kv.then(|| Range::new(KeyRange::One(put.key.clone()))));
+    }
+
+    fn add_delete(&mut self, delete: &Delete) {
+        self.deletes.push(delete.keys.clone());
+        self.returned.extend(delete.prev_kv.then(|| Range::new(delete.keys.clone())));
+    }
+
+    /// Whether the response is within the limit whatever the store holds.
+    fn always_fits(&self) -> bool {
+        let keys = self.returned.iter().map(|range| match (&range.keys, range.limit) {
+            (KeyRange::One(_), _) => 1,
+            (_, 0) => u64::MAX,
+            (_, limit) => limit,
+        });
+        keys.fold(0, u64::saturating_add) < (WRITE_REPLY_BYTES_MAX / REQUEST_BYTES_MAX) as u64
+    }
+
+    fn bytes_max(&self) -> usize {
+        if self.is_read { CONNECTION_RESERVED_BYTES } else { WRITE_REPLY_BYTES_MAX }
+    }
+
+    /// The size of the response, or some size above the limit. Returns nothing if that takes more than `visits` keys.
+    fn size(&self, view: &SharedEngine, mut visits: usize) -> Result<Option<usize>, Status> {
+        let mut bytes = 0;
+        for range in &self.returned {
+            let size = |key: usize, value: usize| match (self.is_read, range.keys_only) {
+                (true, _) => LISTED_KEY_BYTES,
+                (false, true) => LISTED_KEY_BYTES + key,
+                (false, false) => LISTED_KEY_BYTES + key + value,
+            };
+            let puts = self.puts.iter().filter(|(key, _)| range.keys.contains(key));
+            bytes += puts.map(|(key, value)| size(key.len(), *value)).sum::<usize>();
+            let mut kept = 0;
+            for kv in view.range(&range.keys) {
+                let kv = kv?;
+                let Some(left) = visits.checked_sub(1) else { return Ok(None) };
+                visits = left;
+                bytes += size(kv.key.len(), kv.record.value.len());
+                if bytes > self.bytes_max() {
+                    return Ok(Some(bytes));
+                }
+                // A key that the transaction deletes first leaves its place within the limit to a later one.
+                if range.limit > 0 && !self.deletes.iter().any(|keys| keys.contains(&kv.key)) {
+                    kept += 1;
+                    if kept == range.limit {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(Some(bytes))
+    }
+
+    async fn reserve(self, view: SharedEngine, share: &Share) -> Result<Option<Permit>, Status> {
+        let too_large = if self.is_read { errors::too_many_keys } else { errors::write_reply_too_large };
+        let bytes_max = self.bytes_max();
+        let bytes = match self.size(&view, SHORT_KEYS)? {
+            Some(bytes) => Some(bytes),
+            None => share.compute(false, move || self.size(&view, usize::MAX)).await?,
+        };
+        share.reserve(bytes.filter(|bytes| *bytes <= bytes_max).ok_or_else(too_large)?).await
+    }
+}
+
+/// Reserves memory for the response to a transaction that only reads from `view`, or refuses the transaction.
+pub(super) async fn reserve_for_read(
+    txn: &Txn,
+    view: &SharedEngine,
+    share: &Share,
+) -> Result<Option<Permit>, Status> {
+    Footprint { is_read: true, ..Footprint::of_txn(txn) }.reserve(view.clone(), share).await
+}
+
+impl Api {
+    /// Reserves memory for the response to a write, or refuses the write.
+    pub(super) async fn reserve_for_write(
+        &self,
+        footprint: Footprint,
+        share: &Share,
+    ) -> Result<Option<Permit>, Status> {
+        if footprint.returned.is_empty() {
+            return Ok(None);
+        }
+        // The view of a member that is behind would give too low an estimate.
+        let view = if footprint.always_fits() {
+            self.client.view()
+        } else {
+            self.client.read().await.map_err(errors::failed)?
+        };
+        footprint.reserve(view, share).await
+    }
+}

@@ -1,0 +1,121 @@
+//! Sends replies as fast as the client reads them, within the connection's [share](super::budget) of memory.
+
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use http_body_util::channel::{self, Channel};
+use http_body_util::{BodyExt, Full};
+use prost::bytes::Bytes;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::budget::{Permit, Share};
+use super::call::Call;
+use super::reply::Reply;
+
+/// A reply ends when its client has read nothing of it for this long.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The same for a reply that holds a reservation while another request waits for one.
+const CONTENDED_READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+/// The body for the framed reply to a unary call.
+pub(super) fn body(mut reply: Reply, share: Arc<Share>, call: Call) -> Body {
+    let first =
+        share.small(reply.remaining()).map(|permit| reply.next_piece().map(|piece| permit.attach(piece)));
+    match first {
+        Some(Ok(whole)) if reply.remaining() == 0 => {
+            call.count_sent(whole.len());
+            call.end(tonic::Code::Ok);
+            let trailers = HeaderMap::from_iter([(STATUS, HeaderValue::from_static("0"))]);
+            Body::new(Full::new(whole).with_trailers(ready(Some(Ok(trailers)))))
+        }
+        first => {
+            let (mut sender, body) = Sender::new(share, call, reply.reservation.take());
+            tokio::spawn(async move {
+                let sent = async {
+                    if let Some(piece) = first {
+                        sender.send_piece(piece?).await?;
+                    }
+                    sender.send(reply).await
+                };
+                let outcome = sent.await;
+                sender.end(outcome).await;
+            });
+            body
+        }
+    }
+}
+
+/// The sending end of a response body.
+pub(super) struct Sender {
+    channel: channel::Sender<Bytes, Status>,
+    share: Arc<Share>,
+    call: Call,
+    reservation: Option<Permit>,
+}
+
+impl Sender {
+    pub(super) fn new(share: Arc<Share>, call: Call, reservation: Option<Permit>) -> (Sender, Body) {
+        let (channel, body) = Channel::new(1);
+        (Sender { channel, share, call, reservation }, Body::new(body))
+    }
+
+    /// Sends a framed reply.
+    pub(super) async fn send(&mut self, mut reply: Reply) -> Result<(), Status> {
+        while reply.remaining() > 0 {
+            let permit = self.share.piece();
+            let permit = wait(permit, &self.share, &self.call, self.reservation.is_some()).await?;
+            self.send_piece(permit.attach(reply.next_piece()?)).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_piece(&mut self, piece: Bytes) -> Result<(), Status> {
+        if piece.is_empty() {
+            yield_now().await;
+            return Ok(());
+        }
+        self.call.count_sent(piece.len());
+        let sent = wait(self.channel.send_data(piece), &self.share, &self.call, self.reservation.is_some());
+        sent.await?.map_err(|_| Status::cancelled("the client has cancelled the call"))
+    }
+
+    /// Frees the reservation and sends the outcome, which waits until the client reads again or disconnects.
+    pub(super) async fn end(self, outcome: Result<(), Status>) {
+        let Sender { mut channel, call, reservation, .. } = self;
+        let status = outcome.err().unwrap_or_else(|| Status::ok(""));
+        call.end(status.code());
+        drop(reservation);
+        let mut trailers = HeaderMap::new();
+        // The messages of this server are valid header values.
+        drop(status.add_header(&mut trailers));
+        drop(channel.send_trailers(trailers).await);
+    }
+}
+
+/// Waits for something that happens when the client reads.
+async fn wait<T>(
+    progress: impl Future<Output = T>,
+    share: &Share,
+    call: &Call,
+    has_reservation: bool,
+) -> Result<T, Status> {
+    let (mut progress, since) = (pin!(progress), Instant::now());
+    loop {
+        call.check_deadline()?;
+        if let Ok(done) = timeout(CONTENDED_READ_TIMEOUT, progress.as_mut()).await {
+            return Ok(done);
+        }
+        if since.elapsed() >= READ_TIMEOUT || (has_reservation && share.is_contended()) {
+            return Err(Status::deadline_exceeded("the client has stopped reading the reply"));
+        }
+    }
+}
