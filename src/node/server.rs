@@ -20,6 +20,7 @@ use super::monitor::{event_log, quota, stalls};
 use super::process::{Event, Process};
 use super::storage::bootstrap;
 use super::storage::disk::{Directory, Disk};
+use super::storage::guard::Guard;
 use super::transport::{Context, Transport};
 use crate::codec::kv::note;
 use crate::handoff::{Receiver, Sender, Watch, queue, watch};
@@ -69,6 +70,7 @@ pub struct Server<R = Raft> {
     group: Driver<R>,
     events: Receiver<Event>,
     admission: Sender<Command>,
+    guard: Guard,
     /// How long a removed member keeps running, so that waiting clients get their replies.
     linger: Duration,
 }
@@ -101,11 +103,13 @@ impl<R: Rules> Server<R> {
         let (wal, durable) = group::open_log(&directory, settings, found.is_none())?;
         let position = LogPosition::by(&durable);
         let (files, incarnation) = AdmissionFiles::begin(&directory, identity, found, random)?;
+        let tracker = directory.tracker();
         let restored = Restored::<D, R>::new(directory, (wal, durable), settings)?;
         let peers = peer_addresses(restored.node(), restored.roster(), settings)?;
 
         let (report, events) = queue(usize::MAX);
         let process = Process { events: report, metrics: Arc::default() };
+        let guard = Guard::spawn(tracker, &process)?;
         let (admission, commands) = queue(usize::MAX);
         let (publish_refusals, refusals) = watch(0, BTreeMap::new());
         let (standby, client, queues) = restored.spawn(settings, &process, (admission.clone(), refusals))?;
@@ -132,7 +136,7 @@ impl<R: Rules> Server<R> {
             host::Config::new(settings.pace, incarnation.generation, random()?, settings.note.clone());
         config.initial_members = BTreeMap::clone(&client.initial_members);
         let group = standby.start(config, &process);
-        Ok(Server { client, group, events, admission, linger: settings.pace.election })
+        Ok(Server { client, group, events, admission, guard, linger: settings.pace.election })
     }
 
     /// As [`try_run`](Server::try_run), with the error as a message.
@@ -153,7 +157,7 @@ impl<R: Rules> Server<R> {
         log: impl Fn(Level, &str),
         shutdown: impl Future<Output = ()>,
     ) -> Result<(), ServerError> {
-        let Server { client, group, mut events, admission, linger } = self;
+        let Server { client, group, mut events, admission, guard, linger } = self;
         let ended = tokio::select! {
             () = shutdown => Ok(()),
             // The worker whose end the group noticed reports why.
@@ -166,6 +170,7 @@ impl<R: Rules> Server<R> {
             never = quota::watch(&client, &log) => never,
             never = stalls::watch(&client, &log) => never,
             never = event_log::watch(&client, &log) => never,
+            never = guard.run() => never,
             never = save_positions(&admission) => never,
             () = wait_for_removal(&client.roster, client.standing().id) => {
                 sleep(linger).await;

@@ -29,8 +29,9 @@ use crate::node::membership::member_file::{Identity, Record};
 use crate::node::storage::applied_hint;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::SharedEngine;
+use crate::node::storage::layout::{self, Contents, is_member_file};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
-use crate::node::storage::wal::{Wal, inspect, segment_name};
+use crate::node::storage::wal::{SEGMENT_MAGIC, Wal, inspect, segment_name};
 use crate::raft::{Configuration, Durable, EntryId, HardState, NodeId, Payload, SnapshotMeta};
 
 /// Below this lies what was in a directory before.
@@ -41,9 +42,6 @@ const BESIDE: &str = "recovered-";
 
 /// The log of the new member, while its other files get their names.
 const DECIDED: &str = "recovered";
-
-/// How the names of a member's files begin. Whatever else is in its directory stays there.
-const OWN: [&str; 8] = ["arriving", "committed", "log-", "member", "next", "snapshot-", "spare", "told"];
 
 /// What a new cluster begins with.
 #[derive(Debug)]
@@ -100,6 +98,10 @@ pub fn found<D: Disk>(disk: &D, founding: &Founding<'_>) -> io::Result<()> {
 /// The disk failed or is full. The directory is as it was; or, if all but a few renames were done, the next use of it does
 /// those.
 pub fn replace<D: Disk>(disk: &D, founding: &Founding<'_>) -> io::Result<()> {
+    if disk.names()?.iter().any(|name| name == DECIDED) {
+        let reason = format!("a recovery needs the name {DECIDED:?}: move that file away");
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
+    }
     let beside = Beside(disk);
     // Of an attempt that was interrupted.
     beside.clear()?;
@@ -120,14 +122,14 @@ pub fn finish(disk: &impl Disk) -> io::Result<()> {
     let (log, names) = (segment_name(1), disk.names()?);
     let decisive = format!("{BESIDE}{log}");
     if names.contains(&decisive) {
-        for name in names.iter().filter(|name| OWN.iter().any(|own| name.starts_with(own))) {
+        for name in names.iter().filter(|name| is_member_file(name)) {
             disk.rename(name, &format!("{BEFORE}/{name}"))?;
         }
         disk.sync_names()?;
         disk.rename(&decisive, DECIDED)?;
         disk.sync_names()?;
     }
-    if disk.names()?.iter().any(|name| name == DECIDED) {
+    if is_recovering(disk)? {
         for name in Beside(disk).names()? {
             disk.rename(&format!("{BESIDE}{name}"), &name)?;
         }
@@ -136,31 +138,32 @@ pub fn finish(disk: &impl Disk) -> io::Result<()> {
         disk.sync_names()?;
     }
     if is_unused(disk)? {
-        // Whose it is goes first: with that and without a log nobody starts.
-        let mut names = disk.names()?;
-        names.retain(|name| OWN.iter().any(|own| name.starts_with(own)));
-        names.sort_by_key(|name| !name.starts_with("member"));
-        names.iter().try_for_each(|name| disk.remove(name))?;
-        disk.sync_names()?;
+        layout::remove_member_files(disk)?;
     }
     Ok(())
 }
 
-/// The first name in a directory of something that is not there for a member, where no member has been. Whoever founds one among
-/// such things has named the wrong directory.
+/// Whether a recovery has reached its commit point and is not finished.
+pub(super) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
+    let (first, names) = (segment_name(1), disk.names()?);
+    if names.contains(&format!("{BESIDE}{first}")) {
+        return Ok(true);
+    }
+    // A user's file may have the same name. Ours is a segment, and the only one in the directory.
+    Ok(names.iter().any(|name| name == DECIDED)
+        && names.iter().all(|name| layout::segment_number(name).is_none())
+        && layout::magic(disk, DECIDED).is_ok_and(|magic| magic == *SEGMENT_MAGIC))
+}
+
+/// The first file that dkv did not write, if the directory holds no member. A new member must not be created there.
 ///
 /// # Errors
-/// It cannot be read.
+/// The directory cannot be read.
 pub fn stranger(disk: &impl Disk) -> io::Result<Option<String>> {
-    let mut names = disk.names()?;
-    let is_members = |name: &String| OWN.iter().any(|own| name.starts_with(own)) || name.starts_with(DECIDED);
-    // A file system of its own begins with a directory for what was lost, and hidden names are for tools.
-    let is_systems = |name: &String| name == "lost+found" || name.starts_with('.');
-    if Record::read(disk)?.is_some() {
-        return Ok(None);
-    }
-    names.retain(|name| !is_members(name) && !is_systems(name) && name != "lock" && name != BEFORE);
-    Ok(names.into_iter().next())
+    Ok(match layout::contents(disk)? {
+        Contents::Foreign(name) => Some(name),
+        Contents::Empty | Contents::Member => None,
+    })
 }
 
 /// Whether a directory holds nothing, and nobody has ever taken part with it. So nothing was promised either.
@@ -191,7 +194,8 @@ impl<D: Disk> Disk for Beside<'_, D> {
 
     fn names(&self) -> io::Result<Vec<String>> {
         let names = self.0.names()?;
-        Ok(names.iter().filter_map(|name| name.strip_prefix(BESIDE)).map(str::to_owned).collect())
+        let staged = names.iter().filter_map(|name| name.strip_prefix(BESIDE));
+        Ok(staged.filter(|name| is_member_file(name)).map(str::to_owned).collect())
     }
 
     fn open(&self, name: &str) -> io::Result<D::File> {
@@ -320,6 +324,7 @@ mod tests {
                 break;
             }
             disk.crash(&mut Random::new(crash_at));
+            assert_eq!(layout::contents(&disk).expect("the power is back"), Contents::Member);
             finish(&disk).expect("the power is back");
             let found = found_again(&disk);
             assert!(found == old || found == new, "crash at {crash_at}: {found:?}");

@@ -6,6 +6,8 @@ pub mod bootstrap;
 pub mod corruption;
 pub mod disk;
 pub(crate) mod engine;
+pub(crate) mod guard;
+pub(crate) mod layout;
 pub(crate) mod preallocator;
 pub mod snapshots;
 pub(crate) mod two_slot;

@@ -191,7 +191,7 @@ impl<D: Disk> Snapshots<D> {
         // Their names are in the order of what they end at.
         let marked = name(last);
         let names = self.disk.names()?;
-        let mut earlier = names.iter().filter(|name| name.starts_with("snapshot-") && **name < marked);
+        let mut earlier = names.iter().filter(|name| super::layout::is_snapshot(name) && **name < marked);
         earlier.try_for_each(|name| self.disk.remove(name))
     }
 }

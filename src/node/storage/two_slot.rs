@@ -11,7 +11,7 @@ use std::io;
 
 use crate::codec::{Crc32c, Reader, Writer};
 use crate::node::storage::corruption::{Damage, Kind, PUT_BACK};
-use crate::node::storage::disk::{Disk, DiskFile};
+use crate::node::storage::disk::{Disk, DiskFile, explain_overwrite};
 
 const PLACE_BYTES: usize = 4096;
 
@@ -73,7 +73,7 @@ impl<F: DiskFile> TwoSlotFile<F> {
     /// must not be written any more.
     pub(crate) fn set(&mut self, content: &[u8]) -> io::Result<()> {
         self.write(content)?;
-        self.file.sync()
+        self.file.sync().map_err(explain_overwrite)
     }
 
     /// Changes the content, which is durable whenever the system writes it back. Until then a power failure may leave
@@ -92,7 +92,7 @@ impl<F: DiskFile> TwoSlotFile<F> {
         place.put_u32(checksum(sequence, content));
         place.extend_from_slice(content);
         place.resize(PLACE_BYTES, 0);
-        self.file.write_at(sequence % 2 * PLACE_BYTES as u64, &place)?;
+        self.file.write_at(sequence % 2 * PLACE_BYTES as u64, &place).map_err(explain_overwrite)?;
         self.sequence = sequence;
         Ok(())
     }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::members::RunningCluster;
 use super::{Finding, Problem};
 use crate::node::damage::{Damage, Kind, REPLACE};
-use crate::node::disk::{Directory, Disk};
+use crate::node::disk::{Directory, Disk, ETCD_DIRECTORY, ETCD_REMEDY, is_etcd_directory};
 use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
 use crate::node::roll::{Held, told};
@@ -99,6 +99,11 @@ fn common_cluster(all: &[DataDirectory]) -> Option<u64> {
 /// # Errors
 /// It cannot be read.
 pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Option<DataDirectory>> {
+    if is_etcd_directory(Path::new(place)) {
+        let reason = format!("there is nothing of a member of dkv in it: {ETCD_DIRECTORY}");
+        findings.push(Finding::new(place, Problem::ForeignDirectory, reason, ETCD_REMEDY));
+        return Ok(None);
+    }
     let disk = Directory::look_at(Path::new(place))?;
     let record = Record::read(&disk);
     let mut find = |problem, reason: String, remedy: &str| {

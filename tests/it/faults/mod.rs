@@ -1,6 +1,7 @@
 //! Faults that operators meet, one module for each kind.
 
 mod etcd_clients;
+mod lost_directory;
 mod replies;
 mod restarts;
 mod stalls;

@@ -9,12 +9,17 @@
 //! Left out: reading ahead, mapping files into memory, direct I/O.
 
 pub mod simulated;
+pub(crate) mod tracking;
 
 use std::fs::{self, DirBuilder, OpenOptions, TryLockError};
 use std::io;
 use std::ops::Deref;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub use self::tracking::Tracker;
+use super::layout::{LOCK, MEMBER};
 
 /// A directory of files.
 pub trait Disk {
@@ -56,6 +61,12 @@ pub trait Disk {
     /// # Errors
     /// Nobody knows which of the changes since the last time are durable.
     fn sync_names(&self) -> io::Result<()>;
+
+    /// The tracker of a locked [`Directory`]. With it, a server stops when the directory is deleted, moved or
+    /// replaced. A wrapper that passes all I/O through may forward this call.
+    fn tracker(&self) -> Option<Arc<Tracker>> {
+        None
+    }
 }
 
 /// An open file.
@@ -113,12 +124,31 @@ impl<D: Disk, P: Deref<Target = D>> Disk for P {
     fn sync_names(&self) -> io::Result<()> {
         (**self).sync_names()
     }
+
+    fn tracker(&self) -> Option<Arc<Tracker>> {
+        (**self).tracker()
+    }
 }
 
 /// Whether an operation failed because there is no room on the disk, or none left for this user.
 #[must_use]
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// How to keep a full copy-on-write file system from stopping a member.
+pub(crate) const COPY_ON_WRITE_REMEDY: &str = "Keep free space on it, or use ext4 or XFS. On btrfs, `chattr +C` on the empty data directory turns copying off";
+
+/// Adds the cause and the remedy if overwriting a preallocated file failed for lack of space.
+pub(crate) fn explain_overwrite(error: io::Error) -> io::Error {
+    if !is_full(&error) {
+        return error;
+    }
+    let message = format!(
+        "{error}: the file system is full and cannot overwrite a preallocated file, as happens on copy-on-write file \
+         systems such as btrfs and ZFS. Free some space and restart the member. {COPY_ON_WRITE_REMEDY}"
+    );
+    io::Error::new(error.kind(), message)
 }
 
 /// Everything of a member is for its user alone: clients' values are in it.
@@ -137,32 +167,87 @@ pub fn create_for_owner(path: &Path) -> io::Result<fs::File> {
     }
 }
 
+/// Makes the directory entry of `path` durable.
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    match fs::File::open(parent.unwrap_or(Path::new("."))) {
+        // A user may be allowed to create entries in a directory without being allowed to open it.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        parent => parent?.sync_all(),
+    }
+}
+
+/// `path` and its ancestors, as far as they do not exist. The innermost comes first.
+pub(crate) fn missing_directories(path: &Path) -> Vec<&Path> {
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && path.symlink_metadata().is_err();
+    path.ancestors().take_while(is_missing).collect()
+}
+
+/// Why dkv refuses a data directory of etcd.
+pub(crate) const ETCD_DIRECTORY: &str = "it is a data directory of etcd, which dkv cannot read";
+
+/// What to do instead.
+pub(crate) const ETCD_REMEDY: &str =
+    "Use another directory, and copy the keys from a running etcd with `etcdctl make-mirror`";
+
+/// Whether `path` has etcd's layout, in which `member` is a directory.
+pub(crate) fn is_etcd_directory(path: &Path) -> bool {
+    ["wal", "snap"].iter().any(|name| path.join(MEMBER).join(name).is_dir())
+}
+
+fn refuse_etcd(path: &Path) -> io::Result<()> {
+    if is_etcd_directory(path) {
+        let message = format!("{ETCD_DIRECTORY}. Nothing was changed. {ETCD_REMEDY}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    }
+    Ok(())
+}
+
 /// A directory of this machine.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
-    /// Held as long as this lives; none for a directory that is only looked at.
-    lock: Option<fs::File>,
+    /// Holds the lock. `None` for a directory that is opened read-only.
+    tracker: Option<Arc<Tracker>>,
 }
 
 impl Directory {
-    /// Takes a directory for this process alone, and makes it if it is not there.
+    /// Locks a directory for this process. Creates it durably, with mode 0700, if it does not exist.
     ///
     /// # Errors
-    /// It cannot be made, or somebody works in it ([`io::ErrorKind::WouldBlock`]).
+    /// It cannot be created, it is etcd's, or another process has locked it ([`io::ErrorKind::WouldBlock`]).
     pub fn take(path: &Path) -> io::Result<Directory> {
+        refuse_etcd(path)?;
+        let missing = missing_directories(path);
         DirBuilder::new().recursive(true).mode(OWNER_ONLY_DIRECTORY).create(path)?;
+        missing.into_iter().try_for_each(sync_parent)?;
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true).mode(OWNER_ONLY_FILE);
-        let lock = options.open(path.join("lock"))?;
+        let lock = options.open(path.join(LOCK))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Directory { path: path.to_path_buf(), lock: Some(lock) }),
+            Ok(()) => {
+                Ok(Directory { path: path.to_path_buf(), tracker: Some(Arc::new(Tracker::new(path, lock)?)) })
+            }
             Err(TryLockError::Error(error)) => Err(error),
             Err(TryLockError::WouldBlock) => {
                 let reason = "another process works in it";
                 Err(io::Error::new(io::ErrorKind::WouldBlock, reason))
             }
         }
+    }
+
+    /// The path of a file that is about to be created, renamed or removed. Fails if the directory is no longer in
+    /// place, because the path could then lead to a file of another member.
+    fn path_to_change(&self, name: &str) -> io::Result<PathBuf> {
+        if let Some(tracker) = &self.tracker {
+            tracker.check_directory()?;
+            tracker.forget(name);
+        }
+        Ok(self.path.join(name))
+    }
+
+    fn track(&self, name: &str) -> io::Result<()> {
+        self.tracker.as_ref().map_or(Ok(()), |tracker| tracker.track(name))
     }
 
     /// Makes a directory in it. One that is there already will do if it is empty.
@@ -176,17 +261,18 @@ impl Directory {
                 None => Ok(()),
                 Some(_) => Err(error),
             },
-            made => made,
+            made => made.and_then(|()| self.sync_names()),
         }
     }
 
     /// Looks at a directory that somebody may be working in. Its files open for reading only.
     ///
     /// # Errors
-    /// It is not there.
+    /// It does not exist, or it is etcd's.
     pub fn look_at(path: &Path) -> io::Result<Directory> {
         fs::read_dir(path)?;
-        Ok(Directory { path: path.to_path_buf(), lock: None })
+        refuse_etcd(path)?;
+        Ok(Directory { path: path.to_path_buf(), tracker: None })
     }
 }
 
@@ -204,25 +290,34 @@ impl Disk for Directory {
     }
 
     fn open(&self, name: &str) -> io::Result<fs::File> {
-        OpenOptions::new().read(true).write(self.lock.is_some()).open(self.path.join(name))
+        let file = OpenOptions::new().read(true).write(self.tracker.is_some()).open(self.path.join(name))?;
+        self.track(name)?;
+        Ok(file)
     }
 
     fn create(&self, name: &str) -> io::Result<fs::File> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(OWNER_ONLY_FILE);
-        options.open(self.path.join(name))
+        options.open(self.path_to_change(name)?)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path.join(from), self.path.join(to))
+        let target = self.path_to_change(to)?;
+        fs::rename(self.path_to_change(from)?, &target)?;
+        // `sync_names` does not cover subdirectories.
+        if to.contains('/') { sync_parent(&target) } else { self.track(to) }
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path.join(name))
+        fs::remove_file(self.path_to_change(name)?)
     }
 
     fn sync_names(&self) -> io::Result<()> {
         fs::File::open(&self.path)?.sync_all()
+    }
+
+    fn tracker(&self) -> Option<Arc<Tracker>> {
+        self.tracker.clone()
     }
 }
 

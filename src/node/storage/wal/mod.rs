@@ -42,9 +42,11 @@ use std::io;
 use std::time::{Duration, Instant};
 
 pub use self::recovery::{Batch, OpenError, Summary, cut_torn, inspect};
+pub(super) use self::segment::MAGIC as SEGMENT_MAGIC;
 use self::segment::{FRAME_HEADER_BYTES, Header, frame_bytes, seal};
 use crate::codec::{Wire, Writer};
-use crate::node::storage::disk::{Disk, DiskFile, is_full};
+use crate::node::storage::disk::tracking::BatchHeader;
+use crate::node::storage::disk::{Disk, DiskFile, explain_overwrite, is_full};
 use crate::raft::{Bytes, Durable, EntryId, HardState, Index, SnapshotMeta, Write};
 
 /// The size of a segment, in bytes, unless somebody says otherwise. A batch that needs more gets a larger one.
@@ -107,7 +109,8 @@ pub struct Wal<D: Disk> {
     next_batch: u64,
     base: Base,
     buffer: Vec<u8>,
-    has_failed: bool,
+    /// The message of the first failure. After it, the log accepts no writes.
+    failure: Option<String>,
     last_sync: Duration,
 }
 
@@ -165,7 +168,7 @@ impl<D: Disk> Wal<D> {
             next_batch,
             base,
             buffer,
-            has_failed: false,
+            failure: None,
             last_sync: Duration::ZERO,
         })
     }
@@ -194,7 +197,7 @@ impl<D: Disk> Wal<D> {
             next_batch,
             base,
             buffer,
-            has_failed: false,
+            failure: None,
             last_sync: Duration::ZERO,
         };
         Ok((wal, durable))
@@ -205,8 +208,8 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// See [`AppendError`].
     pub fn append(&mut self, writes: &[Write<Bytes>]) -> Result<(), AppendError> {
-        if self.has_failed {
-            return Err(AppendError::Failed(io::Error::other("it failed before")));
+        if let Some(failure) = &self.failure {
+            return Err(AppendError::Failed(io::Error::other(failure.clone())));
         }
         self.begin_batch(writes);
         if self.offset + frame_bytes(self.buffer.len()) > self.capacity {
@@ -220,6 +223,12 @@ impl<D: Disk> Wal<D> {
             self.last_sync = begun.elapsed();
             synced
         });
+        if written.is_ok()
+            && let Some(tracker) = self.disk.tracker()
+        {
+            let bytes = *self.buffer.first_chunk().expect("a frame has a header");
+            tracker.appended(BatchHeader { segment: segment.number, offset: self.offset as u64, bytes });
+        }
         for write in writes {
             self.base.take(write);
             segment.highest =
@@ -227,10 +236,14 @@ impl<D: Disk> Wal<D> {
         }
         self.offset += self.buffer.len();
         self.next_batch += 1;
-        written.and_then(|()| self.drop_purged_segments()).map_err(|error| {
-            self.has_failed = true;
-            AppendError::Failed(error)
-        })
+        let appended = written.map_err(explain_overwrite).and_then(|()| self.drop_purged_segments());
+        appended.map_err(|error| AppendError::Failed(self.fail(error)))
+    }
+
+    /// Remembers a failure, so that later writes report the same cause.
+    fn fail(&mut self, error: io::Error) -> io::Error {
+        self.failure = Some(error.to_string());
+        error
     }
 
     /// Its id, which tells it from any other log.
@@ -264,14 +277,13 @@ impl<D: Disk> Wal<D> {
     /// The disk failed.
     pub fn mark_end(&mut self) -> io::Result<()> {
         self.begin_batch(&[]);
-        if self.has_failed || self.offset + frame_bytes(self.buffer.len()) > self.capacity {
+        if self.failure.is_some() || self.offset + frame_bytes(self.buffer.len()) > self.capacity {
             return Ok(());
         }
         let segment = self.segments.back().expect("a log has a segment");
         seal(&mut self.buffer, self.id, segment.number, self.next_batch);
         let written = self.file.write_at(self.offset as u64, &self.buffer);
-        self.has_failed |= written.is_err();
-        written
+        written.map_err(|error| self.fail(explain_overwrite(error)))
     }
 
     /// Puts a batch into the buffer, but for its header.
@@ -296,10 +308,7 @@ impl<D: Disk> Wal<D> {
             }
             // The segment has its name only when it is complete.
             Err(error) if is_full(&error) => Err(AppendError::Full),
-            Err(error) => {
-                self.has_failed = true;
-                Err(AppendError::Failed(error))
-            }
+            Err(error) => Err(AppendError::Failed(self.fail(error))),
         }
     }
 

@@ -11,6 +11,7 @@ use super::{Base, Segment, segment_name};
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::node::storage::corruption::{Damage, Kind, REPLACE, USE_ITS_VERSION};
 use crate::node::storage::disk::{Disk, DiskFile};
+use crate::node::storage::layout::segment_number;
 use crate::raft::{Bytes, Durable, EntryId, HardState, Index, SnapshotMeta, Write};
 
 /// Why a log was not opened. Nothing was changed.
@@ -91,8 +92,7 @@ impl Summary {
 
 /// The numbers of the segments, ascending.
 pub(super) fn segments(disk: &impl Disk) -> io::Result<impl Iterator<Item = u64>> {
-    let number = |name: String| name.strip_prefix("log-").and_then(|number| number.parse().ok());
-    Ok(disk.names()?.into_iter().filter_map(number))
+    Ok(disk.names()?.into_iter().filter_map(|name| segment_number(&name)))
 }
 
 /// Reads a log without changing it, and shows every batch.

@@ -11,7 +11,7 @@
 use crate::codec::{Crc32c, Reader, Writer};
 use crate::node::storage::corruption;
 
-const MAGIC: &[u8; 8] = b"DKVLOG01";
+pub(crate) const MAGIC: &[u8; 8] = b"DKVLOG01";
 
 /// The size of a header, in bytes.
 pub(super) const HEADER_BYTES: usize = 40;

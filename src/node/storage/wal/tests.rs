@@ -299,3 +299,13 @@ fn a_disk_that_lies_loses_what_was_acknowledged() {
     };
     assert!((0..50).any(loses));
 }
+
+/// On a copy-on-write file system even a write into a preallocated segment can fail for lack of space.
+#[test]
+fn a_failed_overwrite_names_its_cause_at_every_later_write() {
+    let disk = SimulatedDisk::new();
+    let mut wal = Wal::create(&disk, 1, &genesis(), SEGMENT).expect("the disk works");
+    wal.fail(explain_overwrite(io::ErrorKind::StorageFull.into()));
+    let error = wal.append(&[Write::default()]).expect_err("the log has failed").to_string();
+    assert!(error.contains("copy-on-write") && error.contains("Free some space"), "{error}");
+}

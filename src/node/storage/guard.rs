@@ -1,0 +1,50 @@
+//! The thread that stops a server whose data directory is no longer [in place](super::disk::tracking).
+//!
+//! The check blocks on the file system, so it never runs on the event loop. The event loop only asks for it. The thread
+//! therefore ends, and releases the directory, as soon as the server stops.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::disk::{COPY_ON_WRITE_REMEDY, Tracker};
+use crate::handoff::{Sender, block_on, queue};
+use crate::node::process::{Event, Process};
+
+/// The time between two checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The handle of the thread.
+pub(crate) struct Guard(Sender<()>);
+
+impl Guard {
+    /// Starts the thread. It warns once if the file system is copy-on-write, and has no work on a simulated disk.
+    pub(crate) fn spawn(tracker: Option<Arc<Tracker>>, process: &Process) -> io::Result<Guard> {
+        let ((request, mut requests), reporter) = (queue(1), process.clone());
+        process.spawn("directory", move || {
+            let Some(tracker) = tracker else { return Ok(()) };
+            if let Some(name) = tracker.copy_on_write_file_system() {
+                reporter.report(Event::Warning(format!(
+                    "the data directory is on {name}, a copy-on-write file system: if it becomes full, this member \
+                     may stop instead of refusing writes. {COPY_ON_WRITE_REMEDY}"
+                )));
+            }
+            while block_on(requests.take(&mut Vec::new())).is_ok() {
+                tracker.check()?;
+            }
+            Ok(())
+        })?;
+        Ok(Guard(request))
+    }
+
+    /// Asks for checks until it is dropped.
+    pub(crate) async fn run<N>(self) -> N {
+        loop {
+            // The queue is full while a check is slow.
+            self.0.push(()).ok();
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! A member stops, and says why, when its data directory or a file that it relies on is taken away.
+
+use std::fs;
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::directory::{Scratch, copy};
+use crate::member::Serve;
+use crate::ports::skip;
+use crate::server::free_port;
+
+const SEGMENT: &str = "log-00000000000000000001";
+
+/// Starts a single member in `directory`.
+pub(super) fn serve(directory: &Path, flags: &[&str]) -> Result<Serve, String> {
+    let cluster = format!("--initial-cluster=default=127.0.0.1:{}", free_port());
+    Serve::start(directory, free_port(), &[&[cluster.as_str()], flags].concat()).map_err(|(_, log)| log)
+}
+
+pub(super) fn put(member: &Serve, value: &str) {
+    assert!((0..50).any(|_| member.asked(&["put", "key", value]).0), "the put of {value} fails");
+}
+
+/// Waits until the idle member fails, and returns its log.
+fn failure(member: Serve) -> String {
+    let has_stopped = (0..600).any(|_| {
+        sleep(Duration::from_millis(100));
+        TcpStream::connect(&member.clients).is_err()
+    });
+    assert!(has_stopped, "the member keeps running");
+    let (status, log) = member.ended();
+    assert_eq!(status.code(), Some(1), "{log}");
+    log
+}
+
+/// Applies `fault` to the directory of a running member, whose log must then contain `expected`.
+fn stops(name: &str, fault: fn(&Path), expected: &str) {
+    let scratch = Scratch::new(&format!("lost-{name}"));
+    let directory = scratch.0.join("data");
+    let member = serve(&directory, &[]).expect("the member starts");
+    put(&member, "value");
+    fault(&directory);
+    let log = failure(member);
+    assert!(log.contains(expected) && log.contains("would not survive a restart"), "{log}");
+}
+
+/// Puts an identical copy in the place of a file.
+fn replace(file: &Path) {
+    let copy = file.with_extension("copy");
+    fs::copy(file, &copy).and_then(|_| fs::rename(&copy, file)).expect("the file exists");
+}
+
+#[test]
+fn a_deleted_or_moved_directory_stops_the_member() {
+    // The preallocator may create a file during the first attempt.
+    let delete = |data: &Path| assert!((0..5).any(|_| fs::remove_dir_all(data).is_ok()));
+    stops("deleted", delete, "was deleted");
+    let rename = |data: &Path| fs::rename(data, data.with_extension("old")).expect("it exists");
+    stops("moved", rename, "data was deleted, moved");
+}
+
+#[test]
+fn a_deleted_file_stops_the_member() {
+    stops("segment", |data| fs::remove_file(data.join(SEGMENT)).expect("it exists"), "001 was deleted");
+    stops("member", |data| fs::remove_file(data.join("member")).expect("it exists"), "member was deleted");
+    stops("lock", |data| fs::remove_file(data.join("lock")).expect("it exists"), "lock was deleted");
+}
+
+#[test]
+fn a_replaced_file_stops_the_member() {
+    stops("new-segment", |data| replace(&data.join(SEGMENT)), "001 was replaced");
+    stops("new-member", |data| replace(&data.join("member")), "member was replaced");
+}
+
+/// The file keeps its inode and its size.
+#[test]
+fn an_older_copy_written_over_the_segment_stops_the_member() {
+    let scratch = Scratch::new("lost-overwritten");
+    let (member, segment) = (serve(&scratch.0, &[]).expect("the member starts"), scratch.0.join(SEGMENT));
+    let older = fs::read(&segment).expect("the segment exists");
+    put(&member, "value");
+    let mut file = fs::OpenOptions::new().write(true).open(&segment).expect("the segment exists");
+    std::io::Write::write_all(&mut file, &older).expect("the segment is writable");
+    let log = failure(member);
+    assert!(log.contains("001 was truncated or overwritten"), "{log}");
+}
+
+#[test]
+fn a_link_that_now_leads_to_a_copy_stops_the_member() {
+    let scratch = Scratch::new("lost-link");
+    let [link, new_link, first, second] = ["data", "new", "first", "second"].map(|name| scratch.0.join(name));
+    drop(serve(&first, &[]).expect("the member starts"));
+    copy(&first, &second);
+    std::os::unix::fs::symlink(&first, &link).expect("the directory is writable");
+    let member = serve(&link, &[]).expect("the member starts");
+    std::os::unix::fs::symlink(&second, &new_link).expect("the directory is writable");
+    fs::rename(&new_link, &link).expect("the link exists");
+    let log = failure(member);
+    assert!(log.contains("data was replaced"), "{log}");
+}
+
+#[test]
+fn a_mount_over_the_directory_stops_the_member() {
+    struct Unmount<'a>(&'a Path);
+    impl Drop for Unmount<'_> {
+        fn drop(&mut self) {
+            drop(Command::new("umount").arg("--lazy").arg(self.0).status());
+        }
+    }
+    let scratch = Scratch::new("lost-mount");
+    let member = serve(&scratch.0, &[]).expect("the member starts");
+    let mount =
+        Command::new("mount").args(["-t", "tmpfs", "-o", "size=1m", "dkv-test"]).arg(&scratch.0).output();
+    if !mount.is_ok_and(|output| output.status.success()) {
+        return skip("the test of a mount over a data directory needs root");
+    }
+    let _unmount = Unmount(&scratch.0);
+    let log = failure(member);
+    assert!(log.contains("was replaced or mounted over"), "{log}");
+}
