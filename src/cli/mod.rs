@@ -16,6 +16,7 @@ mod put;
 mod recover;
 mod replay;
 mod request;
+mod revision_bump;
 mod scenario;
 mod serve;
 mod settings;

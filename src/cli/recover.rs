@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::initial_cluster::{self, InitialClusterError};
+use super::revision_bump::{BumpError, RevisionBump};
 use super::{FAILED, USAGE, fail, print};
 use crate::node::damage::{Damage, Kind};
 use crate::node::disk::Directory;
@@ -24,6 +25,8 @@ pub(super) struct Arguments {
     /// The new cluster's token [default: drawn at random]
     #[arg(long, value_name = "TOKEN")]
     initial_cluster_token: Option<String>,
+    #[command(flatten)]
+    bump: RevisionBump,
     /// Do not ask
     #[arg(long)]
     yes: bool,
@@ -45,6 +48,8 @@ enum RecoverError {
     #[error(transparent)]
     InvalidName(#[from] InitialClusterError),
     #[error(transparent)]
+    Bump(#[from] BumpError),
+    #[error(transparent)]
     NoDirectory(io::Error),
     #[error("it is not a data directory: it contains {0}")]
     ForeignFile(String),
@@ -64,7 +69,11 @@ enum RecoverError {
 impl RecoverError {
     fn exit_status(&self) -> u8 {
         match self {
-            Self::InvalidName(_) | Self::NoDirectory(_) | Self::ForeignFile(_) | Self::SameClusterId => USAGE,
+            Self::InvalidName(_)
+            | Self::Bump(_)
+            | Self::NoDirectory(_)
+            | Self::ForeignFile(_)
+            | Self::SameClusterId => USAGE,
             Self::Output(_) | Self::Declined | Self::Archive { .. } | Self::Corrupt(_) | Self::Io(_) => {
                 FAILED
             }
@@ -79,7 +88,7 @@ impl From<ExitCode> for RecoverError {
 }
 
 fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
-    let Arguments { directory: path, name, initial_cluster_token, yes, .. } = arguments;
+    let Arguments { directory: path, name, initial_cluster_token, bump, yes, .. } = arguments;
     initial_cluster::check_name(name)?;
     // None is made where there is none, and nothing in one that is somebody else's.
     let found = Directory::look_at(path).map_err(RecoverError::NoDirectory)?;
@@ -89,6 +98,7 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     let disk = Directory::take(path)?;
     finish(&disk)?;
     let remains = remains(&disk).map_err(unusable)?;
+    let state = bump.apply(&remains.state)?;
     let token = match initial_cluster_token {
         Some(token) => token.clone(),
         None => format!("{:016x}", draw()?[0]),
@@ -112,7 +122,7 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     let founding = Founding {
         identity,
         members: initial_cluster::ids(&members),
-        state: &remains.state,
+        state: &state,
         drawn: draw()?,
         segment_bytes: SEGMENT_BYTES,
     };

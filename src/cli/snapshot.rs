@@ -13,15 +13,17 @@ use tonic::Streaming;
 
 use super::initial_cluster::{self, InitialClusterError};
 use super::request::run as run_request;
+use super::revision_bump::{BumpError, RevisionBump};
 use super::{FAILED, USAGE, fail, print};
 use crate::api::messages::{SnapshotResponse, StatusRequest, StatusResponse};
 use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, stream, submit};
 use crate::kv::{EngineError, KeyRange, View};
 use crate::node::SharedEngine;
 use crate::node::backup::{self, Backup};
-use crate::node::disk::{Directory, Disk, create_for_owner};
-use crate::node::founding::{Founding, draw, finish, found, is_unused};
+use crate::node::disk::{Directory, create_for_owner, missing_directories, sync_parent};
+use crate::node::founding::{Founding, draw, finish, found};
 use crate::node::member::Identity;
+use crate::node::storage::layout::{self, Contents, LOCK};
 use crate::node::wal::SEGMENT_BYTES;
 use crate::tools::json;
 
@@ -71,9 +73,11 @@ struct Restore {
     /// Another one than that of the cluster that the file is of
     #[arg(long, value_name = "TOKEN")]
     initial_cluster_token: String,
-    /// Where the member will keep everything; there must be nothing there [default: NAME.dkv]
+    /// The data directory, which must be empty or not exist [default: NAME.dkv]
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    bump: RevisionBump,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -86,6 +90,8 @@ enum SnapshotError {
     Engine(#[from] EngineError),
     #[error(transparent)]
     InitialCluster(#[from] InitialClusterError),
+    #[error(transparent)]
+    Bump(#[from] BumpError),
     #[error("{} exists and is not a regular file", .0.display())]
     NotAFile(PathBuf),
     #[error("the member sent nothing for {} seconds", SILENCE_MAX.as_secs())]
@@ -95,8 +101,8 @@ enum SnapshotError {
              another --initial-cluster-token"
     )]
     SameClusterId,
-    #[error("{} has something in it already: move it away, or name another one", .0.display())]
-    DirectoryNotEmpty(PathBuf),
+    #[error("{} has something in it already ({found}): move it away, or name another one", path.display())]
+    DirectoryNotEmpty { path: PathBuf, found: String },
 }
 
 fn io_error(path: &Path) -> impl Fn(io::Error) -> SnapshotError + Copy {
@@ -131,9 +137,11 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         Command::Verify(arguments) => verify(arguments),
         Command::Restore(arguments) => match restore(arguments) {
             Ok(text) => print(&text).err().unwrap_or(ExitCode::SUCCESS),
-            Err(error @ (SnapshotError::InitialCluster(_) | SnapshotError::SameClusterId)) => {
-                fail(USAGE, &error)
-            }
+            Err(
+                error @ (SnapshotError::InitialCluster(_)
+                | SnapshotError::SameClusterId
+                | SnapshotError::Bump(_)),
+            ) => fail(USAGE, &error),
             Err(error) => fail(FAILED, &error),
         },
     }
@@ -142,12 +150,6 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 fn open(file: &Path) -> Result<Backup, SnapshotError> {
     let found = File::open(file).and_then(|opened| backup::read(&opened));
     found.map_err(io_error(file))
-}
-
-/// Makes durable which names there are beside this one.
-fn sync_beside(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    Directory::look_at(parent.unwrap_or(Path::new(".")))?.sync_names()
 }
 
 async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError> {
@@ -171,7 +173,7 @@ async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError
         }
         out.sync_all().map_err(here)?;
         let saved = open(&writing)?;
-        fs::rename(&writing, file).and_then(|()| sync_beside(file)).map_err(here)?;
+        fs::rename(&writing, file).and_then(|()| sync_parent(file)).map_err(here)?;
         let status: Result<StatusResponse, _> =
             submit(&members.only(address), "/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
         let alone = if status.is_ok_and(|status| status.leader != 0) {
@@ -257,7 +259,7 @@ fn beginning_with(identity: Identity, state: &SharedEngine) -> Result<Identity, 
 }
 
 fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
-    let Restore { file, name, initial_cluster, initial_cluster_token: token, data_dir } = arguments;
+    let Restore { file, name, initial_cluster, initial_cluster_token: token, data_dir, bump } = arguments;
     let alone = initial_cluster::alone(name, None);
     let initial_cluster = if initial_cluster.is_empty() { &alone } else { initial_cluster };
     let speak_tls = initial_cluster.iter().any(|member| member.contains("=https://"));
@@ -267,42 +269,55 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     if identity.cluster == cluster {
         return Err(SnapshotError::SameClusterId);
     }
+    let state = bump.apply(&state)?;
     let identity = beginning_with(identity, &state)?;
     let directory = data_dir.clone().unwrap_or_else(|| format!("{name}.dkv").into());
     let place = directory.display();
-    let failed = io_error(&directory);
-    let drawn = draw().map_err(failed)?;
-    if let Some(parent) = directory.parent() {
-        fs::create_dir_all(parent).map_err(failed)?;
-    }
-    // Nothing that is there already is touched, but for what a member made that was refused when it was to begin.
-    match fs::create_dir(&directory) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            let is_empty = fs::read_dir(&directory).map_err(failed)?.next().is_none();
-            let is_free = || Directory::look_at(&directory).and_then(|disk| is_unused(&disk)).map_err(failed);
-            if !is_empty && !is_free()? {
-                return Err(SnapshotError::DirectoryNotEmpty(directory.clone()));
-            }
-            Directory::take(&directory).and_then(|disk| finish(&disk)).map_err(failed)?;
-        }
-        made => made.map_err(failed)?,
-    }
     let founding = Founding {
         identity,
         members: initial_cluster::ids(&members),
         state: &state,
-        drawn,
+        drawn: draw().map_err(io_error(&directory))?,
         segment_bytes: SEGMENT_BYTES,
     };
-    let made = Directory::take(&directory).and_then(|disk| found(&disk, &founding));
-    if let Err(error) = made.and_then(|()| sync_beside(&directory)) {
-        drop(fs::remove_dir_all(&directory));
-        return Err(failed(error));
-    }
+    create_member(&directory, &founding)?;
     let revision = state.position().revision.0;
     Ok(format!(
         "{place} is that of member {name} of a new cluster, at revision {revision}. When every member has its own:\n  dkv serve \
          --name {name} --data-dir {place} --initial-cluster {} --initial-cluster-token {token}\n",
         initial_cluster.join(",")
     ))
+}
+
+/// Creates the member in an empty directory. After a failure, removes what it created and nothing else.
+fn create_member(path: &Path, member: &Founding<'_>) -> Result<(), SnapshotError> {
+    let (failed, lock) = (io_error(path), path.join(LOCK));
+    let require_empty = |disk: &Directory| {
+        let found = match layout::contents(disk).map_err(failed)? {
+            Contents::Empty => return Ok(()),
+            Contents::Member => "the data of a member".to_owned(),
+            Contents::Foreign(name) => format!("{name:?}"),
+        };
+        Err(SnapshotError::DirectoryNotEmpty { path: path.to_owned(), found })
+    };
+    let (new_directories, is_lock_new) = (missing_directories(path), !lock.exists());
+    if new_directories.is_empty() {
+        require_empty(&Directory::look_at(path).map_err(failed)?)?;
+    }
+    let created = Directory::take(path).map_err(failed).and_then(|disk| {
+        // Another process may have used the directory before this one locked it.
+        require_empty(&disk)?;
+        finish(&disk).and_then(|()| found(&disk, member)).map_err(|error| {
+            drop(layout::remove_member_files(&disk));
+            if is_lock_new {
+                drop(fs::remove_file(&lock));
+            }
+            failed(error)
+        })
+    });
+    if created.is_err() {
+        // This removes only empty directories.
+        new_directories.into_iter().for_each(|directory| drop(fs::remove_dir(directory)));
+    }
+    created
 }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::kv::{
-    Batch, Change, Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Record, Sessions,
-    Snapshot, View,
+    Batch, Change, Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Record, Rules, Sessions,
+    Shipped, Snapshot, View,
 };
 use crate::raft::EntryId;
 
@@ -57,6 +57,27 @@ impl SharedEngine {
     #[must_use]
     pub(crate) fn among_others(&self) -> SharedEngine {
         SharedEngine { members: Members::default(), ..self.clone() }
+    }
+
+    /// The same keys after `count` more revisions that changed nothing. The caller rules out overflow.
+    ///
+    /// A valid snapshot has a log entry for each revision, so the log index rises by `count` too. Sessions expire as
+    /// they would have during those entries.
+    #[must_use]
+    pub(crate) fn skipping_revisions(&self, count: u64) -> SharedEngine {
+        let mut position = self.position;
+        position.revision.0 += count;
+        position.applied.index.0 += count;
+        // No entry has term 0, the term of a store that has applied nothing.
+        position.applied.term.0 = position.applied.term.0.max(1);
+        let ttl_entries = self.sessions.ttl_entries();
+        let mut sessions = Sessions::new(ttl_entries);
+        for (client, session) in self.sessions.iter() {
+            if !Shipped::is_expired(session.last_used, position.applied.index, ttl_entries) {
+                sessions.insert(client, session.clone());
+            }
+        }
+        SharedEngine { position, sessions: Arc::new(sessions), ..self.clone() }
     }
 }
 
@@ -140,5 +161,30 @@ impl Engine for SharedEngine {
         self.members = members;
         self.position = position;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{from_bytes, to_bytes};
+    use crate::kv::{ClientId, Session};
+    use crate::raft::{Index, Term};
+
+    #[test]
+    fn skipping_revisions_expires_sessions_and_leaves_a_valid_snapshot() {
+        let mut engine = SharedEngine::new(10);
+        assert_eq!(engine.skipping_revisions(7).position.applied, EntryId::new(Term(1), Index(7)));
+        engine.position.applied = EntryId::new(Term(2), Index(5));
+        for index in [1, 5] {
+            let session = Session { last_used: Index(index), answered: None };
+            Arc::make_mut(&mut engine.sessions).insert(ClientId(index), session);
+        }
+        for (count, sessions) in [(6, 2), (7, 1), (10, 1), (11, 0), (1 << 61, 0)] {
+            let snapshot =
+                Snapshot::of::<Shipped>(&engine.skipping_revisions(count)).expect("it is in memory");
+            assert_eq!((snapshot.position.revision.0, snapshot.sessions.len()), (1 + count, sessions));
+            assert_eq!(from_bytes::<Snapshot>(&to_bytes(&snapshot)), Ok(snapshot));
+        }
     }
 }

@@ -4,4 +4,5 @@ mod etcd_clients;
 mod lost_directory;
 mod replies;
 mod restarts;
+mod restore;
 mod stalls;
