@@ -11,7 +11,7 @@
 
 use std::fmt::Display;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process;
@@ -23,7 +23,7 @@ use crate::host;
 use crate::node::process::{Event, Process};
 use crate::node::storage::disk::create_for_owner;
 use crate::raft::{Bytes, Durable, Message, Payload};
-use crate::recording::format::{End, Start, put_end, put_steps, write_start};
+use crate::recording::format::{End, MAGIC, Start, put_end, put_steps, write_start};
 use crate::recording::output::Output;
 use crate::recording::{Effects, Input};
 use crate::replica::{Forward, Packet, Request};
@@ -41,7 +41,7 @@ const KEPT_MAX: u32 = 3;
 /// Where to record, and how much.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The file. What it held before becomes `FILE.1`.
+    /// The file. An earlier recording there becomes `FILE.1`. Any other file is left alone, and nothing is recorded.
     pub file: PathBuf,
     /// The recording ends before the file is longer.
     pub bytes_max: u64,
@@ -184,6 +184,8 @@ impl Drop for Recorder {
 enum RecordError {
     #[error("another member is recording there")]
     InUse,
+    #[error("{} exists and is not a recording: move it away, or record elsewhere", .0.display())]
+    ForeignFile(PathBuf),
     #[error(transparent)]
     Create(#[from] io::Error),
     #[error("{0}: {1}")]
@@ -217,6 +219,10 @@ fn record(
     // A server that ends before its first step has nothing to tell, and leaves what earlier ones have told.
     if block_on(handed.take(&mut batch)).is_err() || batch.iter().all(|handed| handed.steps.is_empty()) {
         return Ok(());
+    }
+    let mut rotated = (0..=KEPT_MAX).map(|number| numbered(path, number));
+    if let Some(foreign) = rotated.find(|path| path.symlink_metadata().is_ok() && !is_recording(path)) {
+        return Err(RecordError::ForeignFile(foreign));
     }
     if File::open(path).is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
         return Err(RecordError::InUse);
@@ -261,11 +267,22 @@ fn with_ending(path: &Path, ending: impl Display) -> PathBuf {
     PathBuf::from(name)
 }
 
+/// The name of the recording that is `number` starts old.
+fn numbered(path: &Path, number: u32) -> PathBuf {
+    if number == 0 { path.to_owned() } else { with_ending(path, number) }
+}
+
+/// Whether `path` is a recording of any version. A full disk or a power failure can leave an empty one.
+pub(crate) fn is_recording(path: &Path) -> bool {
+    let (kind, mut head) = (&MAGIC[..6], Vec::new());
+    let mut read = |file: File| file.take(kind.len() as u64).read_to_end(&mut head);
+    path.is_file() && File::open(path).and_then(&mut read).is_ok() && (head.is_empty() || head == kind)
+}
+
 /// Gives earlier recordings their next names.
 fn keep_earlier(path: &Path) -> io::Result<()> {
-    let named = |number: u32| if number == 0 { path.to_owned() } else { with_ending(path, number) };
     for number in (0..KEPT_MAX).rev() {
-        match fs::rename(named(number), named(number + 1)) {
+        match fs::rename(numbered(path, number), numbered(path, number + 1)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }

@@ -85,8 +85,8 @@ pub(crate) async fn run(
 /// The median latency of a small write and its fsync.
 fn sync_ms(data: &Path) -> io::Result<f64> {
     fs::create_dir_all(data)?;
-    let path = data.join("bench-sync");
-    let mut file = File::create(&path)?;
+    let path = data.join(format!("bench-sync-{}", std::process::id()));
+    let mut file = File::create_new(&path)?;
     let mut times = Vec::new();
     for _ in 0..101 {
         let begin = Instant::now();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -87,6 +87,16 @@ pub(super) enum Outcome {
     Refused(String),
     /// The operation may take effect at any later time, or never.
     Unknown(String),
+}
+
+/// Whether the file starts with the header of a history. A run that was killed early leaves an empty one.
+pub(super) fn is_history(path: &Path) -> bool {
+    let is_header = |line: String| {
+        let header = serde_json::from_str::<serde_json::Value>(&line);
+        header.is_ok_and(|header| header.get("seed").and(header.get("members")).is_some())
+    };
+    File::open(path)
+        .is_ok_and(|file| BufReader::new(file).lines().next().is_none_or(|line| line.is_ok_and(is_header)))
 }
 
 impl Recorder {

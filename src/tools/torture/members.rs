@@ -16,6 +16,8 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::timeout;
 
 use super::error::{ClusterError, Error, HarnessError, MemberFailure};
+use crate::node::recorder::is_recording;
+use crate::node::storage::layout::{LOCK, is_member_file};
 use crate::tools::proxy::Proxy;
 use crate::tools::supervisor::{Event, MemberFlags, Process, Startup};
 
@@ -30,7 +32,7 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 const LOG_LINES: usize = 12;
 
 /// The subdirectory for the members' recordings.
-pub(super) const RECORDINGS: &str = "recordings";
+const RECORDINGS: &str = "recordings";
 
 /// How many members have occupied each slot. While a slot's number is unchanged, so is its data directory.
 #[derive(Clone)]
@@ -100,14 +102,37 @@ fn reserve_port() -> io::Result<(TcpSocket, String)> {
 
 /// Removes the members' data directories and logs from `out`, and nothing else.
 pub(super) fn clear(out: &Path) {
+    let is_member = |name: &str| {
+        let number = name.strip_prefix('n').and_then(|number| number.parse::<usize>().ok());
+        number.is_some_and(|number| name == format!("n{number}"))
+    };
     for entry in fs::read_dir(out).into_iter().flatten().flatten() {
         let name = entry.file_name().into_string().unwrap_or_default();
-        let number = name.strip_prefix('n').map(|rest| rest.trim_end_matches(".log"));
-        if number.is_some_and(|number| number.parse::<usize>().is_ok()) {
-            let path = entry.path();
-            drop(if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) });
+        if name.strip_suffix(".log").is_some_and(is_member) {
+            drop(fs::remove_file(entry.path()));
+        } else if is_member(&name) && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            remove_data(&entry.path());
         }
     }
+}
+
+/// Removes the members' recordings from `out`.
+pub(super) fn clear_recordings(out: &Path) {
+    remove_files(&out.join(RECORDINGS), |name, path| name.contains(".rec") && is_recording(path));
+}
+
+fn remove_data(directory: &Path) {
+    remove_files(directory, |name, _| name == LOCK || is_member_file(name));
+}
+
+/// Removes the files whose name and path pass `is_ours`, and then the directory if it is empty.
+fn remove_files(directory: &Path, is_ours: fn(&str, &Path) -> bool) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_name().to_str().is_some_and(|name| is_ours(name, &entry.path())) {
+            drop(fs::remove_file(entry.path()));
+        }
+    }
+    drop(fs::remove_dir(directory));
 }
 
 /// Gives the recording of a member's previous process a numbered name, because a member keeps only its latest few.
@@ -225,7 +250,7 @@ impl Members {
             Ok(status) => status?,
             Err(_) => return Err(self.failure(slot, MemberFailure::ExitTimeout(PROCESS_TIMEOUT))),
         };
-        fs::remove_dir_all(self.settings.out.join(&self.slots[slot].name)).ok();
+        remove_data(&self.settings.out.join(&self.slots[slot].name));
         Ok(())
     }
 

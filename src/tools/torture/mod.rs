@@ -102,11 +102,11 @@ pub(crate) fn prepare_output(given: Option<PathBuf>, seed: u64) -> Result<PathBu
     });
     let entries = fs::create_dir_all(&path).and_then(|()| fs::read_dir(&path));
     if entries.map_err(|source| OutputError::Io { path: path.clone(), source })?.next().is_some() {
-        if !path.join(HISTORY).is_file() {
+        if !history::is_history(&path.join(HISTORY)) {
             return Err(OutputError::NotEmpty { path });
         }
         members::clear(&path);
-        fs::remove_dir_all(path.join(members::RECORDINGS)).ok();
+        members::clear_recordings(&path);
     }
     Ok(path)
 }

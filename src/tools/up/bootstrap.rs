@@ -12,8 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Error, Notice};
 use crate::node::disk::{Directory, Disk, DiskFile};
-use crate::node::founding::is_unused;
-use crate::node::member::Record;
+use crate::node::storage::layout::{Contents, contents};
 use crate::tools::json;
 
 const FILE: &str = "cluster.json";
@@ -76,10 +75,11 @@ impl<'a> ClusterFile<'a> {
         let path = data.join(FILE);
         let plain =
             |nodes, token, complete| Settings { nodes, token, tls: false, ports: Vec::new(), complete };
-        let stored = read(&path);
+        // A file that does not describe a cluster is not ours to replace.
+        let stored = read(&path)?;
         let last = (1..=NODES_MAX).rev().find(|number| holds_member(&data.join(format!("n{number}"))));
         let Some(last) = last else {
-            if matches!(stored, Ok(Some(Settings { complete: true, .. }))) {
+            if matches!(stored, Some(Settings { complete: true, .. })) {
                 notify(Notice::ClusterReplaced { data });
             }
             let token = format!("{:016x}", getrandom::u64().map_err(Error::Random)?);
@@ -91,7 +91,7 @@ impl<'a> ClusterFile<'a> {
             file.write().map_err(Error::io(&file.path))?;
             return Ok(file);
         };
-        let settings = stored?.unwrap_or_else(|| plain(last, DEFAULT_TOKEN.to_owned(), true));
+        let settings = stored.unwrap_or_else(|| plain(last, DEFAULT_TOKEN.to_owned(), true));
         if nodes.is_some_and(|nodes| nodes != settings.nodes) {
             return Err(Error::WrongSize { path: data.to_owned(), nodes: settings.nodes });
         }
@@ -138,17 +138,13 @@ pub(crate) fn kept_in(data: &Path) -> Vec<PathBuf> {
 /// Whether a member has used this directory. A corrupt directory counts, so that its member can report the corruption.
 fn holds_member(directory: &Path) -> bool {
     let Ok(disk) = Directory::look_at(directory) else { return false };
-    match Record::read(&disk) {
-        Ok(None) => false,
-        Ok(Some(_)) => !is_unused(&disk).unwrap_or_default(),
-        Err(_) => true,
-    }
+    matches!(contents(&disk), Ok(Contents::Member) | Err(_))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::member::{Identity, Start};
+    use crate::node::member::{Identity, Record, Start};
     use crate::raft::NodeId;
 
     #[test]
