@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
 use dkv::raft::{EntryId, Index, Term};
@@ -46,7 +47,9 @@ fn text(path: &Path) -> &str {
 
 /// The directory of a member to which this has happened. They are those whose every byte is known.
 fn damaged(mishap: &str) -> Scratch {
-    let scratch = Scratch::new(&format!("doctor-{mishap}"));
+    // Tests that run at the same time copy the same fixture.
+    static COPIES: AtomicU32 = AtomicU32::new(0);
+    let scratch = Scratch::new(&format!("doctor-{}-{mishap}", COPIES.fetch_add(1, Ordering::Relaxed)));
     copy(&Path::new("tests/fixtures/v1").join(mishap), &scratch.0);
     scratch
 }
