@@ -7,9 +7,9 @@ use std::process::ExitCode;
 use super::initial_cluster::{self, InitialClusterError};
 use super::revision_bump::{BumpError, RevisionBump};
 use super::{FAILED, USAGE, fail, print};
-use crate::node::damage::{Damage, Kind};
+use crate::node::damage::{Corruption, Kind};
 use crate::node::disk::Directory;
-use crate::node::founding::{BEFORE, Founding, Remains, draw, finish, remains, replace, stranger};
+use crate::node::founding::{BEFORE, NewMember, Survivor, draw, finish, remains, replace, stranger};
 use crate::node::wal::{OpenError, SEGMENT_BYTES};
 
 #[derive(clap::Args, Debug)]
@@ -61,7 +61,7 @@ enum RecoverError {
     Archive { path: PathBuf, source: io::Error },
     #[error("{} is corrupt at byte {}: {}. Nothing was changed. Use the directory of another member, or a backup \
              with `dkv snapshot restore`", .0.file, .0.offset_bytes, .0.reason)]
-    Corrupt(#[source] Damage),
+    Corrupt(#[source] Corruption),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -119,7 +119,7 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     }
     let kept = path.join(BEFORE);
     disk.make_directory(BEFORE).map_err(|source| RecoverError::Archive { path: kept.clone(), source })?;
-    let founding = Founding {
+    let founding = NewMember {
         identity,
         members: initial_cluster::ids(&members),
         state: &state,
@@ -146,8 +146,8 @@ fn unusable(error: io::Error) -> RecoverError {
 }
 
 /// What whoever does this has to know.
-fn warning(place: impl std::fmt::Display, remains: &Remains) -> String {
-    let Remains { identity, configuration, committed, last, lost, .. } = remains;
+fn warning(place: impl std::fmt::Display, remains: &Survivor) -> String {
+    let Survivor { identity, configuration, committed, last, lost, .. } = remains;
     let mut text = format!(
         "{place} is that of member {:x} of cluster {:016x}, in which {configuration} took part.\n\n\
          LOST is whatever only the others have: every write after entry {last}, also those that clients were told are done. If \

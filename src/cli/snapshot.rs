@@ -21,7 +21,7 @@ use crate::kv::{EngineError, KeyRange, View};
 use crate::node::SharedEngine;
 use crate::node::backup::{self, Backup};
 use crate::node::disk::{Directory, create_for_owner, missing_directories, sync_parent};
-use crate::node::founding::{Founding, draw, finish, found};
+use crate::node::founding::{NewMember, draw, finish, found};
 use crate::node::member::Identity;
 use crate::node::storage::layout::{self, Contents, LOCK};
 use crate::node::wal::SEGMENT_BYTES;
@@ -273,7 +273,7 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let identity = beginning_with(identity, &state)?;
     let directory = data_dir.clone().unwrap_or_else(|| format!("{name}.dkv").into());
     let place = directory.display();
-    let founding = Founding {
+    let founding = NewMember {
         identity,
         members: initial_cluster::ids(&members),
         state: &state,
@@ -290,7 +290,7 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
 }
 
 /// Creates the member in an empty directory. After a failure, removes what it created and nothing else.
-fn create_member(path: &Path, member: &Founding<'_>) -> Result<(), SnapshotError> {
+fn create_member(path: &Path, member: &NewMember<'_>) -> Result<(), SnapshotError> {
     let (failed, lock) = (io_error(path), path.join(LOCK));
     let require_empty = |disk: &Directory| {
         let found = match layout::contents(disk).map_err(failed)? {

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::{FAILED, USAGE, fail, print};
 use crate::codec::from_bytes;
 use crate::kv::{self, KeyRange, Op};
-use crate::node::damage::{Damage, Kind, REPLACE};
+use crate::node::damage::{Corruption, Kind, REPLACE};
 use crate::node::disk::Directory;
 use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
@@ -184,7 +184,7 @@ fn refuse(Place { directory, json }: &Place, error: &OpenError) -> ExitCode {
     let place = directory.display();
     if *json {
         let (reason, corruption) = match error {
-            OpenError::Damaged(Damage { file, offset_bytes, reason, remedy, .. }) => {
+            OpenError::Damaged(Corruption { file, offset_bytes, reason, remedy, .. }) => {
                 (reason.clone(), Some(CorruptionJson { file, offset_bytes: *offset_bytes, remedy }))
             }
             _ => (error.to_string(), None),
@@ -209,7 +209,7 @@ fn verify(Place { directory: path, json }: &Place) -> Result<(), Ended> {
     let content = retry_until_stable(|| read(&disk))?;
     if content.member.is_none() && !is_unused(&disk)? {
         let (file, reason) = ("member".to_owned(), member::GONE.to_owned());
-        let damage = Damage { kind: Kind::Missing, file, offset_bytes: 0, reason, remedy: REPLACE };
+        let damage = Corruption { kind: Kind::Missing, file, offset_bytes: 0, reason, remedy: REPLACE };
         return Err(OpenError::Damaged(damage).into());
     }
     let text = if *json { json::line(&content.json(path)) } else { content.to_text(path) };

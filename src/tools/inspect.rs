@@ -1,7 +1,7 @@
 //! Reads and verifies a data directory without writing to it, for `dkv wal` and `dkv doctor`.
 
 use crate::node::committed;
-use crate::node::damage::{Damage, Kind};
+use crate::node::damage::{Corruption, Kind};
 use crate::node::disk::Directory;
 use crate::node::member::Record;
 use crate::node::snapshots::Snapshots;
@@ -36,7 +36,7 @@ pub(crate) fn read(disk: &Directory) -> Result<Content, OpenError> {
     committed::is_reached(known, &durable, log.last_file(), log.end_bytes).map_err(|damage| {
         // Part of the missing entries is still on disk.
         let kind = if log.is_torn || log.is_cut { Kind::Altered } else { damage.kind };
-        OpenError::Damaged(Damage { kind, ..damage })
+        OpenError::Damaged(Corruption { kind, ..damage })
     })?;
     // Check the snapshot last: a log that lost its end may name a snapshot that was replaced since.
     if durable.snapshot.last.index > Index::ZERO {

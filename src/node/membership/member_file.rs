@@ -8,7 +8,7 @@ use std::io;
 
 use crate::codec::{DecodeError, Reader, Writer};
 pub use crate::host::admission::{Identity, Incarnation, Incarnation as Start, Record};
-use crate::node::storage::corruption::{Damage, Kind, PUT_BACK, USE_ITS_VERSION, other_version};
+use crate::node::storage::corruption::{Corruption, Kind, PUT_BACK, USE_ITS_VERSION, other_version};
 use crate::node::storage::disk::Disk;
 use crate::node::storage::two_slot::{TwoSlotFile, is_half_damaged};
 use crate::raft::NodeId;
@@ -83,7 +83,7 @@ pub(super) fn create<D: Disk>(disk: &D, record: &Record) -> io::Result<TwoSlotFi
 /// Opens the file for writing, if it exists.
 pub(crate) fn open<D: Disk>(disk: &D) -> io::Result<Option<(TwoSlotFile<D::File>, Record)>> {
     let damage = |kind, offset_bytes, reason: String, remedy| {
-        io::Error::from(Damage { kind, file: FILE.to_owned(), offset_bytes, reason, remedy })
+        io::Error::from(Corruption { kind, file: FILE.to_owned(), offset_bytes, reason, remedy })
     };
     let Some((register, content)) = TwoSlotFile::open(disk, FILE)? else { return Ok(None) };
     if let Some(version) = other_version(&content, MAGIC) {

@@ -16,10 +16,10 @@ use crate::node::storage::backup;
 use crate::raft::Index;
 
 /// The thread rests so many times as long as it worked: it takes a twentieth of a core.
-const REST: u32 = 19;
+const IDLE_FACTOR: u32 = 19;
 
 /// Between two hashes of a store that is hashed in no time.
-const REST_MIN: Duration = Duration::from_millis(50);
+const IDLE_MIN: Duration = Duration::from_millis(50);
 
 /// The [hash](backup::hash) of a store's keys; nothing before there was one.
 pub type StoreHash = Option<u32>;
@@ -27,13 +27,13 @@ pub type StoreHash = Option<u32>;
 /// A way to the thread that takes hashes. It ends with the last of these.
 #[derive(Clone)]
 pub struct Digests {
-    wanted: Sender<()>,
+    requests: Sender<()>,
     latest: Watch<Index, StoreHash>,
 }
 
-fn run(client: &Client, mut wanted: Receiver<()>, mut latest: Publisher<Index, StoreHash>) {
+fn run(client: &Client, mut requests: Receiver<()>, mut latest: Publisher<Index, StoreHash>) {
     let mut batch = Vec::new();
-    while block_on(wanted.take(&mut batch)).is_ok() {
+    while block_on(requests.take(&mut batch)).is_ok() {
         batch.clear();
         let begun = Instant::now();
         let view = client.view();
@@ -41,7 +41,7 @@ fn run(client: &Client, mut wanted: Receiver<()>, mut latest: Publisher<Index, S
         let Ok(hash) = backup::hash(&view) else { return };
         latest.publish(view.position().applied.index, Some(hash));
         drop(view);
-        thread::sleep(REST_MIN.max(begun.elapsed() * REST));
+        thread::sleep(IDLE_MIN.max(begun.elapsed() * IDLE_FACTOR));
     }
 }
 
@@ -49,11 +49,11 @@ impl Digests {
     /// Starts the thread for the server that `client` leads to. Where the system has no thread left, there are no hashes.
     #[must_use]
     pub fn start(client: Client) -> Digests {
-        let (wanted, wishes) = queue(1);
+        let (requests, queued) = queue(1);
         let (publisher, latest) = watch(Index::ZERO, None);
         let thread = thread::Builder::new().name("digest".to_owned());
-        drop(thread.spawn(move || run(&client, wishes, publisher)));
-        Digests { wanted, latest }
+        drop(thread.spawn(move || run(&client, queued, publisher)));
+        Digests { requests, latest }
     }
 
     /// The latest hash, and the last entry that the store had applied then. Has a new one taken if the store has changed
@@ -63,7 +63,7 @@ impl Digests {
         let latest = self.latest.latest();
         if latest.version < applied || latest.value.is_none() {
             // Refused if there is such a wish.
-            self.wanted.push(()).ok();
+            self.requests.push(()).ok();
         }
         (latest.version, latest.value)
     }

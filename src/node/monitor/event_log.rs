@@ -16,7 +16,7 @@ use crate::node::monitor::status::Follower;
 use crate::raft::{NodeId, Term};
 
 /// Between two looks.
-const LOOKS_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Who is not heard for so long, or does not lead for so long, is missed.
 const SILENCE: Duration = Duration::from_secs(3);
@@ -24,14 +24,14 @@ const SILENCE: Duration = Duration::from_secs(3);
 /// How another member is, as a leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
-    Sound,
+    Healthy,
     Silent,
-    TakesSnapshot,
+    ReceivingSnapshot,
 }
 
 /// A cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct ClusterState {
     own: NodeId,
     term: Term,
     leader: Option<NodeId>,
@@ -44,30 +44,30 @@ struct Seen {
 }
 
 /// When everybody, and a leader, was last there, and when that was last looked at.
-struct Heard {
+struct LastContact {
     members: BTreeMap<NodeId, Instant>,
     leader: Instant,
-    looked: Instant,
+    polled: Instant,
 }
 
 /// Tells what changes in the cluster of this server.
-pub(crate) async fn watch<N>(client: &Client, tell: &impl Fn(Level, &str)) -> N {
+pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
     let now = Instant::now();
-    let mut heard = Heard { members: BTreeMap::new(), leader: now, looked: now };
-    let mut before = Seen::default();
+    let mut heard = LastContact { members: BTreeMap::new(), leader: now, polled: now };
+    let mut before = ClusterState::default();
     loop {
-        let now = look(client, &mut heard).await;
-        now.changes_since(&before).into_iter().for_each(|(level, line)| tell(level, &line));
+        let now = poll(client, &mut heard).await;
+        now.changes_since(&before).into_iter().for_each(|(level, line)| log(level, &line));
         before = now;
-        sleep(LOOKS_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn look(client: &Client, heard: &mut Heard) -> Seen {
+async fn poll(client: &Client, heard: &mut LastContact) -> ClusterState {
     let (RaftStatus { id: own, term, leader, .. }, now) = (client.standing(), Instant::now());
     // Whoever was paused himself has missed everybody, and nobody is to blame.
-    let was_paused = now - heard.looked > SILENCE / 2;
-    heard.looked = now;
+    let was_paused = now - heard.polled > SILENCE / 2;
+    heard.polled = now;
     if leader.is_some() || was_paused {
         heard.leader = now;
     }
@@ -88,12 +88,12 @@ async fn look(client: &Client, heard: &mut Heard) -> Seen {
         client.metrics().traffic_with(member).is_silent.store(is_silent, Ordering::Relaxed);
         let link = match (is_silent, takes_snapshot) {
             (true, _) => Link::Silent,
-            (false, true) => Link::TakesSnapshot,
-            (false, false) => Link::Sound,
+            (false, true) => Link::ReceivingSnapshot,
+            (false, false) => Link::Healthy,
         };
         (member, link)
     });
-    Seen {
+    ClusterState {
         own,
         term,
         leader,
@@ -103,9 +103,9 @@ async fn look(client: &Client, heard: &mut Heard) -> Seen {
     }
 }
 
-impl Seen {
+impl ClusterState {
     /// What to tell of this, a line each, if the cluster was as `before` when it was last told of.
-    fn changes_since(&self, before: &Seen) -> Vec<(Level, String)> {
+    fn changes_since(&self, before: &ClusterState) -> Vec<(Level, String)> {
         let name = |id: &NodeId| match self.members.get(id).or_else(|| before.members.get(id)) {
             Some((name, _)) => name.clone(),
             None => format!("member {id:x}"),
@@ -139,14 +139,14 @@ impl Seen {
         let gone = before.members.keys().filter(|id| !self.members.contains_key(id));
         lines.extend(gone.map(|id| (Level::INFO, format!("{} takes part no more", name(id)))));
         for (id, link) in &self.links {
-            let (level, change) = match (before.links.get(id).unwrap_or(&Link::Sound), link) {
+            let (level, change) = match (before.links.get(id).unwrap_or(&Link::Healthy), link) {
                 (before, link) if before == link => continue,
                 (_, Link::Silent) => (Level::WARN, "does not answer"),
-                (_, Link::TakesSnapshot) => {
+                (_, Link::ReceivingSnapshot) => {
                     (Level::INFO, "needs entries that are gone, and is sent a snapshot")
                 }
-                (Link::TakesSnapshot, Link::Sound) => (Level::INFO, "has the snapshot"),
-                (_, Link::Sound) => (Level::WARN, "answers again"),
+                (Link::ReceivingSnapshot, Link::Healthy) => (Level::INFO, "has the snapshot"),
+                (_, Link::Healthy) => (Level::WARN, "answers again"),
             };
             lines.push((level, format!("{} {change}", name(id))));
         }
@@ -158,41 +158,41 @@ impl Seen {
 mod tests {
     use super::*;
 
-    fn seen(leader: Option<u64>, term: u64, members: &[(u64, bool)]) -> Seen {
+    fn state(leader: Option<u64>, term: u64, members: &[(u64, bool)]) -> ClusterState {
         let members = members.iter().map(|(id, votes)| (NodeId(*id), (format!("n{id}"), *votes)));
         let (own, leader) = (NodeId(1), leader.map(NodeId));
-        Seen { own, term: Term(term), leader, members: members.collect(), ..Seen::default() }
+        ClusterState { own, term: Term(term), leader, members: members.collect(), ..ClusterState::default() }
     }
 
     #[test]
-    fn changes_are_told_once() {
-        let with = |seen: Seen, link| Seen { links: [(NodeId(2), link)].into(), ..seen };
+    fn changes_are_logged_once() {
+        let with = |state: ClusterState, link| ClusterState { links: [(NodeId(2), link)].into(), ..state };
         let both = [(1, true), (2, true)];
         let story = [
-            (seen(None, 0, &both), vec![]),
-            (seen(Some(2), 1, &both), vec!["follows n2 in term 1"]),
-            (seen(Some(2), 1, &both), vec![]),
-            (seen(None, 2, &both), vec!["knows no leader in term 2"]),
+            (state(None, 0, &both), vec![]),
+            (state(Some(2), 1, &both), vec!["follows n2 in term 1"]),
+            (state(Some(2), 1, &both), vec![]),
+            (state(None, 2, &both), vec!["knows no leader in term 2"]),
             (
-                Seen { lacks_leader: true, ..seen(None, 9, &both) },
+                ClusterState { lacks_leader: true, ..state(None, 9, &both) },
                 vec!["nobody leads: writes fail, and so do reads that are not serializable"],
             ),
-            (with(seen(Some(1), 10, &both), Link::Sound), vec!["leads in term 10"]),
-            (with(seen(Some(1), 10, &both), Link::Silent), vec!["n2 does not answer"]),
+            (with(state(Some(1), 10, &both), Link::Healthy), vec!["leads in term 10"]),
+            (with(state(Some(1), 10, &both), Link::Silent), vec!["n2 does not answer"]),
             (
-                with(seen(Some(1), 10, &[(1, true), (2, true), (3, false)]), Link::TakesSnapshot),
+                with(state(Some(1), 10, &[(1, true), (2, true), (3, false)]), Link::ReceivingSnapshot),
                 vec!["n3 takes part as a learner", "n2 needs entries that are gone, and is sent a snapshot"],
             ),
             (
-                with(seen(Some(1), 10, &[(1, true), (3, true)]), Link::Sound),
+                with(state(Some(1), 10, &[(1, true), (3, true)]), Link::Healthy),
                 vec!["n3 votes from now on", "n2 takes part no more", "n2 has the snapshot"],
             ),
-            (seen(Some(1), 12, &[(1, true), (3, true)]), vec!["leads in term 12"]),
+            (state(Some(1), 12, &[(1, true), (3, true)]), vec!["leads in term 12"]),
         ];
-        let mut before = Seen::default();
+        let mut before = ClusterState::default();
         for (now, lines) in story {
-            let told: Vec<_> = now.changes_since(&before).into_iter().map(|(_, line)| line).collect();
-            assert_eq!(told, lines);
+            let logged: Vec<_> = now.changes_since(&before).into_iter().map(|(_, line)| line).collect();
+            assert_eq!(logged, lines);
             before = now;
         }
     }

@@ -21,11 +21,11 @@ const SHARE: u64 = 3;
 /// Where nobody knows how much memory there is, as much as in etcd.
 const UNKNOWN_BYTES: u64 = 2 << 30;
 /// How often it is looked how full a store is, to tell its operator.
-const LOOKS_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How much a store holds of what it may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Filling {
+pub enum QuotaUsage {
     /// Less than nine tenths.
     Low,
     /// More, and not all.
@@ -34,14 +34,17 @@ pub enum Filling {
     Full,
 }
 
-impl Filling {
-    pub(crate) fn of(size_bytes: u64, quota_bytes: u64) -> Filling {
+/// The name in release 0.1.0.
+pub use self::QuotaUsage as Filling;
+
+impl QuotaUsage {
+    pub(crate) fn of(size_bytes: u64, quota_bytes: u64) -> QuotaUsage {
         if size_bytes >= quota_bytes {
-            Filling::Full
+            QuotaUsage::Full
         } else if size_bytes >= quota_bytes - quota_bytes / 10 {
-            Filling::High
+            QuotaUsage::High
         } else {
-            Filling::Low
+            QuotaUsage::Low
         }
     }
 }
@@ -66,26 +69,26 @@ fn memory_bytes(of_machine: &str, of_group: &str) -> Option<u64> {
 }
 
 /// Tells when a store is nearly full, when it is, and when it no longer is.
-pub(crate) async fn watch<N>(client: &Client, tell: &impl Fn(Level, &str)) -> N {
-    let mut told = Filling::Low;
+pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
+    let mut logged = QuotaUsage::Low;
     loop {
         let filling = client.filling();
         // One that goes up and down at a bound is told of once.
-        if filling > told || filling == Filling::Low && told != Filling::Low {
-            let warn = |line| tell(Level::WARN, line);
-            match (filling, told) {
-                (Filling::Low, Filling::Full) => warn("there is room for more keys again"),
-                (Filling::Low, _) => {}
-                (Filling::High, _) => warn(
+        if filling > logged || filling == QuotaUsage::Low && logged != QuotaUsage::Low {
+            let warn = |line| log(Level::WARN, line);
+            match (filling, logged) {
+                (QuotaUsage::Low, QuotaUsage::Full) => warn("there is room for more keys again"),
+                (QuotaUsage::Low, _) => {}
+                (QuotaUsage::High, _) => warn(
                     "keys and values take nine tenths of --quota-backend-bytes: beyond that, puts are refused",
                 ),
-                (Filling::Full, _) => warn(
+                (QuotaUsage::Full, _) => warn(
                     "keys and values take as much as --quota-backend-bytes lets them: puts are refused, and deletes and reads go on",
                 ),
             }
-            told = filling;
+            logged = filling;
         }
-        sleep(LOOKS_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -104,8 +107,8 @@ mod tests {
 
     #[test]
     fn a_store_is_nearly_full_at_nine_tenths() {
-        let fillings = [0, 89, 90, 99, 100, 101].map(|size| Filling::of(size, 100));
-        let [low, high, full] = [Filling::Low, Filling::High, Filling::Full];
-        assert_eq!(fillings, [low, low, high, high, full, full]);
+        let usages = [0, 89, 90, 99, 100, 101].map(|size| QuotaUsage::of(size, 100));
+        let [low, high, full] = [QuotaUsage::Low, QuotaUsage::High, QuotaUsage::Full];
+        assert_eq!(usages, [low, low, high, high, full, full]);
     }
 }

@@ -9,7 +9,7 @@
 use std::io;
 
 use crate::codec::{DecodeError, Reader, Wire, Writer};
-use crate::node::storage::corruption::{Damage, GO_ON_WITHOUT, Kind};
+use crate::node::storage::corruption::{Corruption, GO_ON_WITHOUT, Kind};
 use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::two_slot::TwoSlotFile;
 use crate::raft::{Bytes, Durable, EntryId};
@@ -21,7 +21,7 @@ const MAGIC: &[u8; 8] = b"DKVCOMM1";
 #[derive(Debug)]
 pub(crate) struct AppliedHint<F> {
     /// None if there was no room for the file.
-    register: Option<TwoSlotFile<F>>,
+    file: Option<TwoSlotFile<F>>,
     log: u64,
 }
 
@@ -31,22 +31,22 @@ impl<F: DiskFile> AppliedHint<F> {
     /// # Errors
     /// The disk failed. A full one has no mark.
     pub(crate) fn open(disk: &impl Disk<File = F>, log: u64) -> io::Result<(AppliedHint<F>, EntryId)> {
-        let (register, committed) = match TwoSlotFile::open(disk, FILE) {
-            Ok(Some((register, content))) => (Some(register), of(&content, log)),
+        let (file, committed) = match TwoSlotFile::open(disk, FILE) {
+            Ok(Some((file, content))) => (Some(file), of(&content, log)),
             // A crash may have spoiled all of it, since it is not synced.
             Ok(None) | Err(_) => match TwoSlotFile::create(disk, FILE, &to_bytes(log, EntryId::ZERO)) {
-                Ok(register) => (Some(register), EntryId::ZERO),
+                Ok(file) => (Some(file), EntryId::ZERO),
                 Err(error) if crate::node::storage::disk::is_full(&error) => (None, EntryId::ZERO),
                 Err(error) => return Err(error),
             },
         };
-        Ok((AppliedHint { register, log }, committed))
+        Ok((AppliedHint { file, log }, committed))
     }
 
     /// Moves the mark. If that fails it is where it was, or gone; whether the disk still works is for the log to find out.
     pub(crate) fn set(&mut self, committed: EntryId) {
-        if let Some(register) = &mut self.register {
-            drop(register.write(&to_bytes(self.log, committed)));
+        if let Some(file) = &mut self.file {
+            drop(file.write(&to_bytes(self.log, committed)));
         }
     }
 }
@@ -78,13 +78,13 @@ pub fn is_reached(
     durable: &Durable<Bytes>,
     file: String,
     offset_bytes: usize,
-) -> Result<(), Damage> {
+) -> Result<(), Corruption> {
     if durable.covers(committed) {
         return Ok(());
     }
     let reason = format!("the log ends here with {}, and its member had applied {committed}", durable.last());
     let offset_bytes = offset_bytes as u64;
-    Err(Damage { kind: Kind::Missing, file, offset_bytes, reason, remedy: GO_ON_WITHOUT })
+    Err(Corruption { kind: Kind::Missing, file, offset_bytes, reason, remedy: GO_ON_WITHOUT })
 }
 
 fn to_bytes(log: u64, committed: EntryId) -> Vec<u8> {
@@ -119,9 +119,9 @@ mod tests {
     fn a_mark_stands_where_it_was_set_or_says_less() {
         for seed in 0..50 {
             let disk = SimulatedDisk::new();
-            let (mut mark, begins) = AppliedHint::open(&&disk, 7).expect("the disk works");
+            let (mut hint, begins) = AppliedHint::open(&&disk, 7).expect("the disk works");
             assert_eq!(begins, EntryId::ZERO);
-            (1..=5).for_each(|index| mark.set(entry(index)));
+            (1..=5).for_each(|index| hint.set(entry(index)));
             assert_eq!(Found::read(&&disk).in_log(7), entry(5), "a process that is killed has it");
             assert_eq!(Found::read(&&disk).in_log(8), EntryId::ZERO, "it is of another log");
             disk.crash(&mut Random::new(seed));

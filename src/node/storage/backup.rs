@@ -36,8 +36,8 @@ const BLOCK_BYTES: u64 = 512;
 
 /// How etcd's databases say what they are, and at which byte: bbolt's first page has it behind its header, as written on the
 /// machines that etcd runs on.
-const ETCDS_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
-const ETCDS_MAGIC_AT: u64 = 16;
+const ETCD_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
+const ETCD_MAGIC_OFFSET: u64 = 16;
 
 /// What a backup holds.
 #[derive(Clone, Debug)]
@@ -61,10 +61,10 @@ pub fn write<E: From<EngineError>>(
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
     let (mut length_bytes, mut hash) = (0, Sha256::new());
-    let mut put = |piece: &[u8]| {
-        length_bytes += piece.len() as u64;
-        hash.update(piece);
-        take(piece)
+    let mut put = |chunk: &[u8]| {
+        length_bytes += chunk.len() as u64;
+        hash.update(chunk);
+        take(chunk)
     };
     put(&snapshot_file(view.position().applied, configuration, &[]))?;
     write_snapshot::<Shipped, E>(view, CHUNK_BYTES, &mut put)?;
@@ -81,14 +81,14 @@ pub fn write<E: From<EngineError>>(
 /// The length of a backup without its SHA-256. This encodes the store once, and keeps nothing.
 pub(crate) fn content_bytes(view: &SharedEngine, configuration: &Configuration) -> Result<u64, EngineError> {
     let mut length_bytes = snapshot_file(view.position().applied, configuration, &[]).len() as u64;
-    write_snapshot::<Shipped, EngineError>(view, CHUNK_BYTES, |piece| {
-        length_bytes += piece.len() as u64;
+    write_snapshot::<Shipped, EngineError>(view, CHUNK_BYTES, |chunk| {
+        length_bytes += chunk.len() as u64;
         Ok(())
     })?;
     Ok((length_bytes + TRAILER_BYTES).next_multiple_of(BLOCK_BYTES))
 }
 
-fn wrong(reason: impl Into<String>) -> io::Error {
+fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
@@ -99,21 +99,21 @@ fn wrong(reason: impl Into<String>) -> io::Error {
 pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
     let length_bytes = file.length_bytes()?;
     if length_bytes < BLOCK_BYTES || length_bytes % BLOCK_BYTES != HASH_BYTES {
-        return Err(wrong(format!("its {length_bytes} bytes are no whole backup")));
+        return Err(invalid(format!("its {length_bytes} bytes are no whole backup")));
     }
     let hashed_bytes = length_bytes - HASH_BYTES;
     let mut expected = [0; HASH_BYTES as usize];
     file.read_at(hashed_bytes, &mut expected)?;
-    let (mut hash, mut at, mut piece) = (Sha256::new(), 0, vec![0; CHUNK_BYTES]);
+    let (mut hash, mut at, mut chunk) = (Sha256::new(), 0, vec![0; CHUNK_BYTES]);
     while at < hashed_bytes {
         let count = (hashed_bytes - at).min(CHUNK_BYTES as u64);
-        let piece = &mut piece[..count as usize];
-        file.read_at(at, piece)?;
-        hash.update(piece);
+        let chunk = &mut chunk[..count as usize];
+        file.read_at(at, chunk)?;
+        hash.update(chunk);
         at += count;
     }
     if hash.finalize()[..] != expected {
-        return Err(wrong("its SHA-256 is another one than it says: it is damaged"));
+        return Err(invalid("its SHA-256 is another one than it says: it is damaged"));
     }
     let mut trailer = [0; TRAILER_BYTES as usize];
     file.read_at(hashed_bytes - TRAILER_BYTES, &mut trailer)?;
@@ -124,9 +124,9 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
     let Some((cluster, snapshot_bytes)) =
         words.filter(|(_, snapshot_bytes)| *snapshot_bytes <= hashed_bytes - TRAILER_BYTES)
     else {
-        let mut magic = [0; ETCDS_MAGIC.len()];
-        file.read_at(ETCDS_MAGIC_AT, &mut magic)?;
-        return Err(wrong(if magic == ETCDS_MAGIC {
+        let mut magic = [0; ETCD_MAGIC.len()];
+        file.read_at(ETCD_MAGIC_OFFSET, &mut magic)?;
+        return Err(invalid(if magic == ETCD_MAGIC {
             "it is a database of etcd, which only etcd reads: `etcdctl make-mirror` copies the keys of a cluster that runs"
         } else {
             "it is whole, but no backup of this version of dkv"
@@ -135,7 +135,7 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
     let (last, configuration, from) = head(file, snapshot_bytes)?;
     let snapshot = state(file, from, snapshot_bytes, |more| read_snapshot(more))?;
     if snapshot.position.applied != last {
-        return Err(wrong("it ends at two entries"));
+        return Err(invalid("it ends at two entries"));
     }
     let mut state = SharedEngine::new(SESSION_TTL_ENTRIES);
     state.replace(snapshot)?;
@@ -182,9 +182,9 @@ mod tests {
         let disk = SimulatedDisk::new();
         let (mut file, mut at) = (disk.create("it").expect("the disk works"), 0);
         let members = Configuration::of_voters([1, 2].map(NodeId));
-        write::<io::Error>(view, 7, &members, |piece| {
-            file.write_at(at, piece)?;
-            at += piece.len() as u64;
+        write::<io::Error>(view, 7, &members, |chunk| {
+            file.write_at(at, chunk)?;
+            at += chunk.len() as u64;
             Ok(())
         })
         .expect("the disk works");

@@ -38,14 +38,14 @@ use crate::raft::{Configuration, Durable, EntryId, HardState, NodeId, Payload, S
 pub const BEFORE: &str = "before-recovery";
 
 /// The names of what is to take its place begin with this.
-const BESIDE: &str = "recovered-";
+const STAGED_PREFIX: &str = "recovered-";
 
 /// The log of the new member, while its other files get their names.
-const DECIDED: &str = "recovered";
+const COMMITTED_LOG: &str = "recovered";
 
 /// What a new cluster begins with.
 #[derive(Debug)]
-pub struct Founding<'a> {
+pub struct NewMember<'a> {
     /// The member.
     pub identity: Identity,
     /// All who take part, itself included.
@@ -58,7 +58,10 @@ pub struct Founding<'a> {
     pub segment_bytes: usize,
 }
 
-/// Numbers for a [`Founding`].
+/// The name in release 0.1.0.
+pub use self::NewMember as Founding;
+
+/// Numbers for a [`NewMember`].
 ///
 /// # Errors
 /// The system has none.
@@ -71,15 +74,15 @@ pub fn draw() -> io::Result<[u64; 2]> {
 ///
 /// # Errors
 /// The disk failed or is full. What there is then is no member, and none can start with it.
-pub fn found<D: Disk>(disk: &D, founding: &Founding<'_>) -> io::Result<()> {
-    let Founding { identity, members, state, drawn: [directory, log], segment_bytes } = founding;
+pub fn found<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
+    let NewMember { identity, members, state, drawn: [directory, log], segment_bytes } = member;
     // First whose it is: with that and without a log nobody starts, and without both a new member would.
     Record::new(*identity, *directory).write(disk)?;
     let (last, voters) = (state.position().applied, Configuration::of_voters(members.iter().copied()));
     let (size_bytes, checksum) = if last == EntryId::ZERO {
         (0, 0)
     } else {
-        let content = |put: Put<'_>| write_snapshot::<Shipped, _>(&state.among_others(), CHUNK_BYTES, put);
+        let content = |put: Put<'_>| write_snapshot::<Shipped, _>(&state.without_members(), CHUNK_BYTES, put);
         Snapshots::new(disk).write(last, &voters, content)?
     };
     let base = Durable {
@@ -97,16 +100,16 @@ pub fn found<D: Disk>(disk: &D, founding: &Founding<'_>) -> io::Result<()> {
 /// # Errors
 /// The disk failed or is full. The directory is as it was; or, if all but a few renames were done, the next use of it does
 /// those.
-pub fn replace<D: Disk>(disk: &D, founding: &Founding<'_>) -> io::Result<()> {
-    if disk.names()?.iter().any(|name| name == DECIDED) {
-        let reason = format!("a recovery needs the name {DECIDED:?}: move that file away");
+pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
+    if disk.names()?.iter().any(|name| name == COMMITTED_LOG) {
+        let reason = format!("a recovery needs the name {COMMITTED_LOG:?}: move that file away");
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
     }
-    let beside = Beside(disk);
+    let staged = Staged(disk);
     // Of an attempt that was interrupted.
-    beside.clear()?;
-    if let Err(error) = found(&beside, founding) {
-        drop(beside.clear());
+    staged.clear()?;
+    if let Err(error) = found(&staged, member) {
+        drop(staged.clear());
         return Err(error);
     }
     finish(disk)
@@ -120,21 +123,21 @@ pub fn replace<D: Disk>(disk: &D, founding: &Founding<'_>) -> io::Result<()> {
 /// The disk failed. It can be tried again.
 pub fn finish(disk: &impl Disk) -> io::Result<()> {
     let (log, names) = (segment_name(1), disk.names()?);
-    let decisive = format!("{BESIDE}{log}");
-    if names.contains(&decisive) {
+    let staged_log = format!("{STAGED_PREFIX}{log}");
+    if names.contains(&staged_log) {
         for name in names.iter().filter(|name| is_member_file(name)) {
             disk.rename(name, &format!("{BEFORE}/{name}"))?;
         }
         disk.sync_names()?;
-        disk.rename(&decisive, DECIDED)?;
+        disk.rename(&staged_log, COMMITTED_LOG)?;
         disk.sync_names()?;
     }
     if is_recovering(disk)? {
-        for name in Beside(disk).names()? {
-            disk.rename(&format!("{BESIDE}{name}"), &name)?;
+        for name in Staged(disk).names()? {
+            disk.rename(&format!("{STAGED_PREFIX}{name}"), &name)?;
         }
         disk.sync_names()?;
-        disk.rename(DECIDED, &log)?;
+        disk.rename(COMMITTED_LOG, &log)?;
         disk.sync_names()?;
     }
     if is_unused(disk)? {
@@ -146,13 +149,13 @@ pub fn finish(disk: &impl Disk) -> io::Result<()> {
 /// Whether a recovery has reached its commit point and is not finished.
 pub(super) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
     let (first, names) = (segment_name(1), disk.names()?);
-    if names.contains(&format!("{BESIDE}{first}")) {
+    if names.contains(&format!("{STAGED_PREFIX}{first}")) {
         return Ok(true);
     }
     // A user's file may have the same name. Ours is a segment, and the only one in the directory.
-    Ok(names.iter().any(|name| name == DECIDED)
+    Ok(names.iter().any(|name| name == COMMITTED_LOG)
         && names.iter().all(|name| layout::segment_number(name).is_none())
-        && layout::magic(disk, DECIDED).is_ok_and(|magic| magic == *SEGMENT_MAGIC))
+        && layout::magic(disk, COMMITTED_LOG).is_ok_and(|magic| magic == *SEGMENT_MAGIC))
 }
 
 /// The first file that dkv did not write, if the directory holds no member. A new member must not be created there.
@@ -181,37 +184,37 @@ pub fn is_unused(disk: &impl Disk) -> io::Result<bool> {
 }
 
 /// A directory within a directory, whose files have names that begin alike.
-struct Beside<'a, D>(&'a D);
+struct Staged<'a, D>(&'a D);
 
-impl<D: Disk> Beside<'_, D> {
+impl<D: Disk> Staged<'_, D> {
     fn clear(&self) -> io::Result<()> {
         self.names()?.iter().try_for_each(|name| self.remove(name))
     }
 }
 
-impl<D: Disk> Disk for Beside<'_, D> {
+impl<D: Disk> Disk for Staged<'_, D> {
     type File = D::File;
 
     fn names(&self) -> io::Result<Vec<String>> {
         let names = self.0.names()?;
-        let staged = names.iter().filter_map(|name| name.strip_prefix(BESIDE));
-        Ok(staged.filter(|name| is_member_file(name)).map(str::to_owned).collect())
+        let names = names.iter().filter_map(|name| name.strip_prefix(STAGED_PREFIX));
+        Ok(names.filter(|name| is_member_file(name)).map(str::to_owned).collect())
     }
 
     fn open(&self, name: &str) -> io::Result<D::File> {
-        self.0.open(&format!("{BESIDE}{name}"))
+        self.0.open(&format!("{STAGED_PREFIX}{name}"))
     }
 
     fn create(&self, name: &str) -> io::Result<D::File> {
-        self.0.create(&format!("{BESIDE}{name}"))
+        self.0.create(&format!("{STAGED_PREFIX}{name}"))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.rename(&format!("{BESIDE}{from}"), &format!("{BESIDE}{to}"))
+        self.0.rename(&format!("{STAGED_PREFIX}{from}"), &format!("{STAGED_PREFIX}{to}"))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.0.remove(&format!("{BESIDE}{name}"))
+        self.0.remove(&format!("{STAGED_PREFIX}{name}"))
     }
 
     fn sync_names(&self) -> io::Result<()> {
@@ -221,7 +224,7 @@ impl<D: Disk> Disk for Beside<'_, D> {
 
 /// What the directory of one member holds of a cluster that is gone.
 #[derive(Debug)]
-pub struct Remains {
+pub struct Survivor {
     /// Whose directory it is.
     pub identity: Identity,
     /// Who took part, as far as the member knew.
@@ -236,13 +239,16 @@ pub struct Remains {
     pub state: SharedEngine,
 }
 
+/// The name in release 0.1.0.
+pub use self::Survivor as Remains;
+
 /// Reads what a member's directory holds, and applies every entry of its log.
 ///
 /// # Errors
 /// It is no member's, or damaged, or cannot be read.
-pub fn remains<D: Disk>(disk: &D) -> io::Result<Remains> {
-    let nobodys = || io::Error::new(io::ErrorKind::NotFound, "it is no member's directory");
-    let Record { identity, .. } = Record::read(disk)?.ok_or_else(nobodys)?;
+pub fn remains<D: Disk>(disk: &D) -> io::Result<Survivor> {
+    let no_member = || io::Error::new(io::ErrorKind::NotFound, "it is no member's directory");
+    let Record { identity, .. } = Record::read(disk)?.ok_or_else(no_member)?;
     let known = applied_hint::Found::read(disk);
     let (summary, durable) = inspect(disk, |_| ()).map_err(io::Error::other)?;
     let known = known.in_log(summary.log);
@@ -254,7 +260,7 @@ pub fn remains<D: Disk>(disk: &D) -> io::Result<Remains> {
         }
         apply_entry(&mut store, entry).map_err(io::Error::other)?;
     }
-    Ok(Remains {
+    Ok(Survivor {
         identity,
         configuration,
         committed,
@@ -294,8 +300,8 @@ mod tests {
         disk
     }
 
-    fn found_again(disk: &SimulatedDisk) -> (Identity, usize, u64, Index) {
-        let Remains { identity, configuration, state, last, .. } = remains(&disk).expect("it is sound");
+    fn reopen(disk: &SimulatedDisk) -> (Identity, usize, u64, Index) {
+        let Survivor { identity, configuration, state, last, .. } = remains(&disk).expect("it is sound");
         (identity, configuration.members().count(), state.position().revision.0, last.index)
     }
 
@@ -304,16 +310,16 @@ mod tests {
     fn a_member_is_replaced_as_a_whole_or_not_at_all() {
         let (old, new) = ((OLD, 3, 21, Index(20)), (NEW, 1, 21, Index(20)));
         let replace = |disk: &SimulatedDisk| {
-            let Remains { state, .. } = remains(&disk).expect("it is sound");
+            let Survivor { state, .. } = remains(&disk).expect("it is sound");
             let members = [NodeId(1)].into();
-            let founding = Founding {
+            let member = NewMember {
                 identity: NEW,
                 members,
                 state: &state,
                 drawn: [3, 4],
                 segment_bytes: SEGMENT_BYTES,
             };
-            super::replace(&disk, &founding)
+            super::replace(&disk, &member)
         };
         let (mut olds, mut news) = (0, 0);
         for crash_at in 1.. {
@@ -326,7 +332,7 @@ mod tests {
             disk.crash(&mut Random::new(crash_at));
             assert_eq!(layout::contents(&disk).expect("the power is back"), Contents::Member);
             finish(&disk).expect("the power is back");
-            let found = found_again(&disk);
+            let found = reopen(&disk);
             assert!(found == old || found == new, "crash at {crash_at}: {found:?}");
             if found == old {
                 olds += 1;
@@ -335,7 +341,7 @@ mod tests {
             } else {
                 news += 1;
             }
-            assert_eq!(found_again(&disk), new);
+            assert_eq!(reopen(&disk), new);
             let kept = disk.names().expect("it has names");
             let kept = kept.iter().filter(|name| name.starts_with(&format!("{BEFORE}/log-")));
             assert!(kept.count() > 2, "what was there is kept");
@@ -348,15 +354,15 @@ mod tests {
         let disk = survivor();
         let names = disk.names().expect("it has names");
         disk.fail_at(disk.operations() + 4, Fault::Full);
-        let Remains { state, .. } = remains(&disk).expect("it is sound");
-        let founding = Founding {
+        let Survivor { state, .. } = remains(&disk).expect("it is sound");
+        let member = NewMember {
             identity: NEW,
             members: [NodeId(1)].into(),
             state: &state,
             drawn: [3, 4],
             segment_bytes: SEGMENT_BYTES,
         };
-        assert!(super::replace(&disk, &founding).is_err());
+        assert!(super::replace(&disk, &member).is_err());
         assert_eq!(disk.names().expect("it has names"), names);
     }
 }

@@ -34,7 +34,7 @@ pub enum Kind {
 
 /// Something that was durable is not there any more, or not what it was, or nothing that this program knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     /// What has happened.
     pub kind: Kind,
     /// In which file.
@@ -47,9 +47,12 @@ pub struct Damage {
     pub remedy: &'static str,
 }
 
-impl fmt::Display for Damage {
+/// The name in release 0.1.0.
+pub use self::Corruption as Damage;
+
+impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Damage { file, offset_bytes, reason, remedy, .. } = self;
+        let Corruption { file, offset_bytes, reason, remedy, .. } = self;
         write!(
             f,
             "{file} cannot be used, as byte {offset_bytes} shows: {reason}. Nothing was changed. {remedy}"
@@ -57,10 +60,10 @@ impl fmt::Display for Damage {
     }
 }
 
-impl std::error::Error for Damage {}
+impl std::error::Error for Corruption {}
 
-impl From<Damage> for io::Error {
-    fn from(damage: Damage) -> io::Error {
+impl From<Corruption> for io::Error {
+    fn from(damage: Corruption) -> io::Error {
         io::Error::new(io::ErrorKind::InvalidData, damage)
     }
 }

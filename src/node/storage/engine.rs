@@ -30,11 +30,11 @@ pub struct SharedEngine {
 }
 
 /// What there is in memory for each key beside its letters and its value: revisions, lengths, its place in the map.
-const BESIDE_BYTES: u64 = 200;
+const KEY_OVERHEAD_BYTES: u64 = 200;
 
 /// What a key takes with its value, in bytes.
 fn size_of(key_bytes: usize, record: &Record) -> u64 {
-    (key_bytes + record.value.len()) as u64 + BESIDE_BYTES
+    (key_bytes + record.value.len()) as u64 + KEY_OVERHEAD_BYTES
 }
 
 impl SharedEngine {
@@ -55,7 +55,7 @@ impl SharedEngine {
 
     /// The same keys in another cluster, which notes its members anew.
     #[must_use]
-    pub(crate) fn among_others(&self) -> SharedEngine {
+    pub(crate) fn without_members(&self) -> SharedEngine {
         SharedEngine { members: Members::default(), ..self.clone() }
     }
 

@@ -6,7 +6,7 @@
 use std::io;
 
 use super::bootstrap::{self, BEFORE};
-use super::corruption::{Damage, Kind};
+use super::corruption::{Corruption, Kind};
 use super::disk::{Disk, DiskFile};
 use super::wal::SEGMENT_MAGIC;
 use crate::node::membership::member_file::Record;
@@ -111,7 +111,7 @@ pub(crate) fn contents(disk: &impl Disk) -> io::Result<Contents> {
 
 /// Whether the error says that `member` is not a member file.
 fn is_unrecognized(error: &io::Error) -> bool {
-    let damage = error.get_ref().and_then(|error| error.downcast_ref::<Damage>());
+    let damage = error.get_ref().and_then(|error| error.downcast_ref::<Corruption>());
     error.kind() == io::ErrorKind::IsADirectory || damage.is_some_and(|damage| damage.kind == Kind::Altered)
 }
 

@@ -19,21 +19,21 @@ pub(crate) const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) fn run<D: Disk>(
     disk: &D,
     segment_bytes: usize,
-    mut wanted: Receiver<()>,
-    mut room: Publisher<u64, bool>,
+    mut requests: Receiver<()>,
+    mut space: Publisher<u64, bool>,
 ) {
-    let (mut batch, mut changes, mut has_room) = (Vec::new(), 0, true);
-    while block_on(wanted.take(&mut batch)).is_ok() {
+    let (mut batch, mut changes, mut has_space) = (Vec::new(), 0, true);
+    while block_on(requests.take(&mut batch)).is_ok() {
         batch.clear();
         loop {
             // Whatever else is wrong with the disk is for the log to find out.
             let made = prepare_spare(disk, segment_bytes);
             let is_full = made.is_err_and(|error| is_full(&error));
-            if has_room == is_full {
-                (has_room, changes) = (!is_full, changes + 1);
-                room.publish(changes, has_room);
+            if has_space == is_full {
+                (has_space, changes) = (!is_full, changes + 1);
+                space.publish(changes, has_space);
             }
-            if has_room || wanted.is_abandoned() {
+            if has_space || requests.is_abandoned() {
                 break;
             }
             thread::sleep(FULL_DISK_PAUSE);
@@ -51,13 +51,13 @@ mod tests {
     fn a_full_disk_does_not_outlive_its_log() {
         let disk = SimulatedDisk::new();
         disk.fail_at(1, Fault::Full);
-        let ((want, wanted), (room, has_room)) = (queue(1), watch(0, true));
+        let ((request, requests), (space, has_space)) = (queue(1), watch(0, true));
         thread::scope(|scope| {
-            scope.spawn(|| run(&disk, 4096, wanted, room));
-            want.push(()).expect("it is there");
-            assert!(!block_on(has_room.reached(1)).expect("it runs").value);
-            drop(want);
-            assert!(block_on(has_room.reached(2)).is_err(), "it ends, and the disk is as full as before");
+            scope.spawn(|| run(&disk, 4096, requests, space));
+            request.push(()).expect("it is there");
+            assert!(!block_on(has_space.reached(1)).expect("it runs").value);
+            drop(request);
+            assert!(block_on(has_space.reached(2)).is_err(), "it ends, and the disk is as full as before");
         });
     }
 
@@ -65,17 +65,17 @@ mod tests {
     fn a_full_disk_is_noticed_before_its_log_needs_room() {
         let disk = SimulatedDisk::new();
         disk.fail_at(1, Fault::Full);
-        let ((want, wanted), (room, has_room)) = (queue(1), watch(0, true));
+        let ((request, requests), (space, has_space)) = (queue(1), watch(0, true));
         thread::scope(|scope| {
             let kept = disk.clone();
-            scope.spawn(move || run(&&kept, 4096, wanted, room));
-            want.push(()).expect("it is there");
-            assert!(!block_on(has_room.reached(1)).expect("it runs").value);
+            scope.spawn(move || run(&&kept, 4096, requests, space));
+            request.push(()).expect("it is there");
+            assert!(!block_on(has_space.reached(1)).expect("it runs").value);
             assert!(disk.names().expect("it has names").is_empty(), "what was begun takes no room");
             disk.free();
-            assert!(block_on(has_room.reached(2)).expect("it runs").value);
+            assert!(block_on(has_space.reached(2)).expect("it runs").value);
             assert_eq!(disk.names().expect("it has names"), ["spare"]);
-            drop(want);
+            drop(request);
         });
     }
 }

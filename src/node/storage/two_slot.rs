@@ -10,10 +10,10 @@
 use std::io;
 
 use crate::codec::{Crc32c, Reader, Writer};
-use crate::node::storage::corruption::{Damage, Kind, PUT_BACK};
+use crate::node::storage::corruption::{Corruption, Kind, PUT_BACK};
 use crate::node::storage::disk::{Disk, DiskFile, explain_overwrite};
 
-const PLACE_BYTES: usize = 4096;
+const SLOT_BYTES: usize = 4096;
 
 /// What stands before the content, in bytes.
 const HEADER_BYTES: usize = 16;
@@ -38,12 +38,12 @@ impl<F: DiskFile> TwoSlotFile<F> {
     ) -> io::Result<TwoSlotFile<F>> {
         let writing = format!("{name}-writing");
         let mut file = disk.create(&writing)?;
-        file.write_at(0, &[0; 2 * PLACE_BYTES])?;
-        let mut register = TwoSlotFile { file, sequence: 0 };
-        register.set(content)?;
+        file.write_at(0, &[0; 2 * SLOT_BYTES])?;
+        let mut slots = TwoSlotFile { file, sequence: 0 };
+        slots.set(content)?;
         disk.rename(&writing, name)?;
         disk.sync_names()?;
-        Ok(register)
+        Ok(slots)
     }
 
     /// Opens the file, and returns what was set last. Nothing if there is no such file.
@@ -55,11 +55,11 @@ impl<F: DiskFile> TwoSlotFile<F> {
         name: &str,
     ) -> io::Result<Option<(TwoSlotFile<F>, Vec<u8>)>> {
         let Some((file, bytes)) = read(disk, name)? else { return Ok(None) };
-        let latest = bytes.chunks(PLACE_BYTES).filter_map(content_of).max_by_key(|(sequence, _)| *sequence);
+        let latest = bytes.chunks(SLOT_BYTES).filter_map(content_of).max_by_key(|(sequence, _)| *sequence);
         let Some((sequence, content)) = latest else {
             let (file, reason) = (name.to_owned(), "neither of its two places is intact".to_owned());
             return Err(
-                Damage { kind: Kind::Altered, file, offset_bytes: 0, reason, remedy: PUT_BACK }.into()
+                Corruption { kind: Kind::Altered, file, offset_bytes: 0, reason, remedy: PUT_BACK }.into()
             );
         };
         let content = content.to_vec();
@@ -82,17 +82,17 @@ impl<F: DiskFile> TwoSlotFile<F> {
     /// # Errors
     /// As for [`set`](TwoSlotFile::set).
     pub(crate) fn write(&mut self, content: &[u8]) -> io::Result<()> {
-        if content.len() > PLACE_BYTES - HEADER_BYTES {
+        if content.len() > SLOT_BYTES - HEADER_BYTES {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has no room for so many members"));
         }
         let sequence = self.sequence + 1;
-        let mut place = Vec::with_capacity(PLACE_BYTES);
-        place.put_u64(sequence);
-        place.put_count(content.len());
-        place.put_u32(checksum(sequence, content));
-        place.extend_from_slice(content);
-        place.resize(PLACE_BYTES, 0);
-        self.file.write_at(sequence % 2 * PLACE_BYTES as u64, &place).map_err(explain_overwrite)?;
+        let mut slot = Vec::with_capacity(SLOT_BYTES);
+        slot.put_u64(sequence);
+        slot.put_count(content.len());
+        slot.put_u32(checksum(sequence, content));
+        slot.extend_from_slice(content);
+        slot.resize(SLOT_BYTES, 0);
+        self.file.write_at(sequence % 2 * SLOT_BYTES as u64, &slot).map_err(explain_overwrite)?;
         self.sequence = sequence;
         Ok(())
     }
@@ -104,7 +104,7 @@ fn read<D: Disk>(disk: &D, name: &str) -> io::Result<Option<(D::File, Vec<u8>)>>
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
-    let mut bytes = vec![0; 2 * PLACE_BYTES];
+    let mut bytes = vec![0; 2 * SLOT_BYTES];
     if file.length_bytes()? == bytes.len() as u64 {
         file.read_at(0, &mut bytes)?;
     }
@@ -119,7 +119,7 @@ fn read<D: Disk>(disk: &D, name: &str) -> io::Result<Option<(D::File, Vec<u8>)>>
 pub(crate) fn is_half_damaged(disk: &impl Disk, name: &str) -> io::Result<bool> {
     let Some((_, bytes)) = read(disk, name)? else { return Ok(false) };
     let (intact, others): (Vec<_>, Vec<_>) =
-        bytes.chunks(PLACE_BYTES).partition(|place| content_of(place).is_some());
+        bytes.chunks(SLOT_BYTES).partition(|slot| content_of(slot).is_some());
     Ok(!intact.is_empty() && others.concat().iter().any(|byte| *byte != 0))
 }
 
@@ -130,8 +130,8 @@ fn checksum(sequence: u64, content: &[u8]) -> u32 {
 }
 
 /// What a place holds, with its sequence number, if it is intact.
-fn content_of(place: &[u8]) -> Option<(u64, &[u8])> {
-    let mut reader = Reader::new(place);
+fn content_of(slot: &[u8]) -> Option<(u64, &[u8])> {
+    let mut reader = Reader::new(slot);
     let (sequence, length, expected) = (reader.u64().ok()?, reader.u32().ok()?, reader.u32().ok()?);
     let content = reader.take(length as usize).ok()?;
     (sequence > 0 && checksum(sequence, content) == expected).then_some((sequence, content))
@@ -149,15 +149,14 @@ mod tests {
         let content = |round: u8| vec![round; 700];
         for crash_at in 1..=20 {
             let disk = SimulatedDisk::new();
-            let mut register = TwoSlotFile::create(&&disk, "it", &content(0)).expect("the disk works");
+            let mut slots = TwoSlotFile::create(&&disk, "it", &content(0)).expect("the disk works");
             disk.fail_at(disk.operations() + crash_at, Fault::PowerLoss);
-            let failed =
-                (1..=20).find(|round| register.set(&content(*round)).is_err()).expect("the power goes");
+            let failed = (1..=20).find(|round| slots.set(&content(*round)).is_err()).expect("the power goes");
             disk.crash(&mut Random::new(crash_at));
-            let (mut register, found) =
+            let (mut slots, found) =
                 TwoSlotFile::open(&&disk, "it").expect("it is intact").expect("it is there");
             assert!(found == content(failed) || found == content(failed - 1), "crash at {crash_at}");
-            register.set(&content(99)).expect("the disk works");
+            slots.set(&content(99)).expect("the disk works");
             assert_eq!(
                 TwoSlotFile::open(&&disk, "it").expect("it is intact").expect("it is there").1,
                 content(99)
@@ -169,15 +168,15 @@ mod tests {
     fn a_damaged_place_is_passed_over_and_two_are_refused() {
         let disk = SimulatedDisk::new();
         assert!(TwoSlotFile::open(&&disk, "it").expect("the disk works").is_none());
-        let mut register = TwoSlotFile::create(&&disk, "it", b"old").expect("the disk works");
-        register.set(b"new").expect("the disk works");
-        assert!(register.set(&[0; PLACE_BYTES]).is_err());
+        let mut slots = TwoSlotFile::create(&&disk, "it", b"old").expect("the disk works");
+        slots.set(b"new").expect("the disk works");
+        assert!(slots.set(&[0; SLOT_BYTES]).is_err());
         // The sequence numbers are 1 and 2, so the later content is in the first place.
         assert!(!is_half_damaged(&&disk, "it").expect("the disk works"));
         disk.damage("it", |bytes| bytes[HEADER_BYTES] ^= 1);
         assert!(is_half_damaged(&&disk, "it").expect("the disk works"));
         assert_eq!(TwoSlotFile::open(&&disk, "it").expect("one is intact").expect("it is there").1, b"old");
-        disk.damage("it", |bytes| bytes[PLACE_BYTES + HEADER_BYTES] ^= 1);
+        disk.damage("it", |bytes| bytes[SLOT_BYTES + HEADER_BYTES] ^= 1);
         let refused = TwoSlotFile::open(&&disk, "it").expect_err("none is intact").to_string();
         assert!(refused.contains("neither of its two places is intact"), "{refused}");
     }

@@ -56,7 +56,7 @@ pub const SEGMENT_BYTES: usize = 16 << 20;
 /// one that somebody else makes meanwhile.
 const SPARE: &str = "spare";
 const NEXT: &str = "next";
-const PREPARED: &str = "spare-writing";
+const SPARE_WRITING: &str = "spare-writing";
 
 /// How much of a segment is written full between two syncs, so that no other sync waits for all of it.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -366,7 +366,7 @@ fn next<D: Disk>(disk: &D, wanted_bytes: usize) -> io::Result<(D::File, usize)> 
             }
         }
     }
-    Ok((full(disk, NEXT, wanted_bytes)?, wanted_bytes))
+    Ok((preallocate(disk, NEXT, wanted_bytes)?, wanted_bytes))
 }
 
 /// Makes a spare segment if there is none, so that the log finds one when it needs it. May be called on any thread while
@@ -378,12 +378,12 @@ pub fn prepare_spare(disk: &impl Disk, segment_bytes: usize) -> io::Result<()> {
     if disk.names()?.iter().any(|name| name == SPARE) {
         return Ok(());
     }
-    full(disk, PREPARED, segment_bytes)?;
-    disk.rename(PREPARED, SPARE)
+    preallocate(disk, SPARE_WRITING, segment_bytes)?;
+    disk.rename(SPARE_WRITING, SPARE)
 }
 
 /// Makes a file that is written full with zeros.
-fn full<D: Disk>(disk: &D, name: &str, length_bytes: usize) -> io::Result<D::File> {
+fn preallocate<D: Disk>(disk: &D, name: &str, length_bytes: usize) -> io::Result<D::File> {
     let zeros = vec![0; length_bytes.min(CHUNK_BYTES)];
     let mut file = disk.create(name)?;
     let written = (0..length_bytes).step_by(CHUNK_BYTES).try_for_each(|offset| {

@@ -1,4 +1,4 @@
-//! Reading a log: what it holds, where it ends, and whether to believe it.
+//! LogReader a log: what it holds, where it ends, and whether to believe it.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,7 +9,7 @@ use super::segment::{
 };
 use super::{Base, Segment, segment_name};
 use crate::codec::{DecodeError, Reader, Wire};
-use crate::node::storage::corruption::{Damage, Kind, REPLACE, USE_ITS_VERSION};
+use crate::node::storage::corruption::{Corruption, Kind, REPLACE, USE_ITS_VERSION};
 use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::layout::segment_number;
 use crate::raft::{Bytes, Durable, EntryId, HardState, Index, SnapshotMeta, Write};
@@ -20,7 +20,7 @@ pub enum OpenError {
     /// There is no log.
     Missing,
     /// There is one, and it must not be used, or cannot.
-    Damaged(Damage),
+    Damaged(Corruption),
     /// The disk did not answer.
     Disk(io::Error),
 }
@@ -127,23 +127,23 @@ pub(super) fn read(
     let damaged = |number| {
         move |(offset, kind, reason)| {
             let (file, offset_bytes) = (segment_name(number), offset as u64);
-            OpenError::Damaged(Damage { kind, file, offset_bytes, reason, remedy: REPLACE })
+            OpenError::Damaged(Corruption { kind, file, offset_bytes, reason, remedy: REPLACE })
         }
     };
     // Segments are dropped by what was purged when the last one began, so earlier ones may have a gap before that.
     let (_, Base { purged, .. }, _) = first_batch(&read_file(disk, last)?, last).map_err(damaged(last))?;
-    let mut so_far: Option<Reading> = None;
+    let mut reader: Option<LogReader> = None;
     for number in numbers {
         let bytes = read_file(disk, number)?;
-        let read = match so_far {
-            None => Reading::begin(&bytes, number, purged),
-            Some(so_far) => so_far.go_on(&bytes, number),
+        let read = match reader {
+            None => LogReader::begin(&bytes, number, purged),
+            Some(reader) => reader.next_segment(&bytes, number),
         };
         let read = read.and_then(|reading| reading.read_batches(&bytes, number == last, &mut visit));
-        so_far = Some(read.map_err(damaged(number))?);
+        reader = Some(read.map_err(damaged(number))?);
     }
-    let Reading { header, offset, next_batch, is_torn, is_cut, segments, durable, .. } =
-        so_far.ok_or(OpenError::Missing)?;
+    let LogReader { header, offset, next_batch, is_torn, is_cut, segments, durable, .. } =
+        reader.ok_or(OpenError::Missing)?;
     let summary = Summary { log: header.log, end_bytes: offset, next_batch, is_torn, is_cut, segments };
     Ok((summary, durable))
 }
@@ -157,18 +157,18 @@ fn read_file(disk: &impl Disk, number: u64) -> Result<Vec<u8>, OpenError> {
     let Some(version) = Header::other_version(&bytes) else { return Ok(bytes) };
     let reason = format!("it is of version {version} of the log");
     let (kind, remedy) = (Kind::OtherVersion, USE_ITS_VERSION);
-    Err(OpenError::Damaged(Damage { kind, file: name, offset_bytes: 0, reason, remedy }))
+    Err(OpenError::Damaged(Corruption { kind, file: name, offset_bytes: 0, reason, remedy }))
 }
 
 /// Where something is wrong, what has happened, and how that shows.
-type Wrong = (usize, Kind, String);
+type Defect = (usize, Kind, String);
 
-fn wrong<T>(offset: usize, reason: impl Into<String>) -> Result<T, Wrong> {
+fn altered<T>(offset: usize, reason: impl Into<String>) -> Result<T, Defect> {
     Err((offset, Kind::Altered, reason.into()))
 }
 
 /// A log that is being read.
-struct Reading {
+struct LogReader {
     header: Header,
     /// Where to go on in the present segment.
     offset: usize,
@@ -182,20 +182,20 @@ struct Reading {
     durable: Durable<Bytes>,
 }
 
-impl Reading {
+impl LogReader {
     /// The oldest segment says what those before it came to. Nobody asks for entries up to `purged` any more.
-    fn begin(bytes: &[u8], number: u64, purged: EntryId) -> Result<Reading, Wrong> {
+    fn begin(bytes: &[u8], number: u64, purged: EntryId) -> Result<LogReader, Defect> {
         let (header, base, offset) = first_batch(bytes, number)?;
         let segment = Segment { number, purged: base.purged.index, highest: Index::ZERO };
         let Base { hard_state, snapshot, .. } = base.clone();
         let durable = Durable { hard_state, snapshot, purged, entries: VecDeque::new() };
         let next_batch = header.first_batch + 1;
         let (is_torn, is_cut, segments) = (false, false, [segment].into());
-        Ok(Reading { header, offset, next_batch, is_torn, is_cut, segments, base, durable })
+        Ok(LogReader { header, offset, next_batch, is_torn, is_cut, segments, base, durable })
     }
 
     /// Every other segment must say what was read.
-    fn go_on(mut self, bytes: &[u8], number: u64) -> Result<Reading, Wrong> {
+    fn next_segment(mut self, bytes: &[u8], number: u64) -> Result<LogReader, Defect> {
         let (header, base, offset) = first_batch(bytes, number)?;
         if header.log != self.header.log {
             return Err((8, Kind::Foreign, "the segment is of another log".to_owned()));
@@ -207,10 +207,10 @@ impl Reading {
         if header.first_batch != self.next_batch {
             let reason =
                 format!("it begins with batch {}, but {} is next", header.first_batch, self.next_batch);
-            return wrong(0, reason);
+            return altered(0, reason);
         }
         if base != self.base {
-            return wrong(HEADER_BYTES, "it begins with another state than the one before it ends with");
+            return altered(HEADER_BYTES, "it begins with another state than the one before it ends with");
         }
         self.segments.push_back(Segment { number, purged: base.purged.index, highest: Index::ZERO });
         (self.header, self.offset, self.next_batch) = (header, offset, header.first_batch + 1);
@@ -222,7 +222,7 @@ impl Reading {
         bytes: &[u8],
         is_last: bool,
         visit: &mut impl FnMut(Batch<'_>),
-    ) -> Result<Reading, Wrong> {
+    ) -> Result<LogReader, Defect> {
         let file = &segment_name(self.header.number);
         let mut is_marked = false;
         let number = self.header.first_batch;
@@ -258,7 +258,7 @@ impl Reading {
         if let Some((at, batch)) = later_frame(bytes, self.offset, self.header, self.next_batch) {
             let reason =
                 format!("batch {} is not intact, but batch {batch} at byte {at} is", self.next_batch);
-            return wrong(self.offset, reason);
+            return altered(self.offset, reason);
         }
         // Whether the next segment goes on where this one ends is seen there.
         self.is_torn = is_last && !is_marked && batch_named_at(bytes, self.offset) == Some(self.next_batch);
@@ -268,14 +268,14 @@ impl Reading {
 }
 
 /// The header of a segment, and its first batch.
-fn first_batch(bytes: &[u8], number: u64) -> Result<(Header, Base, usize), Wrong> {
+fn first_batch(bytes: &[u8], number: u64) -> Result<(Header, Base, usize), Defect> {
     let header = Header::of(bytes).map_err(|reason| (0, Kind::Altered, reason.to_owned()))?;
     if header.number != number {
-        return wrong(16, format!("the header is that of segment {}", header.number));
+        return altered(16, format!("the header is that of segment {}", header.number));
     }
     let frame = frame_at(bytes, HEADER_BYTES, header).filter(|frame| frame.batch == header.first_batch);
     let Some(Frame { content, end, .. }) = frame else {
-        return wrong(HEADER_BYTES, "the first batch of the segment is not intact");
+        return altered(HEADER_BYTES, "the first batch of the segment is not intact");
     };
     let mut reader = Reader::new(content);
     let mut base = || {
