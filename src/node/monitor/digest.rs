@@ -1,10 +1,9 @@
-//! Hashes of all keys, by which members are compared: at the same entry all must have the same.
+//! Hashes of the store, for comparing members: all members have the same hash at the same entry.
 //!
-//! A hash takes as long as it takes to read everything. So it is only taken when somebody wants one, by a thread of its
-//! own, from a view that costs the store nothing, and the thread then rests for many times as long as it worked.
+//! A hash reads every key. So a separate thread computes it on demand from a view, and then idles for much longer than it
+//! worked.
 //!
-//! Left out: hashes at entries that all members agree on beforehand. While a store changes faster than it is hashed, two
-//! members seldom have one of the same entry.
+//! Left out: hashing at agreed entries. While the store changes quickly, two members rarely hash the same entry.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,16 +14,16 @@ use crate::node::client::Client;
 use crate::node::storage::backup;
 use crate::raft::Index;
 
-/// The thread rests so many times as long as it worked: it takes a twentieth of a core.
+/// The thread idles this many times as long as it worked, so it uses at most a twentieth of a core.
 const IDLE_FACTOR: u32 = 19;
 
-/// Between two hashes of a store that is hashed in no time.
+/// The shortest time between two hashes.
 const IDLE_MIN: Duration = Duration::from_millis(50);
 
 /// The [hash](backup::hash) of a store's keys; nothing before there was one.
 pub type StoreHash = Option<u32>;
 
-/// A way to the thread that takes hashes. It ends with the last of these.
+/// A handle of the hashing thread. The thread ends when the last handle is dropped.
 #[derive(Clone)]
 pub struct Digests {
     requests: Sender<()>,
@@ -46,7 +45,7 @@ fn run(client: &Client, mut requests: Receiver<()>, mut latest: Publisher<Index,
 }
 
 impl Digests {
-    /// Starts the thread for the server that `client` leads to. Where the system has no thread left, there are no hashes.
+    /// Starts the thread for the server of `client`. If that fails, there are no hashes.
     #[must_use]
     pub fn start(client: Client) -> Digests {
         let (requests, queued) = queue(1);
@@ -56,8 +55,7 @@ impl Digests {
         Digests { requests, latest }
     }
 
-    /// The latest hash, and the last entry that the store had applied then. Has a new one taken if the store has changed
-    /// since, as soon as that may be.
+    /// The latest hash and its applied index. Requests a new hash if the store has changed since.
     #[must_use]
     pub fn latest(&self, applied: Index) -> (Index, StoreHash) {
         let latest = self.latest.latest();

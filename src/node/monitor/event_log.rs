@@ -1,7 +1,6 @@
-//! What a member tells of its cluster while it runs: who leads, who takes part, and whom a leader does not hear. So the logs of the
-//! members say afterwards what happened when.
+//! Logs changes of the cluster: the leader, the members, and the followers that a leader cannot reach.
 //!
-//! Left out: what passes before it is looked at again. The terms show that there was something.
+//! The state is polled, so a change that is undone between two polls is not logged. The term still reveals an election.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -15,13 +14,13 @@ use crate::node::client::{Client, RaftStatus};
 use crate::node::monitor::status::Follower;
 use crate::raft::{NodeId, Term};
 
-/// Between two looks.
+/// The time between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Who is not heard for so long, or does not lead for so long, is missed.
+/// A silent follower or a missing leader is logged after this time.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// How another member is, as a leader sees it.
+/// The state of a follower, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
     Healthy,
@@ -35,22 +34,22 @@ struct ClusterState {
     own: NodeId,
     term: Term,
     leader: Option<NodeId>,
-    /// Nobody has led for a while.
+    /// There has been no leader for [`SILENCE`].
     lacks_leader: bool,
-    /// The names of all who take part, and whether they vote.
+    /// Each member's name, and whether it votes.
     members: BTreeMap<NodeId, (String, bool)>,
-    /// Of all others, while this one leads.
+    /// The followers, if this member leads.
     links: BTreeMap<NodeId, Link>,
 }
 
-/// When everybody, and a leader, was last there, and when that was last looked at.
+/// When each follower and a leader were last seen, and the time of the last poll.
 struct LastContact {
     members: BTreeMap<NodeId, Instant>,
     leader: Instant,
     polled: Instant,
 }
 
-/// Tells what changes in the cluster of this server.
+/// Logs the changes in this server's cluster.
 pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
     let now = Instant::now();
     let mut heard = LastContact { members: BTreeMap::new(), leader: now, polled: now };
@@ -104,7 +103,7 @@ async fn poll(client: &Client, heard: &mut LastContact) -> ClusterState {
 }
 
 impl ClusterState {
-    /// What to tell of this, a line each, if the cluster was as `before` when it was last told of.
+    /// The log lines for the changes since `before`.
     fn changes_since(&self, before: &ClusterState) -> Vec<(Level, String)> {
         let name = |id: &NodeId| match self.members.get(id).or_else(|| before.members.get(id)) {
             Some((name, _)) => name.clone(),

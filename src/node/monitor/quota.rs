@@ -1,11 +1,10 @@
-//! How much memory a member's keys may take.
+//! The quota: how much memory a member's keys and values may take.
 //!
-//! All of them are in memory. Where nothing bounds them they grow until the system ends the member, and then the next one, since all
-//! hold the same keys. So a member refuses puts before that, as etcd does when its database is as large as it may be. Whoever deletes
-//! something makes room, and deletes and reads go on.
+//! All keys are in memory, and all members hold the same keys. Without a limit, the operating system would kill one member
+//! after another. So a member refuses puts at its quota, as etcd does. Deletes and reads continue.
 //!
-//! Each member refuses what its own clients ask for, by its own quota, so that nothing here is decided by consensus: what is in the log
-//! is applied. Left out: the log itself, and what is under way, which other bounds hold.
+//! Each member applies its own quota to its own clients before it proposes. Entries in the log are always applied. The log
+//! and the requests in flight have separate limits.
 
 use std::fs;
 use std::time::Duration;
@@ -20,15 +19,15 @@ use crate::node::client::Client;
 const SHARE: u64 = 3;
 /// Where nobody knows how much memory there is, as much as in etcd.
 const UNKNOWN_BYTES: u64 = 2 << 30;
-/// How often it is looked how full a store is, to tell its operator.
+/// How often the usage is checked for a warning.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much a store holds of what it may.
+/// How much of its quota a store uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QuotaUsage {
     /// Less than nine tenths.
     Low,
-    /// More, and not all.
+    /// At least nine tenths.
     High,
     /// All: puts are refused.
     Full,
@@ -68,7 +67,7 @@ fn memory_bytes(of_machine: &str, of_group: &str) -> Option<u64> {
     total.map(|kibibytes| kibibytes << 10).into_iter().chain(allowed).min()
 }
 
-/// Tells when a store is nearly full, when it is, and when it no longer is.
+/// Logs when the store is nearly full, when it is full, and when it has space again.
 pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
     let mut logged = QuotaUsage::Low;
     loop {

@@ -1,14 +1,13 @@
-//! A replica in detail, for whoever looks: the end of its log entry by entry, and of a leader how far the others are.
+//! The detailed status of a replica: the last entries of its log and, on a leader, the progress of the followers.
 //!
-//! It is taken when somebody asks, and costs nothing otherwise. What clients need all the time is in
-//! [`RaftStatus`](crate::node::client::RaftStatus).
+//! It is computed on demand. What clients need for every request is in [`RaftStatus`](crate::node::client::RaftStatus).
 
 use std::collections::BTreeMap;
 
 use crate::raft::progress::Flow;
 use crate::raft::{Bytes, Configuration, EntryId, Index, Node, NodeId, Rules, Term};
 
-/// As many entries at the end of a log are listed.
+/// How many entries at the end of the log are listed.
 const LISTED_ENTRIES_MAX: usize = 32;
 
 /// A replica at one moment.
@@ -16,15 +15,15 @@ const LISTED_ENTRIES_MAX: usize = 32;
 pub struct Status {
     /// Its id.
     pub id: NodeId,
-    /// What it is in its term, in a word.
+    /// Its role, in one word.
     pub role: String,
     /// Its term.
     pub term: Term,
-    /// Whom it follows, itself if it leads.
+    /// The leader that it knows, which may be itself.
     pub leader: Option<NodeId>,
     /// The end of its log.
     pub last: EntryId,
-    /// The entries at that end, as far as the log still has them, in its order.
+    /// The last entries that the log still holds, oldest first.
     pub listed: Vec<EntryId>,
     /// What it knows to be committed.
     pub commit: Index,
@@ -32,18 +31,18 @@ pub struct Status {
     pub applied: Index,
     /// What its latest snapshot covers.
     pub snapshot: Index,
-    /// Who takes part.
+    /// The members.
     pub configuration: Configuration,
-    /// The others, as it sees them while it leads.
+    /// The other members, if this one leads.
     pub followers: BTreeMap<NodeId, Follower>,
 }
 
 /// A member as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
-    /// Up to here its log is known to be on its disk, and the same.
+    /// The follower's log is durable and matches the leader's up to this index.
     pub matched: Index,
-    /// It was heard since the leader last counted whom it hears, which it does once in an election timeout.
+    /// The follower has answered since the leader's last quorum check, which happens once per election timeout.
     pub heard: bool,
     /// It needs entries that the leader no longer has, and is being sent a snapshot.
     pub takes_snapshot: bool,

@@ -1,10 +1,10 @@
-//! How far a member has applied its log, as it remembers that over a restart.
+//! The applied-index hint: the last entry that a member applied, kept across restarts in the file `committed`.
 //!
-//! The log does not say which of its entries are committed, and a member that starts while no other runs has no leader to
-//! tell it. With this mark it shows what it showed before, and a recovery knows what was certain.
+//! The log does not record which entries are committed, and a member that restarts alone has no leader to ask. With the
+//! hint, it serves the state that it served before, and a recovery knows which entries were certainly committed.
 //!
-//! The mark is written before anybody sees what was applied, and not synced: a process that is killed has it, and after a
-//! power failure an earlier one may stand there, or none. Both are true, and only say less.
+//! The hint is written before clients see the applied state, but it is not synced. After a power failure the file may hold
+//! an older hint or none. Both are safe.
 
 use std::io;
 
@@ -17,19 +17,19 @@ use crate::raft::{Bytes, Durable, EntryId};
 const FILE: &str = "committed";
 const MAGIC: &[u8; 8] = b"DKVCOMM1";
 
-/// The mark, to be moved.
+/// The hint, open for writing.
 #[derive(Debug)]
 pub(crate) struct AppliedHint<F> {
-    /// None if there was no room for the file.
+    /// `None` if the disk had no space for the file.
     file: Option<TwoSlotFile<F>>,
     log: u64,
 }
 
 impl<F: DiskFile> AppliedHint<F> {
-    /// Opens the mark of the log with this id, and makes it if it is not there. Returns where it stands.
+    /// Opens or creates the hint of the log with this id, and returns its entry.
     ///
     /// # Errors
-    /// The disk failed. A full one has no mark.
+    /// The disk failed. On a full disk the member runs without a hint.
     pub(crate) fn open(disk: &impl Disk<File = F>, log: u64) -> io::Result<(AppliedHint<F>, EntryId)> {
         let (file, committed) = match TwoSlotFile::open(disk, FILE) {
             Ok(Some((file, content))) => (Some(file), of(&content, log)),
@@ -43,7 +43,7 @@ impl<F: DiskFile> AppliedHint<F> {
         Ok((AppliedHint { file, log }, committed))
     }
 
-    /// Moves the mark. If that fails it is where it was, or gone; whether the disk still works is for the log to find out.
+    /// Updates the hint. Errors are ignored: the log detects a failed disk.
     pub(crate) fn set(&mut self, committed: EntryId) {
         if let Some(file) = &mut self.file {
             drop(file.write(&to_bytes(self.log, committed)));
@@ -51,28 +51,28 @@ impl<F: DiskFile> AppliedHint<F> {
     }
 }
 
-/// The mark as somebody finds it who only looks.
+/// The hint, as read without locking the directory.
 #[derive(Debug)]
 pub struct Found(Option<Vec<u8>>);
 
 impl Found {
-    /// Reads the mark. Whoever looks beside a running member does so before he reads the log, which is written first.
+    /// Reads the hint. Beside a running member, read it before the log, because the member writes the log first.
     pub fn read(disk: &impl Disk) -> Found {
         Found(TwoSlotFile::open(disk, FILE).ok().flatten().map(|(_, content)| content))
     }
 
-    /// Where it stands in the log with this id: at the beginning if it is of another one, or there is none.
+    /// The hint for the log with this id. Zero if there is none, or if it belongs to another log.
     #[must_use]
     pub fn in_log(&self, log: u64) -> EntryId {
         self.0.as_ref().map_or(EntryId::ZERO, |content| of(content, log))
     }
 }
 
-/// Whether a log reaches as far as its member had applied it. A member applies only what its own disk holds, so nothing but damage
-/// takes that away again: a file that is gone, or the end of one. `file` and `offset_bytes` say where the log ends.
+/// Checks that the log contains the last applied entry. A member applies only entries on its own disk, so a shorter log
+/// has lost data. `file` and `offset_bytes` say where the log ends.
 ///
 /// # Errors
-/// It does not.
+/// The log ends earlier.
 pub fn is_reached(
     committed: EntryId,
     durable: &Durable<Bytes>,
@@ -94,7 +94,7 @@ fn to_bytes(log: u64, committed: EntryId) -> Vec<u8> {
     bytes
 }
 
-/// What the mark says of this log. One of another log, or of a version that is not known here, says nothing.
+/// Decodes the hint. One of another log or of an unknown version counts as zero.
 fn of(content: &[u8], log: u64) -> EntryId {
     let mut reader = Reader::new(content);
     let mut read = || {

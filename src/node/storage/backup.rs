@@ -1,4 +1,4 @@
-//! A backup: the store at one moment, in a file that shows by itself whether it is whole.
+//! Backups: the store at one revision, in a file that can be verified by itself.
 //!
 //! ```text
 //! snapshot file, as in a member's directory
@@ -7,10 +7,10 @@
 //! SHA-256 of all before it
 //! ```
 //!
-//! Clients of etcd save it as it comes, and take it for whole if 32 bytes follow a multiple of 512. What it is of stands at its
-//! end, since it is written while the store is read, and nobody knows its length before.
+//! etcd's clients save the stream unchanged, and accept it if its length is a multiple of 512 plus 32. The metadata is at
+//! the end because the length is unknown until the whole store has been streamed.
 //!
-//! Left out: compression, and backups of what changed since the last one.
+//! Left out: compression and incremental backups.
 
 use std::io;
 
@@ -27,33 +27,32 @@ use crate::raft::Configuration;
 
 const MAGIC: &[u8; 8] = b"DKVSAVE1";
 
-/// What stands between the zeros and the hash, in bytes.
+/// The size of the fields between the padding and the hash.
 const TRAILER_BYTES: u64 = 24;
 const HASH_BYTES: u64 = 32;
 
-/// All but the hash is a multiple of this.
+/// The length without the hash is a multiple of this.
 const BLOCK_BYTES: u64 = 512;
 
-/// How etcd's databases say what they are, and at which byte: bbolt's first page has it behind its header, as written on the
-/// machines that etcd runs on.
+/// The magic number of bbolt, etcd's database, on little-endian machines. It follows the first page's header.
 const ETCD_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 const ETCD_MAGIC_OFFSET: u64 = 16;
 
 /// What a backup holds.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    /// The cluster that it is of.
+    /// The id of the cluster that was backed up.
     pub cluster: u64,
-    /// Who took part there.
+    /// The members of that cluster.
     pub configuration: Configuration,
     /// The store.
     pub state: SharedEngine,
 }
 
-/// Hands out the bytes of a backup, piece by piece.
+/// Streams a backup to `take` in chunks.
 ///
 /// # Errors
-/// The engine failed, or whoever takes the pieces.
+/// The engine or `take` failed.
 pub fn write<E: From<EngineError>>(
     view: &SharedEngine,
     cluster: u64,
@@ -92,10 +91,10 @@ fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
-/// Reads a backup, every byte of it.
+/// Reads and verifies a backup.
 ///
 /// # Errors
-/// It is not whole, damaged, or none of dkv, or it cannot be read.
+/// The file is truncated, corrupt, not a backup of dkv, or unreadable.
 pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
     let length_bytes = file.length_bytes()?;
     if length_bytes < BLOCK_BYTES || length_bytes % BLOCK_BYTES != HASH_BYTES {
@@ -142,7 +141,7 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
     Ok(Backup { cluster, configuration, state })
 }
 
-/// A number that is the same for all stores with the same keys, whatever else they remember.
+/// A hash of the keys, values and their revisions. Sessions and members do not affect it.
 ///
 /// # Errors
 /// The engine failed.

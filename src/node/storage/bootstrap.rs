@@ -1,21 +1,20 @@
-//! Members of a new cluster that begins with what an earlier one held.
+//! Creates a member of a new cluster from an existing store, for `dkv snapshot restore` and `dkv recover`.
 //!
-//! Such a member has a snapshot and a log without entries, as one to which a leader has just sent it. All of them begin after
-//! the same entry, in its term, in which nobody votes any more. Their cluster has another id, so that nobody of the earlier
-//! one talks to them.
+//! The member gets a snapshot and an empty log, as if a leader had just sent it that snapshot. All members of the new
+//! cluster start after the same entry. The cluster has a new id, so members of the old cluster cannot talk to it.
 //!
-//! [`found`] fills an empty directory. [`replace`] does it where another member's files are. What it makes stands beside those
-//! under names that mean nothing to anybody, and the last of them, the log, decides: without it a crash has left a few useless
-//! files, and with it [`finish`] carries on whenever the directory is used next.
+//! [`found`] fills an empty directory. [`replace`] atomically replaces an existing member. It stages the new files under
+//! the prefix `recovered-`, and the staged log is the commit point. A crash before that point leaves a few unused files.
+//! After it, [`finish`] completes the replacement the next time that the directory is used.
 //!
 //! ```text
 //! member log-5 snapshot-…      recovered-member recovered-snapshot-…
-//! member log-5 snapshot-…      recovered-member recovered-snapshot-… recovered-log-1     decided
-//! before-recovery/…            recovered-member recovered-snapshot-… recovered           what was there has gone
+//! member log-5 snapshot-…      recovered-member recovered-snapshot-… recovered-log-1     committed
+//! before-recovery/…            recovered-member recovered-snapshot-… recovered           old files archived
 //! before-recovery/…            member snapshot-… log-1
 //! ```
 //!
-//! Left out: a damaged log, of which nobody knows what it held.
+//! Left out: recovery from a corrupt log.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -34,25 +33,25 @@ use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
 use crate::node::storage::wal::{SEGMENT_MAGIC, Wal, inspect, segment_name};
 use crate::raft::{Configuration, Durable, EntryId, HardState, NodeId, Payload, SnapshotMeta};
 
-/// Below this lies what was in a directory before.
+/// The subdirectory in which a recovery archives the old files.
 pub const BEFORE: &str = "before-recovery";
 
-/// The names of what is to take its place begin with this.
+/// The prefix of staged files.
 const STAGED_PREFIX: &str = "recovered-";
 
-/// The log of the new member, while its other files get their names.
+/// The name of the new log while the other staged files are renamed.
 const COMMITTED_LOG: &str = "recovered";
 
-/// What a new cluster begins with.
+/// The initial state of one member of a new cluster.
 #[derive(Debug)]
 pub struct NewMember<'a> {
-    /// The member.
+    /// The ids of the cluster and the member.
     pub identity: Identity,
-    /// All who take part, itself included.
+    /// All voters, including this member.
     pub members: BTreeSet<NodeId>,
-    /// What the store holds.
+    /// The initial store.
     pub state: &'a SharedEngine,
-    /// Numbers [drawn](draw) for the directory and the log.
+    /// [Random](draw) ids for the directory and the log.
     pub drawn: [u64; 2],
     /// The size of the log's segments.
     pub segment_bytes: usize,
@@ -61,19 +60,19 @@ pub struct NewMember<'a> {
 /// The name in release 0.1.0.
 pub use self::NewMember as Founding;
 
-/// Numbers for a [`NewMember`].
+/// Returns random ids for a [`NewMember`].
 ///
 /// # Errors
-/// The system has none.
+/// The operating system provides no random numbers.
 pub fn draw() -> io::Result<[u64; 2]> {
     let number = || getrandom::u64().map_err(|error| io::Error::other(error.to_string()));
     Ok([number()?, number()?])
 }
 
-/// Makes a member in a directory that holds nothing.
+/// Creates a member in an empty directory.
 ///
 /// # Errors
-/// The disk failed or is full. What there is then is no member, and none can start with it.
+/// The disk failed or is full. No member can start from the files that remain.
 pub fn found<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
     let NewMember { identity, members, state, drawn: [directory, log], segment_bytes } = member;
     // First whose it is: with that and without a log nobody starts, and without both a new member would.
@@ -94,12 +93,10 @@ pub fn found<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
     Wal::create(disk, *log, &base, *segment_bytes).map(drop)
 }
 
-/// Makes a member in place of the one whose directory it is, as a whole or not at all. What was there lies below [`BEFORE`]
-/// afterwards, which must be there and empty.
+/// Atomically replaces the directory's member. The old files move to [`BEFORE`], which must exist and be empty.
 ///
 /// # Errors
-/// The disk failed or is full. The directory is as it was; or, if all but a few renames were done, the next use of it does
-/// those.
+/// The disk failed or is full. The directory is unchanged, or its next use completes the replacement.
 pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
     if disk.names()?.iter().any(|name| name == COMMITTED_LOG) {
         let reason = format!("a recovery needs the name {COMMITTED_LOG:?}: move that file away");
@@ -115,12 +112,11 @@ pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
     finish(disk)
 }
 
-/// Leaves a directory as whoever uses it next should find it. Does what is left to do of a [`replace`] that was interrupted, if it
-/// was decided; and removes what a member made that [never took part](is_unused), so that a founder that was refused, or a new
-/// member that came too early, begins anew with what it is told now.
+/// Prepares a directory for use. Completes a [`replace`] that was interrupted after its commit point. Removes the files
+/// of a member that was [never admitted](is_unused), so that it starts afresh with its current settings.
 ///
 /// # Errors
-/// The disk failed. It can be tried again.
+/// The disk failed. The call can be repeated.
 pub fn finish(disk: &impl Disk) -> io::Result<()> {
     let (log, names) = (segment_name(1), disk.names()?);
     let staged_log = format!("{STAGED_PREFIX}{log}");
@@ -169,10 +165,10 @@ pub fn stranger(disk: &impl Disk) -> io::Result<Option<String>> {
     })
 }
 
-/// Whether a directory holds nothing, and nobody has ever taken part with it. So nothing was promised either.
+/// Whether the directory has an empty log and its member was never admitted. Such a member has promised nothing.
 ///
 /// # Errors
-/// It cannot be read.
+/// The directory cannot be read.
 pub fn is_unused(disk: &impl Disk) -> io::Result<bool> {
     if Record::read(disk)?.is_some_and(|record| record.start.generation > 0) {
         return Ok(false);
@@ -183,7 +179,7 @@ pub fn is_unused(disk: &impl Disk) -> io::Result<bool> {
     }))
 }
 
-/// A directory within a directory, whose files have names that begin alike.
+/// The staged files of a directory, under their final names.
 struct Staged<'a, D>(&'a D);
 
 impl<D: Disk> Staged<'_, D> {
@@ -222,30 +218,30 @@ impl<D: Disk> Disk for Staged<'_, D> {
     }
 }
 
-/// What the directory of one member holds of a cluster that is gone.
+/// What one member's directory holds of a lost cluster.
 #[derive(Debug)]
 pub struct Survivor {
     /// Whose directory it is.
     pub identity: Identity,
-    /// Who took part, as far as the member knew.
+    /// The latest configuration in the member's log.
     pub configuration: Configuration,
-    /// The last entry that was certainly committed. Of later ones nobody knows whether they were.
+    /// The last entry that is known to be committed.
     pub committed: EntryId,
     /// The last entry of its log.
     pub last: EntryId,
     /// The last entry that the member had applied, if its log has lost it.
     pub lost: Option<EntryId>,
-    /// The store with all of them.
+    /// The store after all entries of the log.
     pub state: SharedEngine,
 }
 
 /// The name in release 0.1.0.
 pub use self::Survivor as Remains;
 
-/// Reads what a member's directory holds, and applies every entry of its log.
+/// Reads a member's directory and applies every entry of its log.
 ///
 /// # Errors
-/// It is no member's, or damaged, or cannot be read.
+/// The directory holds no member, is corrupt, or cannot be read.
 pub fn remains<D: Disk>(disk: &D) -> io::Result<Survivor> {
     let no_member = || io::Error::new(io::ErrorKind::NotFound, "it is no member's directory");
     let Record { identity, .. } = Record::read(disk)?.ok_or_else(no_member)?;

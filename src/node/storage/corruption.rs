@@ -1,22 +1,22 @@
-//! A file of a member that cannot be used: which one, where, how that shows, and what can be done.
+//! The error for a file that a member cannot use: the file, the offset, the evidence and the remedy.
 
 use std::fmt;
 use std::io;
 
-/// What there is to do about a member that does not remember what it promised.
+/// The remedy for a member that may have forgotten a promise.
 pub const REPLACE: &str = "This member may have promised something that it does not remember: remove it from the \
                                   cluster and let a new one join in its place, with an empty directory";
 
-/// What there is to do about a log that has lost its end.
+/// The remedy for a log that has lost its end.
 pub(crate) const GO_ON_WITHOUT: &str = "This member does not remember what it had: remove it from the cluster and let a new \
                                         one join in its place, with an empty directory. If no others are left, `dkv recover` \
                                         begins a new cluster with what is there";
 
-/// What there is to do about a file whose content is nowhere else in the directory.
+/// The remedy for a file whose content exists nowhere else in the directory.
 pub(crate) const PUT_BACK: &str = "Put back a copy of the file, or remove this member from the cluster and let a new one \
                                    join in its place, with an empty directory";
 
-/// What there is to do about the files of a later version.
+/// The remedy for a file of a later version.
 pub(crate) const USE_ITS_VERSION: &str = "Use the version of dkv that wrote it, or a later one";
 
 /// What has happened to a file.
@@ -32,16 +32,16 @@ pub enum Kind {
     OtherVersion,
 }
 
-/// Something that was durable is not there any more, or not what it was, or nothing that this program knows.
+/// Durable data is missing, has changed, or has an unknown format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corruption {
     /// What has happened.
     pub kind: Kind,
-    /// In which file.
+    /// The name of the file.
     pub file: String,
-    /// At which byte of it.
+    /// The offset in the file.
     pub offset_bytes: u64,
-    /// How that shows.
+    /// The evidence.
     pub reason: String,
     /// What to do.
     pub remedy: &'static str,
@@ -68,8 +68,8 @@ impl From<Corruption> for io::Error {
     }
 }
 
-/// The first bytes of a file say what it is and, in the digits at their end, in which version. Returns that of `file` if
-/// it is of the same kind as what begins with `known`, but of another version.
+/// The version of `file`, if it has the kind of the magic number `known` but another version. The digits at the end of
+/// a magic number are its version.
 pub(crate) fn other_version(file: &[u8], known: &[u8; 8]) -> Option<String> {
     let digits = known.iter().filter(|byte| byte.is_ascii_digit()).count();
     let (kind, version) = known.split_at(known.len() - digits);

@@ -1,10 +1,9 @@
-//! The engine of a server: everything in memory, in a map of which a view costs nothing.
+//! The server's engine: an in-memory persistent map, whose views are free.
 //!
-//! A view shares the map's nodes with the engine, which copies those that it changes while somebody still looks at
-//! them. So reads take place beside the thread that applies, on any number of threads, and a snapshot is written from a
-//! view while the store goes on.
+//! A view shares the map's nodes with the engine, which copies a shared node before it changes it. So any number of threads
+//! can read, or write a snapshot, while the apply thread continues.
 //!
-//! Left out: a disk. What is applied comes back from the latest snapshot and the log after it.
+//! The engine stores nothing on disk. A restart rebuilds it from the latest snapshot and the log.
 
 use std::io;
 use std::sync::Arc;
@@ -21,18 +20,18 @@ use crate::raft::EntryId;
 #[derive(Clone, Debug)]
 pub struct SharedEngine {
     keys: OrdMap<Key, Record>,
-    /// Copied at the first change after a view was taken, so that a view costs nothing where there are no sessions.
+    /// Copied on write, so that taking a view does not copy the sessions.
     sessions: Arc<Sessions>,
     members: Members,
     position: Position,
-    /// Of all keys and values, and what is beside them.
+    /// The memory of all keys and values, including their overhead.
     size_bytes: u64,
 }
 
-/// What there is in memory for each key beside its letters and its value: revisions, lengths, its place in the map.
+/// The memory per key for its revisions, its lengths and its share of the map.
 const KEY_OVERHEAD_BYTES: u64 = 200;
 
-/// What a key takes with its value, in bytes.
+/// The memory of a key and its value, in bytes.
 fn size_of(key_bytes: usize, record: &Record) -> u64 {
     (key_bytes + record.value.len()) as u64 + KEY_OVERHEAD_BYTES
 }
@@ -47,13 +46,13 @@ impl SharedEngine {
         SharedEngine { keys, sessions, members, position, size_bytes: 0 }
     }
 
-    /// How much memory all keys and values take, in bytes: about as much as a server has just after it started.
+    /// The memory of all keys and values, in bytes. A server uses about this much right after its start.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
-    /// The same keys in another cluster, which notes its members anew.
+    /// The same store without member metadata, for a new cluster.
     #[must_use]
     pub(crate) fn without_members(&self) -> SharedEngine {
         SharedEngine { members: Members::default(), ..self.clone() }

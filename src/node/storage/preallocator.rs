@@ -1,8 +1,7 @@
-//! The thread that keeps a segment of the log ready, so that the log does not wait until one is written full.
+//! The thread that preallocates the next log segment, so that the log never waits for one.
 //!
-//! The next segment is made when the present one begins. So a full disk is noticed while there is still room for what is
-//! under way: from then on clients are [refused](crate::raft::Refusal::NoRoom), and nobody waits for an answer that does
-//! not come.
+//! It starts on the next segment when the current one comes into use. A full disk is therefore detected while the writes in
+//! flight still fit. From then on, new writes are [refused](crate::raft::Refusal::NoRoom) and no client is left waiting.
 
 use std::thread;
 use std::time::Duration;
@@ -11,11 +10,11 @@ use crate::handoff::{Publisher, Receiver, block_on};
 use crate::node::storage::disk::{Disk, is_full};
 use crate::node::storage::wal::prepare_spare;
 
-/// How long a full disk is left alone.
+/// The time between two attempts on a full disk.
 pub(crate) const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 
-/// Makes a segment whenever one is wanted, until nobody can want one any more. `room` has the version 1 once the disk is
-/// full, 2 when it no longer is, and so on.
+/// Preallocates a segment for each request, until the queue closes. `space` has version 1 once the disk is full, 2 when
+/// it has space again, and so on.
 pub(crate) fn run<D: Disk>(
     disk: &D,
     segment_bytes: usize,

@@ -1,10 +1,10 @@
-//! A few bytes that change as a whole, and need no new room on the disk for it.
+//! A small file that is updated atomically and in place.
 //!
-//! A file has two places, which are written in turn. A crash can spoil the one that is being written, and the other holds
-//! what was there before.
+//! The file has two slots, which are written in turn. A crash can corrupt only the slot that is being written. The other
+//! one then holds the previous content.
 //!
 //! ```text
-//! place   sequence u64  length u32  crc32c u32 of these two and the content  content  zeros up to 4096
+//! slot    sequence u64  length u32  crc32c u32 of these two and the content  content  zeros up to 4096
 //! ```
 
 use std::io;
@@ -15,22 +15,22 @@ use crate::node::storage::disk::{Disk, DiskFile, explain_overwrite};
 
 const SLOT_BYTES: usize = 4096;
 
-/// What stands before the content, in bytes.
+/// The size of a slot's header.
 const HEADER_BYTES: usize = 16;
 
-/// The file, to be written.
+/// The file, open for writing.
 #[derive(Debug)]
 pub(crate) struct TwoSlotFile<F> {
     file: F,
-    /// Of the latest content: it tells which place that is in.
+    /// The sequence number of the latest content. Its parity selects the slot.
     sequence: u64,
 }
 
 impl<F: DiskFile> TwoSlotFile<F> {
-    /// Makes the file with this content, durably, in place of one that has the name already.
+    /// Durably creates the file with this content, replacing any existing one.
     ///
     /// # Errors
-    /// The disk failed or is full, or the content is too long. There is no such file then.
+    /// The disk failed or is full, or the content is too long.
     pub(crate) fn create(
         disk: &impl Disk<File = F>,
         name: &str,
@@ -46,10 +46,10 @@ impl<F: DiskFile> TwoSlotFile<F> {
         Ok(slots)
     }
 
-    /// Opens the file, and returns what was set last. Nothing if there is no such file.
+    /// Opens the file and returns its latest content, or nothing if it does not exist.
     ///
     /// # Errors
-    /// It is damaged in both places, or cannot be read.
+    /// Both slots are corrupt, or the file cannot be read.
     pub(crate) fn open(
         disk: &impl Disk<File = F>,
         name: &str,
@@ -76,8 +76,7 @@ impl<F: DiskFile> TwoSlotFile<F> {
         self.file.sync().map_err(explain_overwrite)
     }
 
-    /// Changes the content, which is durable whenever the system writes it back. Until then a power failure may leave
-    /// neither place intact.
+    /// Changes the content without a sync. A power failure before the next sync may corrupt both slots.
     ///
     /// # Errors
     /// As for [`set`](TwoSlotFile::set).
@@ -98,7 +97,7 @@ impl<F: DiskFile> TwoSlotFile<F> {
     }
 }
 
-/// The file and what is in it. Nothing is in one that is not as long as it should be.
+/// Opens and reads the file. A file of the wrong length reads as zeros.
 fn read<D: Disk>(disk: &D, name: &str) -> io::Result<Option<(D::File, Vec<u8>)>> {
     let file = match disk.open(name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -111,11 +110,10 @@ fn read<D: Disk>(disk: &D, name: &str) -> io::Result<Option<(D::File, Vec<u8>)>>
     Ok(Some((file, bytes)))
 }
 
-/// Whether something was written to one of the two places that is not intact. What is read then is in the other one, and may be what
-/// was there before.
+/// Whether one slot is corrupt and the other valid. The valid one may then be out of date.
 ///
 /// # Errors
-/// It cannot be read.
+/// The file cannot be read.
 pub(crate) fn is_half_damaged(disk: &impl Disk, name: &str) -> io::Result<bool> {
     let Some((_, bytes)) = read(disk, name)? else { return Ok(false) };
     let (intact, others): (Vec<_>, Vec<_>) =
@@ -129,7 +127,7 @@ fn checksum(sequence: u64, content: &[u8]) -> u32 {
     Crc32c::new().update(&salt).update(content).finish()
 }
 
-/// What a place holds, with its sequence number, if it is intact.
+/// The sequence number and the content of a valid slot.
 fn content_of(slot: &[u8]) -> Option<(u64, &[u8])> {
     let mut reader = Reader::new(slot);
     let (sequence, length, expected) = (reader.u64().ok()?, reader.u32().ok()?, reader.u32().ok()?);

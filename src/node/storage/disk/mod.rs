@@ -1,12 +1,10 @@
-//! What a log and snapshots need of a disk: a flat directory of files, and to know when something is durable.
+//! The disk as the log and the snapshots use it: a flat directory of files with explicit durability.
 //!
-//! Two things must be synced, as on any POSIX file system: a file, so that its bytes are durable, and the directory,
-//! so that a file has its name after a crash. Whoever skips one of them is found out by the [twin](simulated).
+//! As on any POSIX file system, syncing a file makes its bytes durable, and syncing the directory makes its name durable.
+//! [`Directory`] is a real directory. [`SimulatedDisk`](simulated::SimulatedDisk) is in memory, loses what was not synced,
+//! and injects faults.
 //!
-//! [`Directory`] is a directory of the machine. [`simulated::Disk`](simulated::SimulatedDisk) keeps everything in memory
-//! and fails when told to.
-//!
-//! Left out: reading ahead, mapping files into memory, direct I/O.
+//! Left out: read-ahead, memory mapping and direct I/O.
 
 pub mod simulated;
 pub(crate) mod tracking;
@@ -38,16 +36,16 @@ pub trait Disk {
     /// It does not exist, or may not be opened.
     fn open(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Makes an empty file, in place of one that has the name already.
+    /// Creates an empty file, replacing any existing one.
     ///
     /// # Errors
-    /// It cannot be made.
+    /// The file cannot be created.
     fn create(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Gives a file another name, in place of one that has it already.
+    /// Renames a file, replacing any existing one.
     ///
     /// # Errors
-    /// There is no such file, or the directory cannot be changed.
+    /// The file does not exist, or the directory cannot be changed.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file.
@@ -56,10 +54,10 @@ pub trait Disk {
     /// There is no such file, or the directory cannot be changed.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes durable which names there are, and what they name.
+    /// Makes the directory's entries durable.
     ///
     /// # Errors
-    /// Nobody knows which of the changes since the last time are durable.
+    /// It is unknown which changes since the last sync are durable.
     fn sync_names(&self) -> io::Result<()>;
 
     /// The tracker of a locked [`Directory`]. With it, a server stops when the directory is deleted, moved or
@@ -71,10 +69,10 @@ pub trait Disk {
 
 /// An open file.
 pub trait DiskFile {
-    /// How long it is.
+    /// The length of the file.
     ///
     /// # Errors
-    /// The file system does not tell.
+    /// The file system failed.
     fn length_bytes(&self) -> io::Result<u64>;
 
     /// Fills `bytes` with what stands at `offset`.
@@ -90,11 +88,11 @@ pub trait DiskFile {
     /// Any part of them may have been written.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Makes durable what was written.
+    /// Makes all earlier writes durable.
     ///
     /// # Errors
-    /// Nobody knows what is durable, and a second attempt that succeeds would say nothing about the first: the file must
-    /// not be written any more.
+    /// It is unknown what is durable, and a successful retry would not prove anything. The file must not be written
+    /// again.
     fn sync(&mut self) -> io::Result<()>;
 }
 
@@ -130,7 +128,7 @@ impl<D: Disk, P: Deref<Target = D>> Disk for P {
     }
 }
 
-/// Whether an operation failed because there is no room on the disk, or none left for this user.
+/// Whether an operation failed because the disk or the user's quota is full.
 #[must_use]
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -151,15 +149,14 @@ pub(crate) fn explain_overwrite(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), message)
 }
 
-/// Everything of a member is for its user alone: clients' values are in it.
+/// A member's files hold clients' values, so only their owner may read them.
 const OWNER_ONLY_DIRECTORY: u32 = 0o700;
 const OWNER_ONLY_FILE: u32 = 0o600;
 
-/// Makes a file that nobody but its user can read, in place of the one that is there: whoever has that open, or could read it, has
-/// nothing of the new one.
+/// Creates a file that only its owner can read. An existing file is unlinked first, so its readers see nothing new.
 ///
 /// # Errors
-/// It cannot be made.
+/// The file cannot be created.
 pub fn create_for_owner(path: &Path) -> io::Result<fs::File> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -250,10 +247,10 @@ impl Directory {
         self.tracker.as_ref().map_or(Ok(()), |tracker| tracker.track(name))
     }
 
-    /// Makes a directory in it. One that is there already will do if it is empty.
+    /// Durably creates a subdirectory, or accepts an empty one.
     ///
     /// # Errors
-    /// There is something of that name ([`io::ErrorKind::AlreadyExists`]), or it cannot be made.
+    /// The name is taken ([`io::ErrorKind::AlreadyExists`]), or the directory cannot be created.
     pub fn make_directory(&self, name: &str) -> io::Result<()> {
         let path = self.path.join(name);
         match DirBuilder::new().mode(OWNER_ONLY_DIRECTORY).create(&path) {
@@ -265,7 +262,7 @@ impl Directory {
         }
     }
 
-    /// Looks at a directory that somebody may be working in. Its files open for reading only.
+    /// Opens a directory read-only, without locking it.
     ///
     /// # Errors
     /// It does not exist, or it is etcd's.

@@ -1,13 +1,12 @@
-//! A disk in memory that loses what was not synced, and breaks when told to.
+//! An in-memory disk that loses unsynced data in a crash, and injects faults.
 //!
-//! A crash keeps what was synced, and of each later write any of its sectors: nothing, all, a torn one, later writes
-//! without earlier ones. Of the names it keeps those of the last [`sync_names`](super::Disk::sync_names) and a prefix of the
-//! changes since, in their order, as journaling file systems do.
+//! A crash keeps all synced data and any subset of the sectors of later writes. It keeps the directory entries of the last
+//! [`sync_names`](super::Disk::sync_names) and a prefix of the later changes, as journaling file systems do.
 //!
-//! Everything that changes the disk is an operation and has a number, so that a test can first count those of a
-//! workload and then break each of them in turn: [`SimulatedDisk::fail_at`].
+//! Every operation that changes the disk has a number. A test can count the operations of a workload and then fail each of
+//! them in turn with [`SimulatedDisk::fail_at`].
 //!
-//! Left out: time. A disk that is slow or stuck is one whose thread waits, and that belongs to whoever runs it.
+//! Left out: time. The disk is never slow or stuck.
 
 use std::collections::BTreeMap;
 use std::io;

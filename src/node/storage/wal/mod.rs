@@ -1,37 +1,34 @@
-//! The write-ahead log: term, vote, entries and snapshot marks, in the order in which they were written.
+//! The write-ahead log: terms, votes, entries and snapshot records, in the order in which they were written.
 //!
 //! # Batches
 //!
-//! The log is a sequence of batches. A batch holds all [`Write`]s that waited when the one before it was durable (group
-//! commit), under one checksum, and is written and synced before the next one begins. So a batch is there as a whole or
-//! not at all, which is what [`Durable`] promises of a write, and two things can be told apart that look alike:
+//! The log is a sequence of batches. A batch holds all [`Write`]s that were waiting when the previous batch became durable
+//! (group commit). It has one checksum and is synced before the next batch begins. So a batch is atomic, as [`Durable`]
+//! requires, and recovery can tell two cases apart:
 //!
-//! - A bad batch with nothing behind it is one that a crash interrupted. Nobody was told that it is durable; it is
-//!   dropped, and the log goes on in its place.
-//! - A bad batch with an intact one behind it was durable once. Something synced is damaged; the log is
-//!   [refused](OpenError::Damaged), since whoever voted and acknowledged with it must not forget that.
+//! - An invalid batch at the end was torn by a crash. It was never acknowledged, so it is dropped.
+//! - An invalid batch before a valid one was once durable. The log is corrupt and is [refused](OpenError::Damaged), because
+//!   a member must not forget its votes and acknowledgements.
 //!
-//! So that this can be said of the last batch too, an empty one follows it [as soon as it is durable](Wal::mark_end),
-//! whose place the next one takes. It is not synced, which leaves one window open: when the power fails before the system
-//! has written it back, damage of the last batch looks like an interrupted one.
+//! To extend this to the last batch, an empty batch follows it [once it is durable](Wal::mark_end). The next batch
+//! overwrites this end marker. The marker is not synced, so after a power failure a corrupt last batch may look torn.
 //!
 //! # Segments
 //!
-//! Batches lie in segments, files of a fixed size that are written full before they are used, so that a sync has no file
-//! system's business to do. Somebody else should do that ahead ([`prepare_spare`]); otherwise the log does when it comes to
-//! it. A segment begins with what all before it came to but the entries: term, vote, the latest
-//! snapshot's mark, the point up to which entries were purged. Hence the oldest segment can go once the last one
-//! begins with a purge beyond all that it holds. It becomes the next spare one; every checksum covers the segment's number, so
-//! that what is left of its old life is no batch of the new one.
+//! Batches are stored in segments: files of a fixed size that are filled with zeros before use, so that a sync updates no
+//! file system metadata. Another thread should [preallocate](prepare_spare) them. Otherwise the log does it on demand.
+//!
+//! A segment starts with the state after all earlier segments, except for the entries: the term, the vote, the latest
+//! snapshot record and the purge point. The oldest segment is recycled once the newest one starts with a purge point beyond
+//! its entries. Every checksum covers the segment's number, so the old batches of a recycled segment are invalid.
 //!
 //! # Errors
 //!
-//! After a write or a sync that failed nobody knows what the disk holds, and a later success would say nothing about it:
-//! the log takes nothing any more, and only [`Wal::open`] finds out. A disk without room is different: it is noticed
-//! before anything is written, and the same batch may be tried again.
+//! After a failed write or sync the content of the disk is unknown, and a later success would prove nothing. The log then
+//! accepts no writes until [`Wal::open`] has read it again. A disk without space for a new segment is different: nothing
+//! has been written, and the batch can be retried.
 //!
-//! Left out: reading entries back while the log is written (a node holds what it may need in memory), compression,
-//! encryption.
+//! Left out: reading entries from an open log (a node keeps them in memory), compression and encryption.
 
 mod recovery;
 mod segment;
@@ -49,19 +46,18 @@ use crate::node::storage::disk::tracking::BatchHeader;
 use crate::node::storage::disk::{Disk, DiskFile, explain_overwrite, is_full};
 use crate::raft::{Bytes, Durable, EntryId, HardState, Index, SnapshotMeta, Write};
 
-/// The size of a segment, in bytes, unless somebody says otherwise. A batch that needs more gets a larger one.
+/// The default size of a segment. A larger batch gets a larger segment.
 pub const SEGMENT_BYTES: usize = 16 << 20;
 
-/// The name of a segment that is not in use, and those on the way to a name: of the log's own next segment, and of a spare
-/// one that somebody else makes meanwhile.
+/// The preallocated segment, and the temporary names of the log's next segment and of a new preallocated one.
 const SPARE: &str = "spare";
 const NEXT: &str = "next";
 const SPARE_WRITING: &str = "spare-writing";
 
-/// How much of a segment is written full between two syncs, so that no other sync waits for all of it.
+/// How much of a segment is zeroed between two syncs, so that no other sync waits for all of it.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// What all writes so far came to, but the entries.
+/// The state after all writes so far, except for the entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Base {
     hard_state: HardState,
@@ -83,7 +79,7 @@ impl Base {
     }
 }
 
-/// A segment of the log, as far as it matters when it may go.
+/// What decides when a segment can be recycled.
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     number: u64,
@@ -97,7 +93,7 @@ struct Segment {
 #[derive(Debug)]
 pub struct Wal<D: Disk> {
     disk: D,
-    /// Drawn when the log was made: tells its segments from those of any other.
+    /// A random id that distinguishes this log's segments from those of any other.
     id: u64,
     segment_bytes: usize,
     /// Oldest first; the last one is being written.
@@ -270,11 +266,10 @@ impl<D: Disk> Wal<D> {
         self.segments.back().expect("a log has a segment").number
     }
 
-    /// Lets an empty batch follow the last one, to show that that was durable. The next batch takes its place. After a
-    /// failure the log takes nothing any more, as after one of [`append`](Wal::append).
+    /// Writes the end marker: an empty batch which shows that the last batch was durable.
     ///
     /// # Errors
-    /// The disk failed.
+    /// The disk failed. The log then accepts no writes, as after a failed [`append`](Wal::append).
     pub fn mark_end(&mut self) -> io::Result<()> {
         self.begin_batch(&[]);
         if self.failure.is_some() || self.offset + frame_bytes(self.buffer.len()) > self.capacity {
@@ -286,7 +281,7 @@ impl<D: Disk> Wal<D> {
         written.map_err(|error| self.fail(explain_overwrite(error)))
     }
 
-    /// Puts a batch into the buffer, but for its header.
+    /// Encodes a batch into the buffer, leaving space for its header.
     fn begin_batch(&mut self, writes: &[Write<Bytes>]) {
         self.buffer.clear();
         self.buffer.resize(FRAME_HEADER_BYTES, 0);
@@ -294,7 +289,7 @@ impl<D: Disk> Wal<D> {
         writes.iter().for_each(|write| write.encode(&mut self.buffer));
     }
 
-    /// Goes on in another segment, which has room for what is in the buffer.
+    /// Switches to a new segment with space for the batch in the buffer.
     fn begin_segment(&mut self) -> Result<(), AppendError> {
         let number = self.segments.back().expect("a log has a segment").number + 1;
         let header = Header { log: self.id, number, first_batch: self.next_batch };
@@ -312,7 +307,7 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// A segment is of no use when the last one began after all its entries were purged.
+    /// Recycles the segments whose entries were all purged before the newest segment began.
     fn drop_purged_segments(&mut self) -> io::Result<()> {
         let purged = self.segments.back().expect("a log has a segment").purged;
         let mut is_changed = false;
@@ -352,7 +347,7 @@ fn begin<D: Disk>(
     Ok((file, capacity, start.len()))
 }
 
-/// A segment that has been written full and is named [`NEXT`]: the spare one, or a new one.
+/// Returns a zeroed or recycled segment named [`NEXT`].
 fn next<D: Disk>(disk: &D, wanted_bytes: usize) -> io::Result<(D::File, usize)> {
     // Another one may take the spare segment's name at any time, so it is opened under one that is the log's alone.
     match disk.rename(SPARE, NEXT) {
@@ -369,11 +364,10 @@ fn next<D: Disk>(disk: &D, wanted_bytes: usize) -> io::Result<(D::File, usize)> 
     Ok((preallocate(disk, NEXT, wanted_bytes)?, wanted_bytes))
 }
 
-/// Makes a spare segment if there is none, so that the log finds one when it needs it. May be called on any thread while
-/// the log is written.
+/// Preallocates a segment unless one is ready. Any thread may call this while the log is written.
 ///
 /// # Errors
-/// The disk failed or is full. There is no spare segment then.
+/// The disk failed or is full.
 pub fn prepare_spare(disk: &impl Disk, segment_bytes: usize) -> io::Result<()> {
     if disk.names()?.iter().any(|name| name == SPARE) {
         return Ok(());
@@ -382,7 +376,7 @@ pub fn prepare_spare(disk: &impl Disk, segment_bytes: usize) -> io::Result<()> {
     disk.rename(SPARE_WRITING, SPARE)
 }
 
-/// Makes a file that is written full with zeros.
+/// Creates a file that is filled with zeros.
 fn preallocate<D: Disk>(disk: &D, name: &str, length_bytes: usize) -> io::Result<D::File> {
     let zeros = vec![0; length_bytes.min(CHUNK_BYTES)];
     let mut file = disk.create(name)?;

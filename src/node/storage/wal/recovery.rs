@@ -1,4 +1,4 @@
-//! LogReader a log: what it holds, where it ends, and whether to believe it.
+//! Reads a log: its content, its end, and whether it is torn or corrupt.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -106,8 +106,7 @@ pub fn inspect(
     read(disk, visit)
 }
 
-/// Cuts off what [`Summary::is_torn`] speaks of. The log is the same afterwards: nobody was told of that batch, and
-/// whoever opens the log passes over it.
+/// Erases the [torn](Summary::is_torn) batch. It was never acknowledged, and opening the log skips it anyway.
 ///
 /// # Errors
 /// The disk failed.
@@ -160,7 +159,7 @@ fn read_file(disk: &impl Disk, number: u64) -> Result<Vec<u8>, OpenError> {
     Err(OpenError::Damaged(Corruption { kind, file: name, offset_bytes: 0, reason, remedy }))
 }
 
-/// Where something is wrong, what has happened, and how that shows.
+/// The offset, the kind and the evidence of a corruption.
 type Defect = (usize, Kind, String);
 
 fn altered<T>(offset: usize, reason: impl Into<String>) -> Result<T, Defect> {
@@ -183,7 +182,7 @@ struct LogReader {
 }
 
 impl LogReader {
-    /// The oldest segment says what those before it came to. Nobody asks for entries up to `purged` any more.
+    /// Starts at the oldest segment. Entries up to `purged` are skipped.
     fn begin(bytes: &[u8], number: u64, purged: EntryId) -> Result<LogReader, Defect> {
         let (header, base, offset) = first_batch(bytes, number)?;
         let segment = Segment { number, purged: base.purged.index, highest: Index::ZERO };
@@ -194,7 +193,7 @@ impl LogReader {
         Ok(LogReader { header, offset, next_batch, is_torn, is_cut, segments, base, durable })
     }
 
-    /// Every other segment must say what was read.
+    /// Continues with a segment, which must start with the state that was read so far.
     fn next_segment(mut self, bytes: &[u8], number: u64) -> Result<LogReader, Defect> {
         let (header, base, offset) = first_batch(bytes, number)?;
         if header.log != self.header.log {

@@ -1,5 +1,5 @@
-//! The log on a disk that breaks: whatever happens at whichever operation, what was acknowledged is there afterwards,
-//! in order and with nothing in between, or the log is refused.
+//! Tests of the log on a failing disk. After a fault at any operation, the log either holds every acknowledged write in
+//! order, or is refused.
 
 use std::collections::VecDeque;
 
