@@ -2,6 +2,7 @@
 
 pub mod digest;
 pub(crate) mod event_log;
+mod memory;
 pub mod metrics;
 pub mod quota;
 pub(crate) mod stalls;

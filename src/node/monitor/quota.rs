@@ -48,23 +48,11 @@ impl QuotaUsage {
     }
 }
 
-/// How much the keys of a member may take if nobody says so, in bytes: a third of the memory of this machine, or of what the
-/// process may have of it.
+/// The default quota in bytes: a third of the memory that this process may use.
 #[must_use]
 pub fn default_bytes() -> u64 {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let groups = read("/proc/self/cgroup");
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
-    memory_bytes(&read("/proc/meminfo"), &read(&format!("/sys/fs/cgroup{group}/memory.max")))
-        .map_or(UNKNOWN_BYTES, |bytes| bytes / SHARE)
-}
-
-/// The less of what the machine has and what a group of processes may have.
-fn memory_bytes(of_machine: &str, of_group: &str) -> Option<u64> {
-    let total = of_machine.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let total = total.and_then(|total| total.split_whitespace().next()?.parse::<u64>().ok());
-    let allowed = of_group.trim().parse::<u64>().ok();
-    total.map(|kibibytes| kibibytes << 10).into_iter().chain(allowed).min()
+    let limit = super::memory::limit_bytes(&|path| fs::read_to_string(path).unwrap_or_default());
+    limit.map_or(UNKNOWN_BYTES, |bytes| bytes / SHARE)
 }
 
 /// Logs when the store is nearly full, when it is full, and when it has space again.
@@ -94,15 +82,6 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_process_has_what_the_machine_has_unless_its_group_may_have_less() {
-        let machine = "MemTotal:       24000 kB\nMemFree:        12 kB\n";
-        assert_eq!(memory_bytes(machine, "max\n"), Some(24000 << 10));
-        assert_eq!(memory_bytes(machine, "1048576\n"), Some(1 << 20));
-        assert_eq!(memory_bytes(machine, ""), Some(24000 << 10));
-        assert_eq!(memory_bytes("", ""), None);
-    }
 
     #[test]
     fn a_store_is_nearly_full_at_nine_tenths() {
