@@ -131,7 +131,10 @@ async fn open(stream: TcpStream, port: &Port) -> io::Result<(Stream, Service)> {
         Some(credentials) if tls::is_spoken(&stream).await? => {
             Ok((credentials.accept(stream).await?.0, service))
         }
-        Some(_) => Ok((Box::new(stream), Service::Nothing)),
+        Some(_) => {
+            tls::refusals::log_plain_text(&stream);
+            Ok((Box::new(stream), Service::Nothing))
+        }
     }
 }
 

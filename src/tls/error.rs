@@ -33,7 +33,7 @@ pub enum CredentialsError {
         source: Box<dyn Error + Send + Sync>,
     },
     /// The key does not match the certificate, or one of them is not supported.
-    #[error("{} with {}: {source}", certificate.display(), key.display())]
+    #[error("{} with {}: {source}{}", certificate.display(), key.display(), advice(.source))]
     InvalidKeyPair {
         /// The certificate file.
         certificate: PathBuf,
@@ -42,6 +42,14 @@ pub enum CredentialsError {
         /// The cause.
         source: rustls::Error,
     },
+    /// The thread that reloads the files cannot be started.
+    #[error("cannot start the thread that reloads certificates: {0}")]
+    Thread(#[source] io::Error),
+}
+
+/// A sentence to append to an error that an unsupported certificate or key has caused.
+fn advice(error: &rustls::Error) -> String {
+    super::refusals::unsupported(error).map_or_else(String::new, |remedy| format!(". {remedy}"))
 }
 
 /// The messages of [`HandshakeError::PeerCertificateExpired`] and [`HandshakeError::OwnCertificateExpired`].
@@ -65,7 +73,7 @@ pub enum HandshakeError {
     #[error("{}", EXPIRED[1])]
     OwnCertificateExpired,
     /// Any other TLS error.
-    #[error(transparent)]
+    #[error("{0}{advice}", advice = advice(.0))]
     Other(rustls::Error),
 }
 

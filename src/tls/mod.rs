@@ -1,16 +1,20 @@
-//! Encrypted connections: what an end shows of itself, and whose word it takes for the other one.
+//! TLS for clients and peers: this end's certificate, and the CAs that it trusts.
 //!
-//! Certificates and keys are files of PEM. They are read again while a server runs, so that they can be replaced under it.
+//! Certificates and keys are PEM files. A thread reloads them periodically, so they can be replaced while a server runs
+//! and a stuck file delays no handshake.
 //!
-//! Left out: lists of revoked certificates, and keys that are not in files.
+//! Left out: revocation lists, and keys that are not in files.
 
 mod error;
+pub(crate) mod refusals;
 mod turns;
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -23,13 +27,14 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub use self::error::{CredentialsError, EXPIRED, HandshakeError, explain};
+use self::refusals::Ends;
 use self::turns::Turns;
 
 /// No file of certificates is longer.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Files that were read so long ago are read again before somebody else connects.
-const RENEWAL: Duration = Duration::from_secs(60);
+/// How often the files are reloaded.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The first byte of a connection on which TLS is spoken (RFC 8446 §5.1). Neither HTTP nor members begin with it.
 const HANDSHAKE: u8 = 22;
@@ -70,15 +75,14 @@ struct Configs {
     client: Arc<ClientConfig>,
 }
 
-/// A certificate to show, and authorities to believe.
+/// This end's certificate and the CAs that it trusts.
 pub struct Credentials {
-    files: Files,
-    /// What is spoken over the connections (RFC 7301).
-    protocols: &'static [&'static [u8]],
-    renewal: Duration,
+    certificate: PathBuf,
     turns: Turns,
-    /// What the files held, and when.
-    read: Mutex<(Configs, Instant)>,
+    /// The last valid content of the files, and when a reload last ended or was reported as stuck.
+    loaded: Arc<Mutex<(Configs, Instant)>>,
+    /// Dropping this ends the reloading thread.
+    _stop: mpsc::Sender<()>,
 }
 
 impl Credentials {
@@ -95,30 +99,61 @@ impl Credentials {
     /// # Errors
     /// A file is unreadable or malformed, or the key does not match the certificate.
     pub fn load(files: Files, protocols: &'static [&'static [u8]]) -> Result<Credentials, CredentialsError> {
-        let configs = files.read(protocols)?;
-        let (turns, read) = (Turns::default(), Mutex::new((configs, Instant::now())));
-        Ok(Credentials { files, protocols, renewal: RENEWAL, turns, read })
+        Credentials::load_every(RELOAD_INTERVAL, files, protocols)
     }
 
-    /// What the files hold; if they make no sense any more, what they held.
-    fn configs(&self) -> Configs {
-        let mut read = self.read.lock().expect("nobody panics with it");
-        if read.1.elapsed() >= self.renewal {
-            read.1 = Instant::now();
-            match self.files.read(self.protocols) {
-                Ok(configs) => read.0 = configs,
-                Err(reason) => tracing::warn!("{reason}; what was there before is used"),
+    fn load_every(
+        interval: Duration,
+        files: Files,
+        protocols: &'static [&'static [u8]],
+    ) -> Result<Credentials, CredentialsError> {
+        let loaded = Arc::new(Mutex::new((files.read(protocols)?, Instant::now())));
+        let (certificate, shared, (stop, stopped)) =
+            (files.certificate.clone(), Arc::clone(&loaded), mpsc::channel());
+        let reload = move || {
+            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                let read = files.read(protocols);
+                let read =
+                    read.inspect_err(|error| tracing::warn!("{error}; the previous files stay in use"));
+                let mut loaded = shared.lock().expect("the lock is not poisoned");
+                loaded.1 = Instant::now();
+                if let Ok(configs) = read {
+                    loaded.0 = configs;
+                }
             }
-        }
-        read.0.clone()
+        };
+        thread::Builder::new()
+            .name("certificates".to_owned())
+            .spawn(reload)
+            .map_err(CredentialsError::Thread)?;
+        Ok(Credentials { certificate, turns: Turns::default(), loaded, _stop: stop })
     }
 
-    /// Encrypts a connection that somebody has made to this end. Returns his certificate, too, if he had to have one.
+    /// The last valid content of the files.
+    fn configs(&self) -> Configs {
+        let mut loaded = self.loaded.lock().expect("the lock is not poisoned");
+        if loaded.1.elapsed() > 2 * RELOAD_INTERVAL {
+            loaded.1 = Instant::now();
+            let path = self.certificate.display();
+            tracing::warn!("reloading {path}, its key or its CA hangs; the previous files stay in use");
+        }
+        loaded.0.clone()
+    }
+
+    /// Completes the handshake of an incoming connection. Also returns the other end's certificate, if one is required.
+    /// A refusal is logged.
     ///
     /// # Errors
-    /// He has no certificate that is believed here, or does not believe this one's, or is gone.
+    /// One end does not trust the other's certificate, or the connection ended.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<(Stream, Option<CertificateDer<'static>>)> {
-        let stream = self.turns.take(TlsAcceptor::from(self.configs().server).accept(stream)).await?;
+        let ends = Ends::of(&stream);
+        let accepted = self.turns.take(TlsAcceptor::from(self.configs().server).accept(stream)).await;
+        let stream = accepted.inspect_err(|error| {
+            // A connection that merely ends, such as a TCP probe, is not a refusal.
+            if let Some(error) = error.get_ref().and_then(|error| error.downcast_ref()) {
+                refusals::log_handshake(ends, error);
+            }
+        })?;
         let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first().cloned());
         Ok((Box::new(stream), shown))
     }
@@ -263,6 +298,36 @@ mod tests {
         accepted
     }
 
+    fn reloading(files: &Files) -> Credentials {
+        Credentials::load_every(Duration::from_millis(1), files.clone(), &[]).expect("the files are valid")
+    }
+
+    /// Waits for the end of two reloads, because the first may have begun before the files changed.
+    fn await_reload(credentials: &Credentials) {
+        for _ in 0..2 {
+            let start = Instant::now();
+            while credentials.loaded.lock().expect("the lock is not poisoned").1 <= start {
+                thread::sleep(Duration::from_millis(1));
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stuck_file_delays_no_handshake() {
+        let directory = env::temp_dir().join(format!("dkv-stuck-credentials-{}", process::id()));
+        fs::create_dir_all(&directory).expect("there is room");
+        let [certificate, key, fifo] = ["crt", "key", "fifo"].map(|kind| directory.join(kind));
+        let files = Files { authorities: Some(certificate.clone()), certificate, key };
+        issue(&files, "127.0.0.1");
+        let credentials = reloading(&files);
+        nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).expect("there is room");
+        fs::rename(&fifo, &files.key).expect("both are in one directory");
+        // Opening returns once the reload has opened the other end. The reload then waits for data.
+        let _writer = File::options().write(true).open(&files.key).expect("the pipe exists");
+        talk(&credentials, &credentials).await.expect("the previous files stay in use");
+        fs::remove_dir_all(directory).expect("it is there");
+    }
+
     #[tokio::test]
     async fn certificates_can_be_replaced_while_they_are_used() {
         let directory = env::temp_dir().join(format!("dkv-credentials-{}", process::id()));
@@ -271,17 +336,18 @@ mod tests {
         let files = Files { authorities: Some(certificate.clone()), certificate, key };
         issue(&files, "127.0.0.1");
         let read = || Credentials::read(files.clone(), &[]).expect("they make sense");
-        let (mut server, before) = (read(), read());
-        server.renewal = Duration::ZERO;
+        let (server, before) = (reloading(&files), read());
         talk(&server, &before).await.expect("both have the same");
 
         issue(&files, "127.0.0.1");
+        await_reload(&server);
         talk(&server, &read()).await.expect("both have the new one");
         let refused = talk(&server, &before).await.expect_err("it is not believed any more");
         assert!(explain(&refused).is_some_and(|reason| reason.contains("certificate")), "{refused}");
 
         let new = read();
         fs::write(&files.key, "nonsense").expect("there is room");
+        await_reload(&server);
         talk(&server, &new).await.expect("the last one that made sense is used");
         let error = Credentials::read(files.clone(), &[]).err().expect("there is no key");
         assert!(error.ends_with("holds no key in PEM"), "{error}");

@@ -12,6 +12,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
+use crate::tls::refusals::{self, Ends};
 use crate::tls::{self, Credentials, Stream};
 
 /// The kernel closes a connection whose peer is silent for this long. Otherwise a member that lost power would be
@@ -63,15 +64,27 @@ impl Links {
     /// The connection ended, or the peer has no trusted certificate.
     pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<(Stream, Result<(), TlsMismatch>)> {
         set_keepalive(&stream)?;
+        let ends = Ends::of(&stream);
         match (&self.credentials, tls::is_spoken(&stream).await?) {
             (Some(credentials), true) => {
                 let (stream, shown) = credentials.accept(stream).await?;
-                let is_server = shown.is_none_or(|certificate| tls::is_for_servers(&certificate));
-                Ok((stream, if is_server { Ok(()) } else { Err(TlsMismatch::ClientCertificate) }))
+                if shown.is_none_or(|certificate| tls::is_for_servers(&certificate)) {
+                    return Ok((stream, Ok(())));
+                }
+                let remedy = "Issue peer certificates with the extended key usages serverAuth and clientAuth";
+                refusals::log(ends, &"the certificate is for clients only", remedy);
+                Ok((stream, Err(TlsMismatch::ClientCertificate)))
             }
-            (Some(_), false) => Ok((Box::new(stream), Err(TlsMismatch::Required))),
+            (Some(_), false) => {
+                refusals::log_plain_text(&stream);
+                Ok((Box::new(stream), Err(TlsMismatch::Required)))
+            }
             (None, false) => Ok((Box::new(stream), Ok(()))),
-            (None, true) => Ok((Box::new(stream), Err(TlsMismatch::Unexpected))),
+            (None, true) => {
+                let remedy = "Set --peer-cert-file on all members or on none";
+                refusals::log(ends, &"it uses TLS, and this port does not", remedy);
+                Ok((Box::new(stream), Err(TlsMismatch::Unexpected)))
+            }
         }
     }
 }
@@ -86,8 +99,17 @@ pub(crate) async fn send(stream: &mut (impl AsyncWriteExt + Unpin), bytes: &[u8]
 fn set_keepalive(stream: &TcpStream) -> io::Result<()> {
     let seconds = SILENCE_MAX.as_secs() as u32;
     setsockopt(stream, sockopt::KeepAlive, &true)?;
-    setsockopt(stream, sockopt::TcpKeepIdle, &seconds)?;
-    setsockopt(stream, sockopt::TcpKeepInterval, &1)?;
-    setsockopt(stream, sockopt::TcpUserTimeout, &(seconds * 1000))?;
+    #[cfg(target_os = "linux")]
+    {
+        setsockopt(stream, sockopt::TcpKeepIdle, &seconds)?;
+        setsockopt(stream, sockopt::TcpKeepInterval, &1)?;
+        setsockopt(stream, sockopt::TcpUserTimeout, &(seconds * 1000))?;
+    }
+    #[cfg(target_os = "macos")]
+    {
+        setsockopt(stream, sockopt::TcpKeepAlive, &seconds)?;
+        setsockopt(stream, sockopt::TcpKeepInterval, &1)?;
+        setsockopt(stream, sockopt::TcpKeepCount, &seconds)?;
+    }
     Ok(())
 }

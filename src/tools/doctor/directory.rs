@@ -221,7 +221,9 @@ fn summarize(
 /// The free space of a directory's file system.
 fn free_bytes(place: &str) -> io::Result<u64> {
     let found = statvfs(place)?;
-    Ok(found.blocks_available() * found.fragment_size())
+    #[allow(clippy::useless_conversion, reason = "the block count has 32 bits on macOS")]
+    let blocks = u64::from(found.blocks_available());
+    Ok(blocks * found.fragment_size())
 }
 
 /// The file that was written furthest ahead of the clock, if one was.

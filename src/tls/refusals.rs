@@ -1,0 +1,150 @@
+//! Logs refused TLS connections with the cause and the remedy.
+//!
+//! Each cause is logged at most once per [`INTERVAL`] and port, so a client that retries cannot flood the log or hide
+//! another cause.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use tokio::net::TcpStream;
+use tokio_rustls::rustls::{CertificateError, Error};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// The two ends of an incoming connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Ends {
+    remote: SocketAddr,
+    port: u16,
+}
+
+impl Ends {
+    /// Returns `None` if the connection has already ended.
+    pub(crate) fn of(stream: &TcpStream) -> Option<Ends> {
+        let remote = stream.peer_addr().ok()?;
+        let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
+        Some(Ends { remote, port: stream.local_addr().ok()?.port() })
+    }
+}
+
+/// For each port and remedy: when it was last logged, and how many refusals were not logged since.
+struct Limiter(BTreeMap<(u16, &'static str), (Instant, u64)>);
+
+impl Limiter {
+    /// Returns how many refusals went unlogged before this one, or `None` if this one must not be logged either.
+    fn admit(&mut self, key: (u16, &'static str), now: Instant) -> Option<u64> {
+        if let Some((logged, skipped)) = self.0.get_mut(&key)
+            && now.duration_since(*logged) < INTERVAL
+        {
+            *skipped += 1;
+            return None;
+        }
+        Some(self.0.insert(key, (now, 0)).map_or(0, |(_, skipped)| skipped))
+    }
+}
+
+/// Logs a refused connection, unless one with the same remedy was logged recently.
+pub(crate) fn log(ends: Option<Ends>, cause: &dyn std::fmt::Display, remedy: &'static str) {
+    static LIMITER: Mutex<Limiter> = Mutex::new(Limiter(BTreeMap::new()));
+    let Some(Ends { remote, port }) = ends else { return };
+    let admitted = LIMITER.lock().expect("the lock is not poisoned").admit((port, remedy), Instant::now());
+    let more = match admitted {
+        None => return,
+        Some(0) => String::new(),
+        Some(skipped) => format!(" ({skipped} more since the last such line)"),
+    };
+    tracing::warn!("rejected connection from {remote} on port {port}: {cause}. {remedy}{more}");
+}
+
+/// Logs a connection that uses plain text on a TLS port.
+pub(crate) fn log_plain_text(stream: &TcpStream) {
+    log(
+        Ends::of(stream),
+        &"it uses plain text, not TLS",
+        "Configure the other end for TLS, with an https:// address",
+    );
+}
+
+/// Logs a failed handshake.
+pub(super) fn log_handshake(ends: Option<Ends>, error: &Error) {
+    match error {
+        // The library's message lists every supported algorithm.
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => log(ends, &"TLS handshake failed: unsupported signature algorithm", remedy(error)),
+        _ => log(ends, &format_args!("TLS handshake failed: {error}"), remedy(error)),
+    }
+}
+
+/// The remedy if `error` is due to a kind of certificate or key that etcd accepts and rustls does not.
+pub(super) fn unsupported(error: &Error) -> Option<&'static str> {
+    // rustls has no variants for these errors, only text.
+    let text = format!("{error:?}");
+    let remedies = [
+        (
+            "UnsupportedCertVersion",
+            "Only X.509 version 3 is supported: issue the certificate again with an extension such as subjectAltName",
+        ),
+        (
+            "CaUsedAsEndEntity",
+            "A CA certificate cannot identify a member or client: issue one with basicConstraints CA:FALSE",
+        ),
+        (
+            "UnsupportedSignatureAlgorithm",
+            "Sign the certificate with SHA-256 or SHA-384 and an RSA, P-256, P-384 or Ed25519 key",
+        ),
+        (
+            "failed to parse private key",
+            "Use an RSA key of 2048 to 4096 bits, or a P-256, P-384 or Ed25519 key",
+        ),
+    ];
+    remedies.into_iter().find(|(name, _)| text.contains(name)).map(|(_, remedy)| remedy)
+}
+
+/// What the operator can do about a failed handshake of an incoming connection.
+fn remedy(error: &Error) -> &'static str {
+    use CertificateError::{
+        BadSignature, Expired, ExpiredContext, InvalidPurpose, InvalidPurposeContext, NotValidYet,
+        NotValidYetContext, UnknownIssuer,
+    };
+    unsupported(error).unwrap_or(match error {
+        Error::NoCertificatesPresented => {
+            "Give the other end a certificate from the trusted CA; one from another CA or with a P-521 key is often not sent"
+        }
+        Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
+            "Issue the certificate from the trusted CA, or add its CA to the trusted CA file"
+        }
+        Error::InvalidCertificate(Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }) => {
+            "Renew the certificate, or correct the clock"
+        }
+        Error::InvalidCertificate(InvalidPurpose | InvalidPurposeContext { .. }) => {
+            "Issue the certificate with the extended key usage clientAuth"
+        }
+        Error::InvalidCertificate(_) => "Issue the certificate again, for example with `dkv cert`",
+        Error::AlertReceived(_) => {
+            "The other end refused this member's certificate: check that it trusts the CA, and that the certificate is \
+             valid and names the address"
+        }
+        _ => "The other end must offer TLS 1.2 or 1.3 with ECDHE and AES-GCM or ChaCha20, and use no P-521 key",
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cause_and_port_has_its_own_limit() {
+        let (mut limiter, start) = (Limiter(BTreeMap::new()), Instant::now());
+        assert_eq!(limiter.admit((1, "a"), start), Some(0));
+        assert_eq!(limiter.admit((1, "a"), start), None);
+        assert_eq!(limiter.admit((1, "a"), start + INTERVAL / 2), None);
+        assert_eq!(limiter.admit((1, "b"), start), Some(0));
+        assert_eq!(limiter.admit((2, "a"), start), Some(0));
+        assert_eq!(limiter.admit((1, "a"), start + INTERVAL), Some(2));
+        assert_eq!(limiter.admit((1, "a"), start + 2 * INTERVAL), Some(0));
+    }
+}
