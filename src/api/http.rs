@@ -129,7 +129,7 @@ impl Api {
         let query = request.uri().query().unwrap_or_default();
         match request.uri().path() {
             "/health" => self.health(query).await,
-            "/metrics" => text(StatusCode::OK, super::metrics::CONTENT_TYPE, self.metrics()),
+            "/metrics" => text(StatusCode::OK, super::metrics::CONTENT_TYPE, self.metrics().await),
             "/version" => json(StatusCode::OK, &Version { etcdserver: ETCD_VERSION, etcdcluster: "3.5.0" }),
             path => match checks(path) {
                 Some(checks) => self.examine(&checks, query).await,

@@ -27,7 +27,7 @@ use super::errors::code_name;
 use super::{Api, ETCD_VERSION};
 use crate::kv::View;
 use crate::node::client::Client;
-use crate::node::metrics::{Counter, Times};
+use crate::node::metrics::{Counter, DROPPED_LOG_LINES, Times};
 use crate::raft::NodeId;
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -102,9 +102,13 @@ impl Calls {
 }
 
 impl Api {
-    /// The body of `/metrics`.
-    pub(super) fn metrics(&self) -> String {
-        render(Box::new(MemberMetrics { client: self.client.clone(), calls: Arc::clone(&self.intake.calls) }))
+    /// The body of `/metrics`. Scrapes read `/proc`, so they run on another thread, one at a time.
+    pub(super) async fn metrics(&self) -> String {
+        static SCRAPES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let turn = SCRAPES.lock().await;
+        let metrics = MemberMetrics { client: self.client.clone(), calls: Arc::clone(&self.intake.calls) };
+        let scrape = tokio::task::spawn_blocking(move || (render(Box::new(metrics)), turn));
+        scrape.await.map(|(body, _turn)| body).unwrap_or_default()
     }
 }
 
@@ -317,6 +321,8 @@ impl MemberMetrics {
 
 /// Exports the standard process metrics, except those that the operating system does not provide.
 fn process(out: &mut Exporter<'_>, start: SystemTime) -> fmt::Result {
+    let dropped = DROPPED_LOG_LINES.load(Ordering::Relaxed);
+    out.counter("dkv_log_lines_dropped_total", "Log lines that standard error did not accept.", dropped)?;
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
         let micros = usage.user_time().num_microseconds() + usage.system_time().num_microseconds();
         let seconds = Duration::from_micros(micros.unsigned_abs()).as_secs_f64();

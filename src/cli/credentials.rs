@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::ArgAction::Set;
+use clap::builder::BoolishValueParser;
 
 use crate::tls::{Credentials, CredentialsError, Files};
 
@@ -22,7 +23,7 @@ pub(super) struct MemberTls {
     #[arg(long, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
     /// Require client certificates; --trusted-ca-file implies this
-    #[arg(long, value_name = "BOOL", action = Set, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     client_cert_auth: bool,
     /// Certificate for the peer port, in PEM; enables TLS between members
     #[arg(long, value_name = "FILE")]
@@ -34,7 +35,7 @@ pub(super) struct MemberTls {
     #[arg(long, value_name = "FILE")]
     peer_trusted_ca_file: Option<PathBuf>,
     /// Require peer certificates; --peer-cert-file implies this
-    #[arg(long, value_name = "BOOL", action = Set, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     peer_client_cert_auth: bool,
 }
 
@@ -73,6 +74,11 @@ impl MemberTls {
     /// This member's own certificates.
     pub(super) fn certificates(&self) -> impl Iterator<Item = &PathBuf> {
         self.cert_file.iter().chain(&self.peer_cert_file)
+    }
+
+    /// Whether clients on a TLS port need a certificate.
+    pub(super) fn authenticates_clients(&self) -> bool {
+        self.trusted_ca_file.is_some()
     }
 
     /// The credentials of the client port, if it uses TLS.

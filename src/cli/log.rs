@@ -4,6 +4,8 @@
 
 use std::fmt;
 use std::io;
+use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -17,34 +19,74 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use super::output::Output;
+use crate::node::metrics::DROPPED_LOG_LINES;
 use crate::tools::json;
+
+/// How long an exiting process waits for its last log lines.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct LogOptions {
     /// Log level; debug logs every request
-    #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = ["debug", "info", "warn", "error"])]
-    log_level: String,
+    #[arg(long, value_name = "LEVEL", default_value = "info")]
+    log_level: Level,
     /// Log format
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     log_format: Format,
 }
 
+// The aliases are etcd's values.
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+enum Level {
+    Debug,
+    Info,
+    Warn,
+    #[value(aliases = ["dpanic", "panic", "fatal"])]
+    Error,
+}
+
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
+    #[value(alias = "console")]
     Text,
     Json,
 }
 
+/// The installed logger. Dropping it waits briefly for the buffered lines.
+#[derive(Clone)]
+pub(super) struct Logger(Arc<Output>);
+
+impl Logger {
+    /// Waits until every line is written, but no longer than `limit`.
+    pub(super) fn flush_within(&self, limit: Duration) {
+        self.0.flush_within(limit);
+    }
+}
+
+impl Drop for Logger {
+    fn drop(&mut self) {
+        self.flush_within(FLUSH_TIMEOUT);
+    }
+}
+
 impl LogOptions {
     /// Installs the logger. Each line names the member.
-    pub(super) fn install(&self, name: &str) {
-        let level: LevelFilter = self.log_level.parse().expect("it is one of those above");
+    pub(super) fn install(&self, name: &str) -> io::Result<Logger> {
+        let output = Output::start(Box::new(io::stderr()), &DROPPED_LOG_LINES)?;
+        let level = match self.log_level {
+            Level::Debug => LevelFilter::DEBUG,
+            Level::Info => LevelFilter::INFO,
+            Level::Warn => LevelFilter::WARN,
+            Level::Error => LevelFilter::ERROR,
+        };
         // Events of dependencies are filtered out.
         let ours = Targets::new().with_target(env!("CARGO_CRATE_NAME"), level);
         let lines = Lines { member: name.to_owned(), format: self.log_format };
-        let layer = tracing_subscriber::fmt::layer().event_format(lines).with_writer(io::stderr);
+        let layer = tracing_subscriber::fmt::layer().event_format(lines).with_writer(Arc::clone(&output));
         // A test may have installed a logger already.
         tracing_subscriber::registry().with(ours).with(layer).try_init().ok();
+        Ok(Logger(output))
     }
 
     /// Whether every line of output must be JSON.

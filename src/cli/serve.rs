@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpSocket, lookup_host};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tracing::Level;
 
 use super::credentials::{MemberTls, TlsFlagsError};
 use super::initial_cluster::{InitialClusterError, Url, alone, id, identity, members};
+use super::service::{self, Signals, Stop};
 use super::settings::SettingsError;
 use super::{FAILED, USAGE, fail, log, print, settings};
 use crate::api::{self, Api, Port};
@@ -44,8 +44,11 @@ const KEEP_ENTRIES: u64 = 5_000;
 /// However few they are, so many bytes of entries are followed by a snapshot, and no more stay behind one: all are in memory.
 const LOG_BYTES: u64 = 64 << 20;
 
-/// As many connections wait to be taken, unless the system allows fewer.
-const WAITING_CONNECTIONS_MAX: u32 = 4096;
+/// How many election timeouts a stopping leader spends on transferring leadership.
+const TRANSFER_ELECTIONS: u32 = 3;
+
+/// How long a stopping member waits for standard output to accept its startup line.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct Arguments {
@@ -85,9 +88,9 @@ pub(super) struct Arguments {
     /// Take a snapshot after this many entries, or 64 MiB of them
     #[arg(long, value_name = "ENTRIES", default_value_t = 100_000)]
     snapshot_count: u64,
-    /// Refuse puts when keys and values take more memory than this; 0 is a third of what there is
-    #[arg(long, value_name = "BYTES", default_value_t = 0)]
-    quota_backend_bytes: u64,
+    /// Refuse puts when keys and values take more memory than this; 0 is a third of what there is, and -1 is no limit
+    #[arg(long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true)]
+    quota_backend_bytes: i128,
     /// Where it tells how it is, for Prometheus and probes, without certificates unless the address begins with https://; there is
     /// nothing else to find
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
@@ -127,6 +130,8 @@ enum ConfigError {
     ElectionTimeoutTooShort,
     #[error("{0} needs --cert-file and --key-file")]
     MissingCertificate(Url),
+    #[error("{0}: Unix sockets are not supported: use a TCP address such as http://127.0.0.1:2379")]
+    UnixSocket(String),
 }
 
 /// Why a member cannot start or continue. The exit status is [`FAILED`].
@@ -183,18 +188,23 @@ pub fn serve_by<R: Rules, D>(arguments: Vec<OsString>, disk: impl FnOnce(Directo
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
-    let arguments = settings::complete(arguments, |name| std::env::var_os(name));
-    let plan = match arguments.map_err(ConfigError::from).and_then(plan) {
-        Ok(plan) => plan,
+    let planned = settings::complete(arguments, std::env::vars_os().collect()).map_err(ConfigError::from);
+    let (plan, ignored) = match planned.and_then(|(arguments, ignored)| Ok((plan(arguments)?, ignored))) {
+        Ok(planned) => planned,
         Err(error) => return fail(USAGE, &error),
     };
-    // One thread serves clients, members and consensus; others write, apply and read snapshots.
+    let logger = match plan.log.install(&plan.name) {
+        Ok(logger) => logger,
+        Err(error) => return fail(FAILED, &format_args!("cannot start the logger: {error}")),
+    };
+    ignored.iter().chain(&plan.warnings).for_each(|warning| tracing::warn!("{warning}"));
+    let grace = (TRANSFER_ELECTIONS + 1) * plan.settings.pace.election;
+    // One thread serves clients, peers and consensus. Once it serves, it must not block on any I/O.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    plan.log.install(&plan.name);
-    plan.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let outcome = runtime.map_err(ServeError::Runtime).and_then(|runtime| {
-        let outcome = runtime.block_on(serve::<R, D>(plan, disk));
-        // A thread may be reading the input still, whose end is not to be waited for.
+        let signals = Signals::install(plan.until_input_ends, grace, logger.clone());
+        let outcome = runtime.block_on(serve::<R, D>(plan, &signals.map_err(ServeError::Runtime)?, disk));
+        // A name lookup or a write to standard output may still be blocked.
         runtime.shutdown_background();
         outcome
     });
@@ -207,7 +217,22 @@ where
     }
 }
 
-fn plan(arguments: Arguments) -> Result<Plan, ConfigError> {
+impl Arguments {
+    /// The first address that names a Unix socket, which etcd accepts.
+    fn unix_socket(&self) -> Option<&String> {
+        let clients = self.listen_client_urls.iter().chain(&self.advertise_client_urls);
+        let peers = self.listen_peer_urls.iter().chain(&self.initial_advertise_peer_urls);
+        let mut urls = clients.chain(&self.listen_metrics_urls).chain(peers).chain(&self.initial_cluster);
+        urls.find(|url| url.contains("unix://") || url.contains("unixs://"))
+    }
+}
+
+fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
+    if let Some(url) = arguments.unix_socket() {
+        return Err(ConfigError::UnixSocket(url.clone()));
+    }
+    // As in etcd, `--listen-metrics-urls=` is an empty list.
+    arguments.listen_metrics_urls.retain(|url| !url.is_empty());
     let Arguments { name, initial_cluster_token: token, .. } = arguments;
     let peer_credentials = arguments.credentials.for_members()?;
     let speak_tls = peer_credentials.is_some();
@@ -257,7 +282,13 @@ fn plan(arguments: Arguments) -> Result<Plan, ConfigError> {
     });
     let certificates =
         arguments.credentials.certificates().flat_map(|path| doctor::certificate_warnings(path));
-    let warnings = certificates.chain(nowhere).collect();
+    let open = clients.iter().filter(|url| !url.uses_tls && arguments.credentials.authenticates_clients());
+    let open = open.map(|url| {
+        format!(
+            "{url} serves clients in plain text and without client certificates: use https:// to require them"
+        )
+    });
+    let warnings = certificates.chain(nowhere).chain(open).collect();
     let note = |(name, url): (&String, &Url)| Note {
         name: name.clone(),
         peer_urls: vec![url.to_string()],
@@ -296,7 +327,10 @@ fn plan(arguments: Arguments) -> Result<Plan, ConfigError> {
             segment_bytes: SEGMENT_BYTES,
             quota_bytes: match arguments.quota_backend_bytes {
                 0 => quota::default_bytes(),
-                bytes => bytes,
+                // As in etcd, a negative quota is none. The API reports sizes as signed numbers.
+                bytes => {
+                    i64::try_from(bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(i64::MAX).unsigned_abs()
+                }
             },
             recording,
             addresses: members.iter().map(|(name, url)| (name.clone(), url.address.clone())).collect(),
@@ -343,36 +377,38 @@ async fn resolve_identity(
     Ok(())
 }
 
-/// Listens, with room for many who connect at the same time: whoever finds none tries again only after a second.
-async fn listen(address: &str) -> Result<TcpListener, ServeError> {
-    let listener = async {
-        let place = lookup_host(address).await?.next().ok_or(io::ErrorKind::AddrNotAvailable)?;
-        let socket = if place.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(place)?;
-        socket.listen(WAITING_CONNECTIONS_MAX)
-    };
-    listener.await.map_err(|source| {
+/// Listens on `address`, and reports a failure to the supervisor.
+async fn listen(address: &str, configured: &[SocketAddr]) -> Result<Vec<TcpListener>, ServeError> {
+    super::listen::listen(address, configured).await.map_err(|source| {
         Event::ListenFailed { address: address.to_owned() }.report();
         ServeError::Listen { address: address.to_owned(), source }
     })
 }
 
-async fn serve<R: Rules, D>(plan: Plan, disk: impl FnOnce(Directory) -> D) -> Result<(), ServeError>
+async fn serve<R: Rules, D>(
+    plan: Plan,
+    signals: &Signals,
+    disk: impl FnOnce(Directory) -> D,
+) -> Result<(), ServeError>
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
     // What the allocator has given back and takes again would be zeroed in pieces of 2 MiB: docs/performance.md. Where
     // the system does not offer this, the server is as correct.
+    #[cfg(target_os = "linux")]
     nix::sys::prctl::set_thp_disable(true).ok();
     let Plan { name, mut settings, peers, links, clients, until_input_ends, credentials, is_alone, .. } =
         plan;
-    let transport = Tcp::new(listen(&peers).await?, links.clone());
+    // The transport takes one listener. That suffices, because a peer tries every address of a name.
+    let transport = Tcp::new(listen(&peers, &[]).await?.swap_remove(0), links.clone());
+    let configured: Vec<_> =
+        clients.iter().chain(&plan.watchers).filter_map(|url| url.address.parse().ok()).collect();
     let mut listeners = Vec::new();
     let watchers = plan.watchers.iter().map(|url| (url, true));
     for (url, is_for_watching) in clients.iter().map(|url| (url, false)).chain(watchers) {
         let credentials = credentials.clone().filter(|_| url.uses_tls);
-        listeners.push((listen(&url.address).await?, Port { credentials, is_for_watching }));
+        let port = Port { credentials, is_for_watching };
+        listeners.extend(listen(&url.address, &configured).await?.into_iter().map(|one| (one, port.clone())));
     }
     let place = settings.directory.display().to_string();
     let path = settings.directory.clone();
@@ -391,7 +427,7 @@ where
     };
     let server = tokio::select! {
         server = begin => server?,
-        () = input_ends(), if until_input_ends => return Ok(()),
+        _ = signals.received() => return Ok(()),
     };
     let api = Api::new(server.client.clone(), settings.identity.cluster).with_credentials(credentials);
     let api = Arc::new(api);
@@ -400,38 +436,32 @@ where
     }
     let clients = clients.iter().map(|url| if url.uses_tls { url.to_string() } else { url.address.clone() });
     let (clients, process) = (clients.collect::<Vec<_>>().join(","), std::process::id());
-    // Whoever reads that it serves may stop it at once.
-    let mut terminated = signal(SignalKind::terminate()).expect("every system has this signal");
+    signals.set_serving();
     let begins = format!("serves clients on {clients}, keeps everything in {place}, is process {process}");
     let is_json = plan.log.is_json();
     if is_json {
         tracing::info!("{begins}");
     }
-    let is_reported = Event::Serving { message: format!("{name} {begins}") }.report();
-    if !is_reported && (!is_json || until_input_ends) {
-        print(&format!("{name} {begins}\n")).ok();
-    }
+    let announced = tokio::task::spawn_blocking(move || {
+        service::notify_ready();
+        let is_reported = Event::Serving { message: format!("{name} {begins}") }.report();
+        if !is_reported && (!is_json || until_input_ends) {
+            print(&format!("{name} {begins}\n")).ok();
+        }
+    });
     let client = server.client.clone();
     let stops = async {
-        tokio::select! {
-            // What looks after processes stops one of several, and has a moment's time.
-            _ = terminated.recv() => {
-                tracing::info!("is told to stop");
-                client.hand_over(3 * settings.pace.election).await;
-                drop(timeout(settings.pace.election, api.close()).await);
-            }
-            _ = tokio::signal::ctrl_c() => {}
-            () = input_ends(), if until_input_ends => {}
+        if signals.received().await == Stop::Graceful {
+            tracing::info!("is told to stop");
+            client.hand_over(TRANSFER_ELECTIONS * settings.pace.election).await;
+            drop(timeout(settings.pace.election, api.close()).await);
         }
     };
     let tell = |level, line: &str| match level {
         Level::INFO => tracing::info!("{line}"),
         _ => tracing::warn!("{line}"),
     };
-    server.try_run(tell, stops).await.map_err(ServeError::Stopped)
-}
-
-async fn input_ends() {
-    let (mut input, mut bytes) = (tokio::io::stdin(), [0; 64]);
-    while input.read(&mut bytes).await.is_ok_and(|count| count > 0) {}
+    let outcome = server.try_run(tell, stops).await;
+    drop(timeout(ANNOUNCE_TIMEOUT, announced).await);
+    outcome.map_err(ServeError::Stopped)
 }

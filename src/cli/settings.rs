@@ -1,8 +1,8 @@
 //! Where a command takes its settings from: its flags, then the environment, then a file.
 //!
-//! `--heartbeat-interval` is `DKV_HEARTBEAT_INTERVAL` in the environment and `heartbeat-interval` in the file, which is
-//! TOML. What the command line leaves out is added to it from there, after each value was tried by itself, so that an error
-//! names its place; what a value may be is said once, by the flag.
+//! `--heartbeat-interval` is `DKV_HEARTBEAT_INTERVAL` or `ETCD_HEARTBEAT_INTERVAL` in the environment, and
+//! `heartbeat-interval` in the TOML file. Values from there are appended to the command line, so the flag alone defines
+//! what is valid. Each value is first parsed by itself, so that an error names its source.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use toml::de::{DeTable, DeValue};
+
+use super::environment::{Environment, UnsupportedVariable};
 
 /// The setting that names the file.
 const FILE: &str = "config-file";
@@ -23,6 +25,8 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub(super) enum SettingsError {
     #[error("{}", headline(.0))]
     Arguments(#[from] clap::Error),
+    #[error(transparent)]
+    Unsupported(#[from] UnsupportedVariable),
     #[error("{place}: {}", headline(.source))]
     InvalidValue { place: String, source: clap::Error },
     #[error("{}: {source}", path.display())]
@@ -48,13 +52,14 @@ struct Found {
 }
 
 /// Reads the arguments of a command that has the flag `--config-file`, with what the environment and the file add to them.
+/// Also returns a warning for each unknown variable.
 ///
 /// # Errors
-/// A value is invalid, or the file cannot be read.
+/// A value is invalid, a variable must not be ignored, or the file cannot be read.
 pub(super) fn complete<A: clap::Args>(
     mut given: Vec<OsString>,
-    environment: impl Fn(&str) -> Option<OsString>,
-) -> Result<A, SettingsError> {
+    variables: Vec<(OsString, OsString)>,
+) -> Result<(A, Vec<String>), SettingsError> {
     let command = A::augment_args(clap::Command::new("dkv").no_binary_name(true));
     let parse = |arguments: &[OsString]| command.clone().try_get_matches_from(arguments);
     let matches = parse(&given)?;
@@ -63,14 +68,12 @@ pub(super) fn complete<A: clap::Args>(
         shown.filter_map(|argument| Some((argument.get_id().as_str(), argument.get_long()?))).collect();
     let is_given = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
 
-    let mut found = Vec::new();
-    for (_, setting) in &settings {
-        let place = format!("DKV_{}", setting.replace('-', "_").to_uppercase());
-        // An empty variable is as good as none.
-        if let Some(value) = environment(&place).filter(|value| !value.is_empty()) {
-            found.push(Found { setting: (*setting).to_owned(), value, place });
-        }
-    }
+    let names: Vec<_> = settings.iter().map(|(_, name)| *name).collect();
+    let Environment { values, warnings } = Environment::read(variables, &names)?;
+    let is_flag = |setting: &str| settings.iter().any(|(id, name)| *name == setting && is_given(id));
+    let found = values.into_iter().map(|(setting, (place, value))| Found { setting, value, place });
+    // A flag may override a variable precisely because only etcd accepts its value.
+    let mut found: Vec<_> = found.filter(|found| !is_flag(&found.setting)).collect();
     let named = matches.get_raw("config_file").and_then(|mut values| values.next());
     let elsewhere = found.iter().find(|found| found.setting == FILE).map(|found| found.value.clone());
     if let Some(path) = named.map(ToOwned::to_owned).or(elsewhere) {
@@ -85,11 +88,11 @@ pub(super) fn complete<A: clap::Args>(
         argument.push(value);
         parse(std::slice::from_ref(&argument))
             .map_err(|source| SettingsError::InvalidValue { place, source })?;
-        if settings.iter().any(|(id, name)| *name == setting && !is_given(id)) {
+        if !is_flag(&setting) {
             given.push(argument);
         }
     }
-    Ok(A::from_arg_matches(&parse(&given)?)?)
+    Ok((A::from_arg_matches(&parse(&given)?)?, warnings))
 }
 
 /// What a file says of these settings.
@@ -153,10 +156,18 @@ mod tests {
     }
 
     fn complete(given: &[&str], environment: &[(&str, &str)]) -> Result<Sample, SettingsError> {
-        let find = |name: &str| environment.iter().find(|(known, _)| *known == name);
-        super::complete(given.iter().map(OsString::from).collect(), |name| {
-            find(name).map(|(_, value)| value.into())
-        })
+        let variables = environment.iter().map(|(name, value)| (name.into(), value.into())).collect();
+        super::complete(given.iter().map(OsString::from).collect(), variables).map(|(sample, _)| sample)
+    }
+
+    #[test]
+    fn etcd_variables_yield_to_flags_and_to_dkv_variables() {
+        let name = |given, environment| complete(given, environment).expect("it is valid").name;
+        assert_eq!(name(&[], &[("ETCD_NAME", "etcd"), ("DKV_NAME", "")]), "etcd");
+        assert_eq!(name(&[], &[("ETCD_NAME", "etcd"), ("DKV_NAME", "dkv")]), "dkv");
+        assert_eq!(name(&[], &[("DKV_NAME", "dkv"), ("ETCD_NAME", "etcd")]), "dkv");
+        assert_eq!(name(&["--name=flag"], &[("ETCD_NAME", "etcd")]), "flag");
+        assert_eq!(name(&["--milk-litres=2"], &[("ETCD_MILK_LITRES", "much")]), "nobody");
     }
 
     #[test]

@@ -59,12 +59,12 @@ impl Cluster {
         self.running.insert(name.to_owned(), member.unwrap_or_else(|(_, said)| panic!("{name}: {said}")));
     }
 
-    /// Starts a member with what `etcdctl` has printed: settings for the environment, and ours have the same names.
+    /// Starts a member with the variables that `etcdctl member add` has printed.
     fn serve_as_told(&self, added: &str, clients: u16) -> Serve {
         let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
         for line in added.lines().filter(|line| line.starts_with("ETCD_")) {
             let (setting, value) = line.split_once('=').expect("it is a setting");
-            serve.env(setting.replace("ETCD_", "DKV_"), value.trim_matches('"'));
+            serve.env(setting, value.trim_matches('"'));
         }
         let clients = format!("127.0.0.1:{clients}");
         serve.args(["serve", "--listen-client-urls", &clients]).current_dir(&self.scratch.0);

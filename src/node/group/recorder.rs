@@ -16,7 +16,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::handoff::{Publisher, Receiver, Sender, Watch, block_on, queue, watch};
 use crate::host;
@@ -30,6 +30,9 @@ use crate::replica::{Forward, Packet, Request};
 
 /// Before the thread looks again.
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// How long a stopping server waits for the recording, whose disk may hang.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// So much may wait for the thread, in bytes of commands and in steps.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -168,12 +171,15 @@ impl Recorder {
 }
 
 impl Drop for Recorder {
-    /// Waits until everything is written: nobody else waits for this server any more.
+    /// Waits until everything is written, but no longer than [`CLOSE_TIMEOUT`].
     fn drop(&mut self) {
         let Some(Open { steps, to_write, thread, .. }) = self.0.take() else { return };
         let end = if thread::panicking() { End::Panicked } else { End::Stopped };
         drop(to_write.push(Batch { steps, end: Some(end) }));
-        drop(thread.join());
+        let start = Instant::now();
+        while !thread.is_finished() && start.elapsed() < CLOSE_TIMEOUT {
+            thread::sleep(PAUSE);
+        }
     }
 }
 

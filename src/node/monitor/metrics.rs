@@ -16,6 +16,9 @@ use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 
 use crate::raft::NodeId;
 
+/// How many log lines this process has dropped.
+pub(crate) static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
+
 /// A counter that starts at zero with the server.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);

@@ -1,6 +1,6 @@
 //! The event by which a member tells its supervisor how its startup ended.
 //!
-//! If the variable [`ENABLE`] is set, `dkv serve` prints the event on standard output as one line of JSON:
+//! If the variable [`Event::VARIABLE`] is set, `dkv serve` prints the event on standard output as one line of JSON:
 //!
 //! ```text
 //! {"event":"serving","message":"n1 serves clients on 127.0.0.1:2379, …"}
@@ -17,9 +17,6 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::ChildStdout;
 use tokio::sync::oneshot;
 
-/// A variable and not a flag, because release 0.1.0 rejects unknown flags.
-pub(super) const ENABLE: &str = "DKV_SUPERVISOR_EVENTS";
-
 /// How a member's startup ended.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
@@ -31,9 +28,12 @@ pub(crate) enum Event {
 }
 
 impl Event {
+    /// Asks for events. It is a variable and not a flag, because release 0.1.0 rejects unknown flags.
+    pub(crate) const VARIABLE: &str = "DKV_SUPERVISOR_EVENTS";
+
     /// Prints the event if a supervisor has asked for events, and returns whether one has.
     pub(crate) fn report(&self) -> bool {
-        let is_supervised = std::env::var_os(ENABLE).is_some();
+        let is_supervised = std::env::var_os(Event::VARIABLE).is_some();
         if is_supervised {
             let line = serde_json::to_string(self).expect("an event holds only strings");
             // A supervisor that has closed the pipe no longer waits for the event.

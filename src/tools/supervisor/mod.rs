@@ -40,6 +40,33 @@ pub(super) fn current_exe() -> Result<PathBuf, Error> {
     std::env::current_exe().map_err(Error::CurrentExe)
 }
 
+/// The user's settings that members inherit. They tune a member, and do not affect its identity, addresses or TLS.
+const INHERITED: &[&str] = &[
+    "DKV_ELECTION_TIMEOUT",
+    "DKV_HEARTBEAT_INTERVAL",
+    "DKV_LOG_FORMAT",
+    "DKV_LOG_LEVEL",
+    "DKV_QUOTA_BACKEND_BYTES",
+    "DKV_RECORD",
+    "DKV_RECORD_BYTES",
+    "DKV_SNAPSHOT_COUNT",
+];
+
+/// A command without the variables that the user's environment may hold for another server.
+fn isolated(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    for (variable, _) in std::env::vars_os() {
+        let name = variable.to_string_lossy();
+        let is_setting = name.starts_with("DKV_") || name.starts_with("ETCD_");
+        // etcd needs this one to run on some processors.
+        if is_setting && !INHERITED.contains(&&*name) && name != "ETCD_UNSUPPORTED_ARCH" {
+            command.env_remove(&variable);
+        }
+    }
+    command.env_remove("NOTIFY_SOCKET");
+    command
+}
+
 /// The flags that every member needs. dkv and etcd use the same names for them.
 pub(super) struct MemberFlags<'a> {
     pub(super) name: &'a str,
@@ -78,14 +105,14 @@ struct Running {
 impl Process {
     /// Prepares `program serve`. The program may be of release 0.1.0.
     pub(super) fn dkv(program: &Path, flags: &MemberFlags<'_>) -> Process {
-        let mut command = Command::new(program);
-        command.args(["serve", "--until-input-ends"]).env(event::ENABLE, "1");
+        let mut command = isolated(program);
+        command.args(["serve", "--until-input-ends"]).env(Event::VARIABLE, "1");
         Process::new(command, flags)
     }
 
     /// Prepares the `etcd` that is on the `PATH`. It reports no startup event and ignores its standard input.
     pub(super) fn etcd(flags: &MemberFlags<'_>) -> Process {
-        Process::new(Command::new("etcd"), flags)
+        Process::new(isolated(Path::new("etcd")), flags)
     }
 
     fn new(mut command: Command, flags: &MemberFlags<'_>) -> Process {

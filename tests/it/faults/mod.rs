@@ -1,9 +1,12 @@
 //! Faults that operators meet, one module for each kind.
 
+mod blocked_io;
 mod etcd_clients;
 mod foreign_files;
+mod handshakes;
 mod lost_directory;
 mod replies;
 mod restarts;
 mod restore;
+mod settings;
 mod stalls;
