@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::{CertificateError, Error};
+use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -124,6 +124,9 @@ fn remedy(error: &Error) -> &'static str {
             "Issue the certificate with the extended key usage clientAuth"
         }
         Error::InvalidCertificate(_) => "Issue the certificate again, for example with `dkv cert`",
+        Error::AlertReceived(AlertDescription::HandshakeFailure) => {
+            "The other end may have an unsupported key such as P-521: use an RSA, P-256, P-384 or Ed25519 key"
+        }
         Error::AlertReceived(_) => {
             "The other end refused this member's certificate: check that it trusts the CA, and that the certificate is \
              valid and names the address"
