@@ -1,7 +1,7 @@
 //! What an operator asks of one member: whether it holds what the others hold, whether its disk is full, a backup.
 //!
-//! A member answers for itself, so all of this works without a majority too. Only for a list of alarms it asks the others, and who
-//! does not answer has none.
+//! A member answers for itself, so all of this works without a majority too. Alarms are not replicated, so a list of
+//! them asks every member, and fails if one does not answer.
 //!
 //! There is nothing to defragment: keys are in memory, and the log's files are written over in turn. So that request
 //! succeeds at once, for scripts that send it every night.
@@ -10,7 +10,7 @@
 
 use prost::Message;
 use serde::Deserialize;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
 use tonic::Status;
 
 use super::grpc::Deliver;
@@ -18,7 +18,7 @@ use super::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     HashKvRequest, HashKvResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
 };
-use super::page::events::statuses;
+use super::page::events::Contact;
 use super::{Api, ETCD_VERSION, reads};
 use crate::kv::View;
 use crate::node::backup;
@@ -30,6 +30,14 @@ struct Space {
     id: u64,
     has_room: bool,
     is_store_full: bool,
+}
+
+/// Whether member `id` lacks space. The error continues a sentence about the member.
+async fn has_alarm(id: u64, contact: &Contact) -> Result<bool, String> {
+    let status = contact.status().await.map_err(|error| error.to_string())?;
+    let space = Space::deserialize(status).ok().filter(|space| space.id == id);
+    let space = space.ok_or("is not the server that answers at its address")?;
+    Ok(!space.has_room || space.is_store_full)
 }
 
 /// The response to `Hash`. Its request is empty.
@@ -67,21 +75,35 @@ impl Api {
         !self.client.has_room() || self.client.filling() == Filling::Full
     }
 
-    /// The alarms of all members that can be asked.
-    async fn all_alarms(&self) -> Vec<AlarmMember> {
-        let statuses = statuses(self.places()).await;
-        let spaces = statuses.iter().filter_map(|status| Space::deserialize(status).ok());
-        let ids = spaces.filter(|space| !space.has_room || space.is_store_full).map(|space| space.id);
-        let mut alarms: Vec<_> =
-            ids.map(|member_id| AlarmMember { member_id, alarm: AlarmType::Nospace.into() }).collect();
-        alarms.sort_by_key(|alarm| alarm.member_id);
-        alarms
+    /// The alarms of all members. A member that does not answer may have one, so the list is then an error.
+    async fn all_alarms(&self) -> Result<Vec<AlarmMember>, Status> {
+        // A member without a name has been added, but has never run.
+        let started = self.client.members().into_iter().filter(|member| !member.note.name.is_empty());
+        let queries = started.map(|member| {
+            let (id, name, contact) = (member.id.0, member.note.name.clone(), self.contact(member));
+            async move { (id, name, has_alarm(id, &contact).await) }
+        });
+        let mut answers = queries.collect::<JoinSet<_>>().join_all().await;
+        answers.sort();
+        if answers.iter().all(|(_, _, answer)| answer.is_ok()) {
+            let full = answers.into_iter().filter(|(_, _, answer)| *answer == Ok(true));
+            let alarm = AlarmType::Nospace.into();
+            return Ok(full.map(|(member_id, ..)| AlarmMember { member_id, alarm }).collect());
+        }
+        let lines = answers.into_iter().map(|(id, name, answer)| match answer {
+            Ok(true) => format!("member {id:x} ({name}) has the alarm NOSPACE"),
+            Ok(false) => format!("member {id:x} ({name}) has no alarm"),
+            Err(reason) => format!("member {id:x} ({name}) {reason}"),
+        });
+        // Clients would retry `Unavailable` until their deadline, and then hide this message.
+        let lines = lines.collect::<Vec<_>>().join("; ");
+        Err(Status::failed_precondition(format!("the list of alarms is incomplete: {lines}")))
     }
 
     pub(super) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let is_any = request.alarm == i32::from(AlarmType::None);
         let alarms = match AlarmAction::try_from(request.action) {
-            Ok(AlarmAction::Get) => self.all_alarms().await,
+            Ok(AlarmAction::Get) => self.all_alarms().await?,
             // It ends when there is room, and not before.
             Ok(AlarmAction::Deactivate) => Vec::new(),
             Ok(AlarmAction::Activate) if is_any => Vec::new(),

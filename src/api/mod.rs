@@ -62,6 +62,7 @@ pub use self::reads::LEAST_REVISION;
 use self::reply::Reply;
 use crate::kv::{Command, LeaseId, Op, Outcome, Revision, View};
 use crate::node::client::Client;
+use crate::node::links::Links;
 use crate::tls::Credentials;
 
 /// The version of etcd whose API this is, as clients ask for it before they use what came later.
@@ -81,6 +82,8 @@ pub struct Api {
     viewers: Viewers,
     /// To ask other members as their client.
     credentials: Option<Arc<Credentials>>,
+    /// Connects to the peer ports of other members.
+    links: Option<Links>,
 }
 
 impl Api {
@@ -92,7 +95,18 @@ impl Api {
         let reporter = Reporter::new(client.clone());
         let (intake, viewers) = (Intake::default(), Viewers::default());
         let closing = watch::Sender::new(false);
-        Api { client, cluster, intake, room, connections_max, closing, reporter, viewers, credentials: None }
+        Api {
+            client,
+            cluster,
+            intake,
+            room,
+            connections_max,
+            closing,
+            reporter,
+            viewers,
+            credentials: None,
+            links: None,
+        }
     }
 
     /// Serves nobody else who connects, and waits until all who have asked something are answered. Other members serve the next
@@ -107,6 +121,11 @@ impl Api {
     #[must_use]
     pub fn with_credentials(self, credentials: Option<Arc<Credentials>>) -> Api {
         Api { credentials, ..self }
+    }
+
+    /// Lets it ask other members for their status at their peer ports.
+    pub(crate) fn with_links(self, links: Links) -> Api {
+        Api { links: Some(links), ..self }
     }
 
     async fn answer(&self, request: Request<Incoming>) -> Response<Body> {

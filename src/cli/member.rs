@@ -2,10 +2,14 @@
 //!
 //! A member is named by its name or by its id, in hexadecimal digits as `etcdctl` has it.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Subcommand;
 use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::initial_cluster::{self, InitialClusterError};
 use super::request::{leader_id, run};
@@ -19,6 +23,9 @@ use crate::tools::json;
 const LIST: &str = "/etcdserverpb.Cluster/MemberList";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
+/// How long `member list` waits for the members to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
     #[command(subcommand)]
@@ -27,7 +34,7 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Print who takes part, and where they are
+    /// Print the members, their addresses, and which of them do not answer
     List(Cluster),
     /// Add a member, and print how to start it; it votes as soon as it has caught up
     Add(Add),
@@ -119,7 +126,7 @@ enum MemberCommandError {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum OutputJson<'a> {
-    List { leader: Option<String>, members: Vec<MemberJson<'a>>, confirmed: bool },
+    List { leader: Option<String>, members: Vec<ListedJson<'a>>, confirmed: bool },
     Add { member: MemberJson<'a>, start: String },
     Promote { promoted: String },
     Remove { removed: String },
@@ -134,6 +141,14 @@ struct MemberJson<'a> {
     peer_urls: &'a [String],
     client_urls: &'a [String],
     learner: bool,
+}
+
+#[derive(Serialize)]
+struct ListedJson<'a> {
+    #[serde(flatten)]
+    member: MemberJson<'a>,
+    /// Whether it answered this command.
+    answers: bool,
 }
 
 /// The peer URL for `address`. Without a scheme of its own it gets the one that `members` use.
@@ -169,6 +184,22 @@ impl Cluster {
 
     async fn list(&self, linearizable: bool) -> Result<MemberListResponse, ClientError> {
         submit(&self.endpoints, LIST, MemberListRequest { linearizable }).await
+    }
+
+    /// The ids of the members that answer. All their client URLs are tried at once, and so are the endpoints, which may
+    /// be tunnels to members that cannot be reached directly.
+    async fn answering(&self, cluster_id: u64, members: &[Member]) -> BTreeSet<u64> {
+        let addresses =
+            members.iter().flat_map(|member| &member.client_urls).chain(&self.endpoints.endpoints);
+        let probes = addresses.map(|address| {
+            let endpoint = self.endpoints.only(address);
+            async move {
+                let status = timeout(PROBE_TIMEOUT, submit(&endpoint, STATUS, StatusRequest {})).await;
+                status.ok()?.ok().and_then(|status: StatusResponse| status.header)
+            }
+        });
+        let headers = probes.collect::<JoinSet<_>>().join_all().await.into_iter().flatten();
+        headers.filter(|header| header.cluster_id == cluster_id).map(|header| header.member_id).collect()
     }
 
     /// Finds a member by name, or else by id.
@@ -209,14 +240,16 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     let status: Result<StatusResponse, _> = submit(&cluster.endpoints, STATUS, StatusRequest {}).await;
     let leader = status.map_or(0, |status| status.leader);
     // Whoever sees no leader would wait for one first.
-    let confirmed = if leader == 0 { None } else { cluster.members().await.ok() };
-    let (members, seen_by) = match confirmed {
-        Some(members) => (members, None),
-        None => {
-            let MemberListResponse { header, members } = cluster.list(false).await?;
-            (members, Some(header.map_or(0, |header| header.member_id)))
-        }
+    let confirmed = if leader == 0 { None } else { cluster.list(true).await.ok() };
+    let is_confirmed = confirmed.is_some();
+    let MemberListResponse { header, members } = match confirmed {
+        Some(list) => list,
+        None => cluster.list(false).await?,
     };
+    let header = header.unwrap_or_default();
+    let seen_by = (!is_confirmed).then_some(header.member_id);
+    let answering = cluster.answering(header.cluster_id, &members).await;
+    let answers = |member: &Member| member.id == header.member_id || answering.contains(&member.id);
     let role = |member: &Member| match member {
         member if member.id == leader => "leader",
         member if member.is_learner => "learner",
@@ -227,16 +260,19 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
         let unstarted = if member.name.is_empty() { "unstarted" } else { &member.name };
         let (id, role) = (hex_id(member), role(member));
         let (peers, clients) = (member.peer_urls.join(","), member.client_urls.join(","));
-        table.push_str(&format!("{id:<16} {unstarted:<10} {role:<8} {peers:<24} {clients}\n"));
+        let remark = if answers(member) { "" } else { "  (does not answer)" };
+        table.push_str(&format!("{id:<16} {unstarted:<10} {role:<8} {peers:<24} {clients}{remark}\n"));
     }
     if let Some(member) = seen_by {
         table.push_str(&format!(
             "\nNobody confirms this: it is what member {member:x} knows, and others may know more"
         ));
     }
-    let objects: Vec<_> = members.iter().map(describe).collect();
-    let object =
-        OutputJson::List { leader: leader_id(leader), members: objects, confirmed: seen_by.is_none() };
+    let objects: Vec<_> = members
+        .iter()
+        .map(|member| ListedJson { member: describe(member), answers: answers(member) })
+        .collect();
+    let object = OutputJson::List { leader: leader_id(leader), members: objects, confirmed: is_confirmed };
     Ok(cluster.output(&object, table.trim_end()))
 }
 

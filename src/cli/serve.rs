@@ -429,7 +429,9 @@ where
         server = begin => server?,
         _ = signals.received() => return Ok(()),
     };
-    let api = Api::new(server.client.clone(), settings.identity.cluster).with_credentials(credentials);
+    let api = Api::new(server.client.clone(), settings.identity.cluster)
+        .with_credentials(credentials)
+        .with_links(links);
     let api = Arc::new(api);
     for (listener, port) in listeners {
         tokio::spawn(api::serve(listener, port, Arc::clone(&api)));

@@ -3,6 +3,9 @@
 //! Each member is asked by a task of its own, again and again, and whoever listens is told when its answer changes. One that
 //! does not answer in time is said to be unreachable. The tasks end with the response that they write for.
 //!
+//! A member is asked at its client port or at its peer port, whichever works. The client port may refuse this member's
+//! certificate, and the peer port of release 0.1.0 does not know the request.
+//!
 //! ```text
 //! event: members    data: ["n1", "n2", "n3"]                       first, and once
 //! event: member     data: {"name": "n1", "status": {…}}            as `/status` has it
@@ -26,15 +29,21 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tonic::body::Body;
 
 use super::{Reporter, file};
 use crate::api::http::{TEXT, text};
+use crate::node::links::Links;
+use crate::node::transport::rpc;
+use crate::raft::NodeId;
 use crate::tls::{Credentials, HandshakeError, Stream};
 
 /// Between two questions to a member.
 const PERIOD: Duration = Duration::from_millis(100);
+
+/// The pause after a request to the peer port, where each request needs a new connection.
+const PEER_PAUSE: Duration = Duration::from_millis(500);
 
 /// Whoever does not answer within this time is unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,6 +79,27 @@ pub enum Source {
     },
 }
 
+/// The ways to ask a member for its status.
+pub(in crate::api) struct Contact {
+    pub(super) place: Place,
+    pub(super) peer_port: Option<PeerPort>,
+}
+
+impl From<Place> for Contact {
+    fn from(place: Place) -> Contact {
+        Contact { place, peer_port: None }
+    }
+}
+
+/// The peer port of another member.
+pub(super) struct PeerPort {
+    pub(super) links: Links,
+    pub(super) cluster: u64,
+    pub(super) member: NodeId,
+    /// Returns its current peer URLs.
+    pub(super) urls: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+}
+
 /// Those who look at a page, as many as there may be.
 pub struct Viewers(Arc<Semaphore>);
 
@@ -83,11 +113,15 @@ impl Viewers {
     /// Tells one more how these members are, for as long as he listens.
     #[must_use]
     pub fn tell(&self, members: Vec<Place>) -> Response<Body> {
+        self.follow(members.into_iter().map(Contact::from).collect())
+    }
+
+    pub(super) fn follow(&self, members: Vec<Contact>) -> Response<Body> {
         let Ok(seat) = Arc::clone(&self.0).try_acquire_owned() else {
             return text(StatusCode::SERVICE_UNAVAILABLE, TEXT, "too many look already\n");
         };
         let (events, waiting) = mpsc::channel(WAITING_EVENTS_MAX);
-        let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
+        let names: Vec<_> = members.iter().map(|member| member.place.name.as_str()).collect();
         events.try_send(event("members", &names)).expect("it is the first");
         let asking = members.into_iter().map(|member| follow(member, events.clone())).collect();
         file("text/event-stream", "").map(|_| Body::new(Events { waiting, _asking: asking, _seat: seat }))
@@ -136,7 +170,7 @@ enum MemberEvent<'a> {
 
 /// Why a member's status is unavailable. The page shows the message after the member's name.
 #[derive(Debug, thiserror::Error)]
-enum StatusError {
+pub(in crate::api) enum StatusError {
     #[error("is overloaded")]
     Overloaded,
     #[error("cannot be reached: {}", describe(.0))]
@@ -164,29 +198,44 @@ impl Source {
     }
 }
 
-/// How these members are, as far as they say so: all are asked at once.
-pub(in crate::api) async fn statuses(members: Vec<Place>) -> Vec<Value> {
-    let mut asked: JoinSet<_> =
-        members.into_iter().map(|member| async move { member.source.status(&mut None).await }).collect();
-    let mut told = Vec::new();
-    while let Some(answer) = asked.join_next().await {
-        told.extend(answer.ok().and_then(Result::ok));
+impl Contact {
+    /// Fetches the member's status once, from its peer port if possible.
+    pub(in crate::api) async fn status(&self) -> Result<Value, StatusError> {
+        match self.ask_peer_port().await {
+            Some(status) => Ok(status),
+            None => self.place.source.status(&mut None).await,
+        }
     }
-    told
+
+    async fn ask_peer_port(&self) -> Option<Value> {
+        let PeerPort { links, cluster, member, urls } = self.peer_port.as_ref()?;
+        timeout(ANSWER_TIMEOUT, rpc::member_status(links, urls(), *cluster, *member)).await.ok()?
+    }
 }
 
-async fn follow(Place { name, source }: Place, events: mpsc::Sender<Bytes>) {
-    let (mut told, mut way) = (None, None);
+async fn follow(contact: Contact, events: mpsc::Sender<Bytes>) {
+    let Place { name, source } = &contact.place;
+    let (mut told, mut way, mut uses_peer_port) = (None, None, false);
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         period.tick().await;
-        let now = match source.status(&mut way).await {
-            Ok(status) => MemberEvent::Status { name: &name, status },
-            Err(fault) => {
-                way = None;
-                MemberEvent::Fault { name: &name, fault: fault.to_string() }
+        let status = if uses_peer_port {
+            sleep(PEER_PAUSE).await;
+            contact.status().await
+        } else {
+            match source.status(&mut way).await {
+                Ok(status) => Ok(status),
+                Err(fault) => {
+                    (way, uses_peer_port) = (None, true);
+                    contact.ask_peer_port().await.ok_or(fault)
+                }
             }
+        };
+        uses_peer_port &= status.is_ok();
+        let now = match status {
+            Ok(status) => MemberEvent::Status { name, status },
+            Err(fault) => MemberEvent::Fault { name, fault: fault.to_string() },
         };
         if told.as_ref() != Some(&now) {
             if events.send(event("member", &now)).await.is_err() {

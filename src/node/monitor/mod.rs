@@ -5,5 +5,6 @@ pub(crate) mod event_log;
 mod memory;
 pub mod metrics;
 pub mod quota;
+pub(crate) mod report;
 pub(crate) mod stalls;
 pub mod status;

@@ -4,17 +4,21 @@
 //! request   magic "DKVASKS1"  version u32 = 1  length u32  content
 //! content   0 u8  address: bytes              which member has this peer address?
 //!           1 u8  cluster u64  changes: list  change the configuration, if you lead
+//!           2 u8  cluster u64  member u64     report your status in JSON, if you are this member
 //! change    0 add a learner, 1 promote, 2 remove: u8  member u64
 //! response  length u32  content
 //! ```
 //!
 //! A member that [joins](try_join) a running cluster uses the first to learn its id. A follower uses the second to
-//! forward a membership change.
+//! forward a membership change. The status page and the list of alarms ask for the status; release 0.1.0 closes the
+//! connection instead of answering.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -25,6 +29,7 @@ use crate::host::admission::Identity;
 use crate::host::metadata::{Metadata, address};
 use crate::host::{self, MembershipError, Outcome, Reply};
 use crate::node::client::Client;
+use crate::node::monitor::report::Reporter;
 use crate::raft::{Bytes, MemberChange, NodeId, Refusal};
 use crate::replica::Failure;
 
@@ -46,6 +51,8 @@ enum Request {
     Identify(String),
     /// Change the configuration of this cluster.
     Change(u64, Vec<MemberChange>),
+    /// Report the status of this member.
+    Status(Identity),
 }
 
 /// What a joining member learns from the cluster.
@@ -86,6 +93,11 @@ impl Request {
                 content.put_count(changes.len());
                 changes.iter().for_each(|change| put_change(*change, &mut content));
             }
+            Request::Status(Identity { cluster, member }) => {
+                content.put_u8(2);
+                content.put_u64(*cluster);
+                member.encode(&mut content);
+            }
         }
         let mut bytes = MAGIC.to_vec();
         bytes.put_u32(VERSION);
@@ -95,12 +107,14 @@ impl Request {
 
     fn of(content: &[u8]) -> Result<Request, DecodeError> {
         let mut reader = Reader::new(content);
-        let request = if reader.tag(2)? == 0 {
-            Request::Identify(String::from_utf8_lossy(reader.bytes()?).into_owned())
-        } else {
-            let cluster = reader.u64()?;
-            let changes = (0..reader.counted(9)?).map(|_| change(&mut reader));
-            Request::Change(cluster, changes.collect::<Result<_, _>>()?)
+        let request = match reader.tag(3)? {
+            0 => Request::Identify(String::from_utf8_lossy(reader.bytes()?).into_owned()),
+            1 => {
+                let cluster = reader.u64()?;
+                let changes = (0..reader.counted(9)?).map(|_| change(&mut reader));
+                Request::Change(cluster, changes.collect::<Result<_, _>>()?)
+            }
+            _ => Request::Status(Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? }),
         };
         reader.finish()?;
         Ok(request)
@@ -194,6 +208,24 @@ pub(super) async fn forward_change(
     Err(Failure::Refused(Refusal::NotLeader { hint: None }))
 }
 
+/// Asks a member for its status, at the first of its peer URLs that answers.
+pub(crate) async fn member_status(
+    links: &Links,
+    urls: Vec<String>,
+    cluster: u64,
+    member: NodeId,
+) -> Option<Value> {
+    let request = Request::Status(Identity { cluster, member });
+    for url in urls {
+        if let Ok(mut stream) = links.connect(address(&url)).await
+            && let Ok(response) = call(&mut stream, &request).await
+        {
+            return serde_json::from_slice(&response).ok();
+        }
+    }
+    None
+}
+
 /// Reads the content of a request and answers it.
 ///
 /// # Errors
@@ -203,6 +235,7 @@ pub(super) async fn serve(
     length: u32,
     own: Identity,
     client: &Client,
+    reporter: &OnceLock<Reporter>,
 ) -> io::Result<()> {
     let content = read_content(stream, length).await?;
     let bytes = match Request::of(&content)? {
@@ -212,6 +245,11 @@ pub(super) async fn serve(
         },
         Request::Change(cluster, _) if cluster != own.cluster => {
             return Err(io::ErrorKind::InvalidData.into());
+        }
+        Request::Status(asked) if asked != own => return Err(io::ErrorKind::InvalidData.into()),
+        Request::Status(_) => {
+            let status = reporter.get_or_init(|| Reporter::new(client.clone())).report().await;
+            status.ok_or(io::ErrorKind::ResourceBusy)?.to_string().into_bytes()
         }
         Request::Change(_, changes) => {
             encode_outcome(&client.request(host::Request::ForwardedChange(changes)).await)
@@ -336,7 +374,8 @@ mod tests {
             MemberChange::Promote(member),
             MemberChange::Remove(member),
         ];
-        for request in [Request::Identify("a:2380".to_owned()), Request::Change(7, changes)] {
+        let status = Request::Status(Identity { cluster: 7, member });
+        for request in [Request::Identify("a:2380".to_owned()), Request::Change(7, changes), status] {
             let bytes = request.to_bytes();
             assert_eq!(Request::of(&bytes[16..]), Ok(request));
             (16..bytes.len()).for_each(|end| assert!(Request::of(&bytes[16..end]).is_err()));

@@ -35,7 +35,7 @@ async fn stream<I: Message + 'static, O: Message + Default + 'static>(
     Ok(client.server_streaming(request.into_request(), method, codec).await?.into_inner())
 }
 
-async fn call<I: Message + 'static, O: Message + Default + 'static>(
+pub(super) async fn call<I: Message + 'static, O: Message + Default + 'static>(
     member: &Serve,
     method: &'static str,
     request: impl IntoRequest<I>,
@@ -52,7 +52,7 @@ fn get(member: &Serve, path: &str) -> (u16, String) {
     request(port, "1.1", "GET", path, "").expect("it answers")
 }
 
-fn put(member: &Serve, key: &str, value: &str) {
+pub(super) fn put(member: &Serve, key: &str, value: &str) {
     assert!((0..50).any(|_| member.asked(&["put", key, value]).0));
 }
 

@@ -9,4 +9,5 @@ mod replies;
 mod restarts;
 mod restore;
 mod settings;
+mod silent_members;
 mod stalls;

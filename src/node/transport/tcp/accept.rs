@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, BufReader};
@@ -19,6 +19,7 @@ use crate::node::client::Client;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::monitor::metrics::Metrics;
+use crate::node::monitor::report::Reporter;
 use crate::node::transport::addresses::Advertised;
 use crate::node::transport::handshake::{HEADER_BYTES, Hello, Verdict, common_version};
 use crate::node::transport::links::{Links, TlsMismatch, send};
@@ -52,6 +53,8 @@ pub(super) struct Acceptor {
     pub(super) incoming: Sender<Packet>,
     pub(super) links: Links,
     pub(super) metrics: Arc<Metrics>,
+    /// Starts when a peer first asks for the status, because it has a thread.
+    pub(super) reporter: OnceLock<Reporter>,
 }
 
 /// The connection of an admitted peer.
@@ -125,7 +128,7 @@ impl Acceptor {
             }
             Opening::Rpc(_) if tls.is_err() => Err(invalid()),
             Opening::Rpc(length) => {
-                timeout(RPC_TIMEOUT, rpc::serve(&mut stream, length, self.own, &self.client))
+                timeout(RPC_TIMEOUT, rpc::serve(&mut stream, length, self.own, &self.client, &self.reporter))
                     .await?
                     .map(|()| None)
             }

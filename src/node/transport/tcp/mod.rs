@@ -13,7 +13,7 @@
 mod accept;
 mod dial;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -73,7 +73,15 @@ impl Transport for Tcp {
             Addresses { advertised, roster: client.roster.clone(), initial: Arc::new(member.peers) };
         // Members that start together probe each other, so each must answer first.
         let metrics = Arc::clone(&process.metrics);
-        let acceptor = Acceptor { own, client, admission, incoming, links: links.clone(), metrics };
+        let acceptor = Acceptor {
+            own,
+            client,
+            admission,
+            incoming,
+            links: links.clone(),
+            metrics,
+            reporter: OnceLock::new(),
+        };
         tokio::spawn(acceptor.run(listener, publish_advertised));
 
         let hello =

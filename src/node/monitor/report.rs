@@ -1,0 +1,90 @@
+//! A member's status in JSON. The client port serves it as `/status`, and peers ask for it over the peer port.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::Value;
+
+use super::digest::Digests;
+use super::quota::Filling;
+use super::status::Follower;
+use crate::kv::View;
+use crate::node::client::Client;
+
+/// The body of `/status`.
+#[derive(Serialize)]
+struct MemberStatus {
+    id: u64,
+    role: String,
+    votes: bool,
+    term: u64,
+    leader: Option<u64>,
+    last: u64,
+    commit: u64,
+    applied: u64,
+    snapshot: u64,
+    revision: u64,
+    /// The terms of the last entries, up to index `last`.
+    terms: Vec<u64>,
+    /// By member id. Empty unless this member leads.
+    followers: BTreeMap<u64, FollowerStatus>,
+    has_room: bool,
+    is_store_full: bool,
+    hash: Option<StoreHash>,
+}
+
+#[derive(Serialize)]
+struct FollowerStatus {
+    matched: u64,
+    heard: bool,
+    takes_snapshot: bool,
+}
+
+/// The hash of all keys and values at an applied index.
+#[derive(Serialize)]
+struct StoreHash {
+    applied: u64,
+    keys: u32,
+}
+
+/// Reports the status of the local member.
+#[derive(Clone)]
+pub struct Reporter {
+    client: Client,
+    digests: Digests,
+}
+
+impl Reporter {
+    pub(crate) fn new(client: Client) -> Reporter {
+        Reporter { digests: Digests::start(client.clone()), client }
+    }
+
+    /// The member's [`MemberStatus`], or `None` if the member is stopping or overloaded.
+    pub(crate) async fn report(&self) -> Option<Value> {
+        let status = self.client.status().await?;
+        let position = self.client.view().position();
+        let (hashed, hash) = self.digests.latest(position.applied.index);
+        let followers = status.followers.iter().map(|(id, follower)| {
+            let Follower { matched, heard, takes_snapshot } = *follower;
+            (id.0, FollowerStatus { matched: matched.0, heard, takes_snapshot })
+        });
+        let report = MemberStatus {
+            id: status.id.0,
+            role: status.role,
+            votes: status.configuration.is_voter(status.id),
+            term: status.term.0,
+            leader: status.leader.map(|leader| leader.0),
+            last: status.last.index.0,
+            commit: status.commit.0,
+            applied: position.applied.index.0,
+            snapshot: status.snapshot.0,
+            revision: position.revision.0,
+            terms: status.listed.iter().map(|id| id.term.0).collect(),
+            followers: followers.collect(),
+            has_room: self.client.has_room(),
+            is_store_full: self.client.filling() == Filling::Full,
+            hash: hash.map(|keys| StoreHash { applied: hashed.0, keys }),
+        };
+        Some(serde_json::to_value(report).expect("a status is valid JSON"))
+    }
+}
