@@ -5,6 +5,7 @@ use std::fmt;
 
 use sha2::{Digest, Sha256};
 
+use crate::node::Address;
 use crate::node::member::Identity;
 use crate::raft::NodeId;
 
@@ -13,6 +14,10 @@ use crate::raft::NodeId;
 pub(super) enum InitialClusterError {
     #[error("{0:?} is not an address such as 127.0.0.1:2379")]
     InvalidAddress(String),
+    #[error(
+        "{0:?} is a list, but a member has only one peer address. To listen on all interfaces, use 0.0.0.0"
+    )]
+    SeveralAddresses(String),
     #[error("{0:?} is not NAME=ADDRESS")]
     InvalidEntry(String),
     #[error("{0:?} is not a valid member name: use letters, digits and - _ .")]
@@ -21,7 +26,9 @@ pub(super) enum InitialClusterError {
     MissingName(String),
     #[error("{name} is at {url}, but --peer-cert-file is {}", if url.uses_tls { "not set" } else { "set, so peers use TLS" })]
     SchemeMismatch { name: String, url: Url },
-    #[error("there are two members named {0:?}")]
+    #[error("--listen-peer-urls {0} needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file")]
+    MissingPeerCertificate(Url),
+    #[error("there are two members named {0:?}: list each member once, with its one peer address")]
     DuplicateName(String),
     #[error("{first} and {second} cannot both be at {url}")]
     DuplicateAddress { first: String, second: String, url: Url },
@@ -30,7 +37,7 @@ pub(super) enum InitialClusterError {
 }
 
 /// An address, and whether it uses TLS.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(super) struct Url {
     /// A host and a port.
     pub(super) address: String,
@@ -40,24 +47,44 @@ pub(super) struct Url {
 impl Url {
     /// Parses an address. `uses_tls` applies if the address has no scheme.
     pub(super) fn parse(text: &str, uses_tls: bool) -> Result<Url, InitialClusterError> {
-        let (scheme, rest) =
-            text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
-        let bare = rest.trim_end_matches('/');
-        let port = bare.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port);
-        let uses_tls = match scheme {
+        if text.contains(',') {
+            return Err(InitialClusterError::SeveralAddresses(text.to_owned()));
+        }
+        let uses_tls = match text.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase()).as_deref()
+        {
             None => Some(uses_tls),
             Some("http") => Some(false),
             Some("https") => Some(true),
             Some(_) => None,
         };
-        match (port.map(str::parse::<u16>), uses_tls) {
-            (Some(Ok(_)), Some(uses_tls)) => Ok(Url { address: bare.to_owned(), uses_tls }),
+        match (Address::of(text), uses_tls) {
+            (address, Some(uses_tls)) if address.is_complete() => {
+                Ok(Url { address: address.to_string(), uses_tls })
+            }
             _ => Err(InitialClusterError::InvalidAddress(text.to_owned())),
         }
     }
 
+    /// Parses `--listen-peer-urls`. A member must not serve plain text where it was asked for TLS.
+    pub(super) fn parse_peer_listener(text: &str, has_certificate: bool) -> Result<Url, InitialClusterError> {
+        match Url::parse(text, has_certificate)? {
+            url if url.uses_tls && !has_certificate => Err(InitialClusterError::MissingPeerCertificate(url)),
+            url => Ok(url),
+        }
+    }
+
+    pub(super) fn parsed(&self) -> Address {
+        Address::of(&self.address)
+    }
+
     pub(super) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<Url>, InitialClusterError> {
         texts.iter().map(|text| Url::parse(text, uses_tls)).collect()
+    }
+}
+
+impl PartialEq for Url {
+    fn eq(&self, other: &Url) -> bool {
+        self.parsed() == other.parsed() && self.uses_tls == other.uses_tls
     }
 }
 
@@ -92,7 +119,7 @@ pub(super) fn members(
         if members.contains_key(name) {
             return Err(InitialClusterError::DuplicateName(name.to_owned()));
         }
-        if let Some((other, _)) = members.iter().find(|(_, other)| other.address == url.address) {
+        if let Some((other, _)) = members.iter().find(|(_, other)| other.parsed() == url.parsed()) {
             return Err(InitialClusterError::DuplicateAddress {
                 first: other.clone(),
                 second: name.to_owned(),

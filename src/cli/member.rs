@@ -18,6 +18,7 @@ use crate::api::messages::{
     MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 use crate::client::{ClientError, Endpoints, submit};
+use crate::node::Address;
 use crate::tools::json;
 
 const LIST: &str = "/etcdserverpb.Cluster/MemberList";
@@ -153,18 +154,13 @@ struct ListedJson<'a> {
 
 /// The peer URL for `address`. Without a scheme of its own it gets the one that `members` use.
 fn peer_url(address: &str, members: &[Member]) -> Result<String, MemberCommandError> {
-    if bare(address).rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
+    if !Address::of(address).is_complete() {
         return Err(MemberCommandError::MissingPort(address.to_owned()));
     }
     let speak_tls =
         members.iter().flat_map(|member| &member.peer_urls).any(|url| url.starts_with("https://"));
     let scheme = if speak_tls { "https" } else { "http" };
     Ok(if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") })
-}
-
-/// The host and port of a URL, as `dkv serve` is told them.
-fn bare(url: &str) -> &str {
-    url.split_once("://").map_or(url, |(_, address)| address)
 }
 
 /// What somebody must add to `dkv serve` where others speak TLS at these addresses.
@@ -293,9 +289,9 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
     let member = added.member.ok_or(MemberCommandError::IncompleteResponse)?;
     let others = added.members.iter().filter(|other| other.id != member.id && !other.name.is_empty());
     let places = others.flat_map(|other| other.peer_urls.iter().map(move |url| (&other.name, url)));
-    let places = places.chain([(name, &peer_url)]).map(|(name, url)| format!("{name}={}", bare(url)));
+    let places = places.chain([(name, &peer_url)]).map(|(name, url)| format!("{name}={}", Address::of(url)));
     let places = places.collect::<Vec<_>>().join(",");
-    let clients = clients.clone().unwrap_or_else(|| beside(bare(&peer_url), &running));
+    let clients = clients.clone().unwrap_or_else(|| beside(Address::of(&peer_url).as_str(), &running));
     let start = format!(
         "dkv serve --name {name} --data-dir {name}.dkv --initial-cluster-state existing --initial-cluster {places} \
          --listen-client-urls {clients}{for_clients}{for_members}"
@@ -312,7 +308,7 @@ fn beside(address: &str, running: &[Member]) -> String {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let usual = format!("{host}:2379");
     let mut places = running.iter().flat_map(|member| member.client_urls.iter().chain(&member.peer_urls));
-    let is_taken = places.any(|url| bare(url).rsplit_once(':').is_some_and(|(other, _)| other == host));
+    let is_taken = places.any(|url| Address::of(url).has_same_host(&Address::of(address)));
     match port.parse::<u16>().ok().and_then(|port| port.checked_add(1)) {
         Some(next) if is_taken => format!("{host}:{next}"),
         _ => usual,

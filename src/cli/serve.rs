@@ -273,8 +273,7 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         [] => clients.clone(),
         urls => Url::parse_all(urls, credentials.is_some())?,
     };
-    let nowhere =
-        told.iter().filter(|url| ["0.0.0.0:", "[::]:"].iter().any(|any| url.address.starts_with(any)));
+    let nowhere = told.iter().filter(|url| url.parsed().is_wildcard());
     let nowhere = nowhere.map(|url| {
         format!(
             "clients are told that {name} is at {url}, where they do not find it: name --advertise-client-urls"
@@ -299,7 +298,7 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
     Ok(Plan {
         peers: arguments
             .listen_peer_urls
-            .map_or_else(|| Ok(own.clone()), |url| Url::parse(&url, speak_tls))?
+            .map_or_else(|| Ok(own.clone()), |url| Url::parse_peer_listener(&url, speak_tls))?
             .address,
         links: Links::new(peer_credentials),
         clients,

@@ -11,6 +11,7 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::address::Address;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::kv::Members;
 use crate::raft::{Bytes, Configuration, NodeId};
@@ -53,7 +54,10 @@ impl Metadata {
     pub(super) fn announced(self, own: &Metadata) -> Metadata {
         let Metadata { name, client_urls, told, .. } = own.clone();
         let is_first = self.peer_urls.is_empty();
-        let has_moved = !told.is_empty() && (is_first || !self.told.is_empty() && self.told != told);
+        let uses_tls = |url: &str| url.starts_with("https://");
+        let is_same =
+            Address::of(&self.told) == Address::of(&told) && uses_tls(&self.told) == uses_tls(&told);
+        let has_moved = !told.is_empty() && (is_first || !self.told.is_empty() && !is_same);
         let peer_urls = if has_moved { vec![told.clone()] } else { self.peer_urls };
         Metadata { name, client_urls, told, peer_urls, ..self }
     }
@@ -83,11 +87,6 @@ impl Metadata {
             is_removed: flags & 2 != 0,
         })
     }
-}
-
-/// The host and port of a URL.
-pub(crate) fn address(url: &str) -> &str {
-    url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/')
 }
 
 /// The configuration and the metadata of all members, past ones included, after some log entry.
@@ -172,7 +171,6 @@ mod tests {
             .for_each(|length| assert!(Metadata::of(&bytes[..length]).is_err(), "cut to {length}"));
         bytes.extend_from_slice(b"of a later version");
         assert_eq!(Metadata::of(&bytes), Ok(note()));
-        assert_eq!(address("https://a:2380/"), "a:2380");
     }
 
     /// A member may be started with old settings after an operator has said where it is now.
@@ -185,6 +183,8 @@ mod tests {
         let moved = Metadata { peer_urls: vec!["http://a:2".to_owned()], ..first };
         let restarted = moved.announced(&own("http://a:1"));
         assert_eq!(noted(&restarted), "http://a:2");
+        assert_eq!(noted(&restarted.clone().announced(&own("http://A:01"))), "http://a:2");
+        assert_eq!(noted(&restarted.clone().announced(&own("https://a:1"))), "https://a:1");
         assert_eq!(noted(&restarted.announced(&own("http://a:3"))), "http://a:3");
     }
 

@@ -28,6 +28,7 @@
 //!   never will. A membership change that fails in that way leaves the configuration as it was, but may leave metadata.
 //! * The replica gets only inputs that are legal without a host, so the proofs and models of the replica apply.
 
+pub(crate) mod address;
 pub mod admission;
 mod apply;
 mod changes;

@@ -20,7 +20,8 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use super::metadata::{Metadata, Roster, address};
+use super::address::Address;
+use super::metadata::{Metadata, Roster};
 use super::requests::{Caller, Operation};
 use super::{Effect, Host, MembershipError, Outcome, Output, Reply, Request, Rules, Ticket};
 use crate::codec::to_bytes;
@@ -386,7 +387,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let members = roster.list(&self.config.initial_members);
         let others = members.iter().filter(|member| Some(member.id) != own);
         let mut taken = others.flat_map(|member| &member.note.peer_urls);
-        taken.any(|taken| urls.iter().any(|url| address(url) == address(taken)))
+        taken.any(|taken| urls.iter().any(|url| Address::of(url) == Address::of(taken)))
     }
 
     fn edited(&self, id: NodeId, edit: &Edit) -> Metadata {

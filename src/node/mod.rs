@@ -43,6 +43,7 @@ pub use self::monitor::{metrics, quota, status};
 pub use self::storage::engine::SharedEngine;
 pub use self::storage::{backup, disk};
 pub use self::transport::{links, tcp};
+pub(crate) use crate::host::address::Address;
 pub use crate::host::{Timeouts, Timeouts as Pace};
 // Public in release 0.1.0 by accident. They keep working, but are not part of the supported library.
 #[doc(hidden)]

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::handoff::Watch;
-use crate::host::metadata::{Roster, address};
+use crate::host::address::Address;
+use crate::host::metadata::Roster;
 use crate::raft::{Index, NodeId};
 
 /// The address that each peer advertised when it last connected.
@@ -25,15 +26,15 @@ pub(super) struct Addresses {
 
 impl Addresses {
     /// The addresses of a peer, the most likely first.
-    pub(super) fn of(&self, member: NodeId) -> Vec<String> {
+    pub(super) fn of(&self, member: NodeId) -> Vec<Address> {
         let advertised = self.advertised.latest().value.get(&member).cloned();
         let replicated =
             self.roster.latest().value.note(member).map(|note| note.peer_urls).unwrap_or_default();
         let initial = self.initial.get(&member).cloned().unwrap_or_default();
         let mut addresses = Vec::new();
         for url in advertised.into_iter().chain(replicated).chain(initial) {
-            let address = address(&url).to_owned();
-            if !address.is_empty() && !addresses.contains(&address) {
+            let address = Address::of(&url);
+            if !address.as_str().is_empty() && !addresses.contains(&address) {
                 addresses.push(address);
             }
         }

@@ -25,8 +25,9 @@ use tokio::time::timeout;
 
 use super::links::{Links, send};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
+use crate::host::address::Address;
 use crate::host::admission::Identity;
-use crate::host::metadata::{Metadata, address};
+use crate::host::metadata::Metadata;
 use crate::host::{self, MembershipError, Outcome, Reply};
 use crate::node::client::Client;
 use crate::node::monitor::report::Reporter;
@@ -191,13 +192,15 @@ async fn call(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), request: &Requ
 /// Sends a configuration change to the leader, at the first of its addresses that accepts a connection.
 pub(super) async fn forward_change(
     links: &Links,
-    addresses: Vec<String>,
+    addresses: Vec<Address>,
     cluster: u64,
     changes: Vec<MemberChange>,
     connect_timeout: Duration,
 ) -> Outcome {
     for address in addresses {
-        let Ok(Ok(mut stream)) = timeout(connect_timeout, links.connect(&address)).await else { continue };
+        let Ok(Ok(mut stream)) = timeout(connect_timeout, links.connect(address.as_str())).await else {
+            continue;
+        };
         return match timeout(2 * connect_timeout, call(&mut stream, &Request::Change(cluster, changes))).await
         {
             Ok(Ok(bytes)) => decode_outcome(&bytes).unwrap_or(Err(Failure::Unknown)),
@@ -273,7 +276,8 @@ async fn identify(url: &str, own: Identity, client: &Client) -> Result<Introduct
     // The member may have been added elsewhere a moment ago. Without a leader, the local list has to do.
     let is_recent = client.read().await.is_ok();
     let members = client.members();
-    let has_url = |metadata: &Metadata| metadata.peer_urls.iter().any(|known| address(known) == address(url));
+    let has_url =
+        |metadata: &Metadata| metadata.peer_urls.iter().any(|known| Address::of(known) == Address::of(url));
     match members.iter().find(|member| has_url(&member.note)) {
         Some(member) => Ok(Introduction {
             identity: Identity { member: member.id, ..own },
@@ -321,7 +325,7 @@ pub async fn try_join(
     let mut calls = JoinSet::new();
     for other in others {
         let (other, request, links) =
-            (address(other).to_owned(), Request::Identify(own.to_owned()), links.clone());
+            (Address::of(other).to_string(), Request::Identify(own.to_owned()), links.clone());
         calls.spawn(async move {
             let identify = async {
                 let response = call(&mut links.connect(&other).await?, &request).await?;

@@ -17,6 +17,7 @@ use crate::api::messages::{
     StatusResponse,
 };
 use crate::client::{Endpoints, Unreachable, call, call_with_metadata};
+use crate::host::address::Address;
 use crate::node::damage::REPLACE;
 
 /// How long a member may take to answer.
@@ -127,17 +128,28 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
     }
 }
 
-/// Strips the scheme from a URL. The TLS flags decide whether TLS is used.
-fn bare(url: &str) -> String {
-    url.split_once("://").map_or(url, |(_, address)| address).trim_end_matches('/').to_owned()
+/// The addresses of these URLs that have no answer yet, each in one spelling. The TLS flags decide whether TLS is used.
+fn unasked<'a>(urls: impl Iterator<Item = &'a String>, answers: &Answers) -> Vec<Address> {
+    let mut addresses = Vec::new();
+    for address in urls.map(|url| Address::of(url)) {
+        if answer_at(&address, answers).is_none() && !addresses.contains(&address) {
+            addresses.push(address);
+        }
+    }
+    addresses
+}
+
+fn answer_at<'a>(address: &Address, answers: &'a Answers) -> Option<&'a Result<Answer, Unreachable>> {
+    answers.iter().find(|(asked, _)| Address::of(asked) == *address).map(|(_, answer)| answer)
 }
 
 /// Queries these endpoints, and then the members that they list.
 async fn query_all(members: &Endpoints) -> Answers {
     let mut answers = Answers::new();
-    let mut next: BTreeSet<String> = members.endpoints.iter().map(|address| bare(address)).collect();
+    let mut next = unasked(members.endpoints.iter(), &answers);
     while !next.is_empty() {
-        let query_one = |address: String| {
+        let query_one = |address: Address| {
+            let address = address.to_string();
             let members = members.only(&address);
             async move {
                 let answer = query(&address, &members).await;
@@ -151,8 +163,7 @@ async fn query_all(members: &Endpoints) -> Answers {
         let answered: BTreeSet<u64> = answers.values().flatten().map(Answer::member).collect();
         let members = answers.values().flatten().flat_map(|answer| &answer.members);
         let others = members.filter(|member| !answered.contains(&member.id));
-        let urls = others.flat_map(|member| &member.client_urls).map(|url| bare(url));
-        next = urls.filter(|address| !answers.contains_key(address)).collect();
+        next = unasked(others.flat_map(|member| &member.client_urls), &answers);
     }
     answers
 }
@@ -304,7 +315,8 @@ fn silent<'a>(answers: &'a Answers, answered: &[(&String, &'a Answer)]) -> BTree
     let members = answered.iter().flat_map(|(_, answer)| &answer.members);
     let mut silent: BTreeMap<u64, SilentMember<'_>> = BTreeMap::new();
     for Member { id, client_urls, .. } in members.filter(|member| !heard.contains(&member.id)) {
-        let attempt = |url: &'a String| Some((url.as_str(), answers.get(&bare(url))?.as_ref().err()));
+        let attempt =
+            |url: &'a String| Some((url.as_str(), answer_at(&Address::of(url), answers)?.as_ref().err()));
         let attempts: Vec<_> = client_urls.iter().filter_map(attempt).collect();
         let member = silent.entry(*id).or_default();
         if !attempts.is_empty() {
@@ -325,9 +337,11 @@ fn unknown_addresses<'a>(
     answered: &[(&String, &Answer)],
 ) -> impl Iterator<Item = Finding> + 'a {
     let members = answered.iter().flat_map(|(_, answer)| &answer.members);
-    let known: BTreeSet<String> =
-        members.flat_map(|member| &member.client_urls).map(|url| bare(url)).collect();
-    let silent = answers.iter().filter(move |(address, answer)| answer.is_err() && !known.contains(*address));
+    let known: Vec<Address> =
+        members.flat_map(|member| &member.client_urls).map(|url| Address::of(url)).collect();
+    let silent = answers
+        .iter()
+        .filter(move |(address, answer)| answer.is_err() && !known.contains(&Address::of(address)));
     silent.map(|(address, answer)| {
         let reason = format!(
             "no member answers at {}, and no member advertises this address",

@@ -12,8 +12,8 @@ use super::{HANDSHAKE_TIMEOUT, put_frame, put_position};
 use crate::codec::Wire;
 use crate::handoff::{Receiver, Watch};
 use crate::host::Packet;
+use crate::host::address::Address;
 use crate::host::admission::LogPosition;
-use crate::host::metadata::address;
 use crate::node::error::ServerError;
 use crate::node::membership::wait_for_removal;
 use crate::node::process::{Event, Process};
@@ -54,9 +54,9 @@ fn fatal(peer: NodeId, verdict: &Verdict) -> Option<ServerError> {
 }
 
 impl Dialer {
-    async fn handshake(&self, address: &str, to: NodeId, lane: Lane) -> io::Result<(Stream, Verdict)> {
+    async fn handshake(&self, address: &Address, to: NodeId, lane: Lane) -> io::Result<(Stream, Verdict)> {
         let handshake = async {
-            let mut stream = self.links.connect(address).await?;
+            let mut stream = self.links.connect(address.as_str()).await?;
             send(&mut stream, &Hello { to, lane, ..self.hello }.to_bytes()).await?;
             let mut header = [0; VERDICT_HEADER_BYTES];
             stream.read_exact(&mut header).await?;
@@ -83,7 +83,7 @@ impl Dialer {
                 for address in dialer.addresses.of(peer) {
                     match dialer.handshake(&address, peer, Lane::Packets).await {
                         Ok((_, Verdict::OtherCluster)) if bootstraps => {
-                            return Some(ServerError::ClusterExists(address));
+                            return Some(ServerError::ClusterExists(address.to_string()));
                         }
                         Ok((_, Verdict::Unavailable(_) | Verdict::OtherCluster)) | Err(_) => {}
                         Ok((_, verdict)) => return fatal(peer, &verdict),
@@ -124,15 +124,15 @@ impl Dialer {
         &self,
         to: NodeId,
         lane: Lane,
-        last_address: &mut Option<String>,
+        last_address: &mut Option<Address>,
     ) -> Option<(Stream, u16)> {
         let (mut backoff, mut last_warning, mut found_other_cluster) = (BACKOFF_MIN, String::new(), false);
-        let mut addresses: Vec<String> = last_address.take().into_iter().collect();
+        let mut addresses: Vec<Address> = last_address.take().into_iter().collect();
         loop {
             if addresses.is_empty() {
                 addresses = self.addresses.of(to);
                 // This member may have taken over the peer's old address.
-                addresses.retain(|candidate| candidate != address(&self.advertised));
+                addresses.retain(|candidate| *candidate != Address::of(&self.advertised));
             }
             for address in addresses.drain(..) {
                 let warning = match self.handshake(&address, to, lane).await {
