@@ -1,4 +1,4 @@
-//! Refuses peers whose data directory is stale.
+//! Refuses peers whose data directory is stale, and members of other clusters.
 //!
 //! A member that has lost a vote or an acknowledged entry may promise something else, and break Raft for the whole
 //! cluster. It cannot notice the loss itself, because an empty directory and an old copy both look valid. So its peers
@@ -15,18 +15,26 @@
 //!
 //! A peer that was down during a member's latest incarnation does not know of it, and slow peers are not waited for.
 //! So a stale copy can run until it meets a peer that remembers. It then [withdraws](Admission::withdraw) its start, or
-//! it would look newer after each attempt.
+//! it would look newer after each attempt. The peers that have recorded it [take it back](Admission::take_back), or
+//! they would refuse the member's true directory.
 //!
-//! Left out: what a copy promises in that time; acknowledgements that the peer had not saved when it crashed; what a
-//! leader wrote after its last heartbeat; a lost vote in the copy's own term.
+//! Two clusters with the same names and token have the same ids, but their directories' ids are random. So a
+//! [`Claim`] also lists the directories that the sender has met, and members that mostly disagree about them are
+//! strangers. A stranger that has met nobody, or runs release 0.1.0, looks like a member with an empty directory. The
+//! refusal that follows is *unproven*, and it [stops](Admission::hear) no member that can still have a quorum.
+//!
+//! Left out: what a copy promises before it is refused; a peer that is down when a start is withdrawn;
+//! acknowledgements that the peer had not saved when it crashed; what a leader wrote after its last heartbeat; a lost
+//! vote in the copy's own term; a cluster that was made by copying the directories of another.
 
-use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 use core::fmt;
 use core::marker::PhantomData;
 
 use super::{Rules, Shipped};
-use crate::raft::{self, Bytes, Durable, Envelope, Index, Message, Node, NodeId, Term};
+use crate::raft::{self, Bytes, Configuration, Durable, Envelope, Index, Message, Node, NodeId, Term};
 
 /// How many peers a member remembers. The record must fit into one block on disk.
 pub const PEERS_MAX: usize = 125;
@@ -123,8 +131,50 @@ impl Record {
     }
 }
 
+/// What a member presents when it connects.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Claim {
+    /// The sender.
+    pub from: NodeId,
+    /// Its incarnation.
+    pub incarnation: Incarnation,
+    /// The position of its log when it started.
+    pub position: LogPosition,
+    /// The directory id of each peer that it has met. Release 0.1.0 sends none.
+    pub met: BTreeMap<NodeId, u64>,
+}
+
+/// The answer to a [`Claim`]. A refusal is proven if both members are known to belong to one cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Answer {
+    /// The sender may go on to [be admitted](Admission::enter).
+    Accepted(Permit),
+    /// The sender belongs to another cluster.
+    Stranger,
+    /// The sender knows the receiver by another directory.
+    WrongReceiver,
+    /// The sender's directory is not admitted.
+    Refused {
+        /// Why not.
+        refusal: Refusal,
+        /// Whether the refusal is proven.
+        is_proven: bool,
+    },
+    /// The sender's id is that of a removed member.
+    Removed {
+        /// Whether the refusal is proven.
+        is_proven: bool,
+    },
+}
+
+/// An acceptance. It expires when the receiver takes back a start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Permit(u64);
+
 /// Why a peer is not admitted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Refusal {
     /// Its directory is new, or another member's.
@@ -198,6 +248,11 @@ fn compare<H: Rules>(
 pub struct Admission<H = Shipped> {
     record: Record,
     positions: BTreeMap<NodeId, LogPosition>,
+    /// The incarnation that was recorded for each peer before the present one.
+    superseded: BTreeMap<NodeId, Incarnation>,
+    permit: Permit,
+    /// The peers whose latest answer was an unproven refusal.
+    doubters: BTreeSet<NodeId>,
     rules: PhantomData<H>,
 }
 
@@ -212,7 +267,8 @@ impl<H: Rules> Admission<H> {
     ) -> (Self, Incarnation) {
         let next = Incarnation { token, ..record.next_incarnation() };
         let incarnation = *record.others.entry(record.identity.member).or_insert(next);
-        (Admission { record, positions, rules: PhantomData }, incarnation)
+        let (superseded, permit, doubters) = Default::default();
+        (Admission { record, positions, superseded, permit, doubters, rules: PhantomData }, incarnation)
     }
 
     /// What must be durable.
@@ -259,6 +315,99 @@ impl<H: Rules> Admission<H> {
         let own = self.record.identity.member;
         self.record.others.retain(|peer, _| *peer == own || !is_removed(*peer));
         self.positions.retain(|peer, _| !is_removed(*peer));
+        self.superseded.retain(|peer, _| !is_removed(*peer));
+    }
+
+    /// What this member presents, given the incarnation and the position that it started with.
+    #[must_use]
+    pub fn claim(&self, incarnation: Incarnation, position: LogPosition) -> Claim {
+        let from = self.record.identity.member;
+        let peers = self.record.others.iter().filter(|(peer, _)| **peer != from);
+        Claim {
+            from,
+            incarnation,
+            position,
+            met: peers.map(|(peer, known)| (*peer, known.directory)).collect(),
+        }
+    }
+
+    /// Answers a handshake whose cluster id and receiver are right. `is_removed` says whether this cluster has removed
+    /// the member with the sender's id. Nothing is recorded.
+    pub fn answer(&mut self, claim: &Claim, is_removed: bool) -> Answer {
+        let Record { identity: Identity { member: own, .. }, start, others } = &self.record;
+        let (mut same, mut different) = (Vec::new(), Vec::new());
+        for (member, directory) in claim.met.iter().chain([(&claim.from, &claim.incarnation.directory)]) {
+            match if member == own { Some(start) } else { others.get(member) } {
+                Some(known) if known.directory == *directory => same.push(*member),
+                Some(_) => different.push(*member),
+                None => {}
+            }
+        }
+        // A disagreement about only one of the two is what an empty directory looks like.
+        if different != [*own] && different != [claim.from] && H::are_strangers(same.len(), different.len()) {
+            return Answer::Stranger;
+        } else if different.contains(own) {
+            return Answer::WrongReceiver;
+        }
+        // The sender may have taken this member for its own before either had met anybody.
+        let is_proven = same.iter().any(|member| member != own);
+        if is_removed {
+            return Answer::Removed { is_proven };
+        }
+        match self.probe(claim.from, claim.incarnation, claim.position) {
+            Ok(()) => Answer::Accepted(self.permit),
+            Err(refusal) => Answer::Refused { refusal, is_proven },
+        }
+    }
+
+    /// Records an accepted peer that is about to send packets. Returns whether the acceptance still holds.
+    pub fn enter(&mut self, claim: &Claim, permit: Permit) -> bool {
+        (permit == self.permit || H::admits_after_withdrawal())
+            && matches!(self.answer(claim, false), Answer::Accepted(_))
+            && self.admit(claim.from, claim.incarnation, claim.position).is_ok()
+    }
+
+    /// Whether this very incarnation has acknowledged more than it started with.
+    #[must_use]
+    pub fn has_advanced(&self, claim: &Claim) -> bool {
+        self.record.others.get(&claim.from) == Some(&claim.incarnation)
+            && self.positions.get(&claim.from).is_some_and(|known| *known > claim.position)
+    }
+
+    /// Forgets an incarnation that another peer has refused, and what it has acknowledged. Returns whether it was
+    /// recorded. If this member has restarted since, it forgets the peer altogether.
+    pub fn take_back(&mut self, claim: &Claim) -> bool {
+        let (peer, Record { identity, others, .. }) = (claim.from, &mut self.record);
+        self.permit.0 += 1;
+        let is_recorded = peer != identity.member && others.get(&peer) == Some(&claim.incarnation);
+        if !is_recorded || !H::forgets_withdrawn_start() {
+            return false;
+        }
+        if let Some(earlier) = self.superseded.remove(&peer) {
+            others.insert(peer, earlier);
+            self.positions.entry(peer).and_modify(|known| *known = claim.position.min(*known));
+        } else {
+            others.remove(&peer);
+            self.positions.remove(&peer);
+        }
+        true
+    }
+
+    /// Notes that a peer has accepted this member.
+    pub fn hear_acceptance(&mut self, peer: NodeId) {
+        self.doubters.remove(&peer);
+    }
+
+    /// Notes that a peer has refused this member or called it removed. Returns whether the member must stop.
+    pub fn hear(&mut self, peer: NodeId, is_proven: bool, configuration: &Configuration) -> bool {
+        let Record { identity: Identity { member: own, .. }, start, others } = &self.record;
+        self.doubters.insert(peer);
+        let voters = &configuration.voters;
+        let is_quorum_alone = voters.len() == 1 && voters.contains(own);
+        let has_met_nobody = others.keys().all(|member| member == own);
+        let is_new = start.generation == 0 || has_met_nobody && !is_quorum_alone;
+        let may_have_quorum = 2 * voters.difference(&self.doubters).count() > voters.len();
+        is_proven || is_new || !may_have_quorum || H::obeys_unproven_refusal()
     }
 
     /// Answers a peer that asks whether it would be admitted.
@@ -299,7 +448,8 @@ impl<H: Rules> Admission<H> {
         position: LogPosition,
     ) -> Result<(), Refusal> {
         self.probe(peer, incarnation, position)?;
-        self.record.others.insert(peer, incarnation);
+        let earlier = self.record.others.insert(peer, incarnation).filter(|earlier| *earlier != incarnation);
+        self.superseded.extend(earlier.map(|earlier| (peer, earlier)));
         Ok(())
     }
 }
@@ -356,6 +506,22 @@ mod tests {
         admission.confirm();
         admission.reserve(3);
         assert_eq!(begin(admission.record(), 5).1.generation, 4);
+    }
+
+    #[test]
+    fn unproven_refusals_stop_a_member_only_when_they_leave_it_no_quorum() {
+        let (mut admission, incarnation) = begin(&new_record(), 1);
+        let voters = |count| Configuration::of_voters((1..=count).map(NodeId));
+        assert!(admission.clone().hear(PEER, false, &voters(3)), "it has never run");
+        admission.confirm();
+        assert!(admission.clone().hear(PEER, false, &voters(3)), "it has met nobody");
+        assert!(!admission.hear(PEER, false, &voters(1)), "it is a quorum by itself");
+        assert_eq!(admission.admit(NodeId(3), incarnation, at(0, 0)), Ok(()));
+        assert!(!admission.hear(PEER, false, &voters(3)));
+        assert!(admission.clone().hear(NodeId(3), false, &voters(3)));
+        admission.hear_acceptance(PEER);
+        assert!(!admission.hear(NodeId(3), false, &voters(3)));
+        assert!(admission.hear(NodeId(3), true, &voters(3)));
     }
 
     #[test]

@@ -15,7 +15,7 @@
 //! | whether a leader begins a configuration change | `changes` |
 //! | the steps that add, promote, update or remove a member | `procedures` |
 //! | when a snapshot file may be removed | `snapshots` |
-//! | whether a peer's data directory is stale | [`admission`] |
+//! | whether a peer's data directory is stale, or of another cluster | [`admission`] |
 //!
 //! [`admission`] is a value of its own, because it decides before the replica starts. [`Rules`] holds the decisions
 //! that a checker replaces to inject a bug.

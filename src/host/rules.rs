@@ -97,6 +97,27 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
     fn records_probes() -> bool {
         false
     }
+
+    /// Whether two members belong to different clusters, given for how many members they know the same directory
+    /// and different ones.
+    fn are_strangers(same: usize, different: usize) -> bool {
+        different > same
+    }
+
+    /// Whether a refusal that may come from another cluster stops a member that can still have a quorum.
+    fn obeys_unproven_refusal() -> bool {
+        false
+    }
+
+    /// Whether a peer forgets an incarnation that was refused elsewhere.
+    fn forgets_withdrawn_start() -> bool {
+        true
+    }
+
+    /// Whether a connection is admitted although a withdrawal has overtaken it.
+    fn admits_after_withdrawal() -> bool {
+        false
+    }
 }
 
 /// The rules that ship.

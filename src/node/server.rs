@@ -23,7 +23,7 @@ use super::storage::disk::{Directory, Disk};
 use super::storage::guard::Guard;
 use super::transport::{Context, Transport};
 use crate::codec::kv::note;
-use crate::handoff::{Receiver, Sender, Watch, queue, watch};
+use crate::handoff::{Receiver, Responder, Sender, Watch, answer, queue, watch};
 use crate::host::admission::{Identity, LogPosition};
 use crate::host::metadata::{Metadata, Roster};
 use crate::host::{self, Timeouts};
@@ -71,6 +71,7 @@ pub struct Server<R = Raft> {
     events: Receiver<Event>,
     admission: Sender<Command>,
     guard: Guard,
+    withdrawals: Sender<Responder<()>>,
     /// How long a removed member keeps running, so that waiting clients get their replies.
     linger: Duration,
 }
@@ -117,6 +118,7 @@ impl<R: Rules> Server<R> {
         process
             .spawn("admission", move || Ok(files.run(commands, &roster, &reporter, publish_refusals)?))?;
 
+        let (withdrawals, asked_withdrawals) = queue(1);
         let context = Context {
             identity,
             incarnation,
@@ -127,6 +129,7 @@ impl<R: Rules> Server<R> {
             queues,
             client: client.clone(),
             admission: admission.clone(),
+            withdrawals: asked_withdrawals,
             process: process.clone(),
         };
         transport.try_connect(context).await?;
@@ -136,7 +139,7 @@ impl<R: Rules> Server<R> {
             host::Config::new(settings.pace, incarnation.generation, random()?, settings.note.clone());
         config.initial_members = BTreeMap::clone(&client.initial_members);
         let group = standby.start(config, &process);
-        Ok(Server { client, group, events, admission, guard, linger: settings.pace.election })
+        Ok(Server { client, group, events, admission, guard, withdrawals, linger: settings.pace.election })
     }
 
     /// As [`try_run`](Server::try_run), with the error as a message.
@@ -157,7 +160,7 @@ impl<R: Rules> Server<R> {
         log: impl Fn(Level, &str),
         shutdown: impl Future<Output = ()>,
     ) -> Result<(), ServerError> {
-        let Server { client, group, mut events, admission, guard, linger } = self;
+        let Server { client, group, mut events, admission, guard, withdrawals, linger } = self;
         let ended = tokio::select! {
             () = shutdown => Ok(()),
             // The worker whose end the group noticed reports why.
@@ -179,6 +182,12 @@ impl<R: Rules> Server<R> {
         };
         // The group has stopped, so nothing relies on what peers acknowledge after this.
         drop(timeout(SHUTDOWN_WAIT, admission::ask(&admission, Command::SavePositions)).await);
+        if let Err(ServerError::Refused { .. }) = ended {
+            let (done, withdrawn) = answer();
+            if withdrawals.push(done).is_ok() {
+                withdrawn.await.ok();
+            }
+        }
         ended
     }
 }

@@ -85,7 +85,7 @@ impl Serve {
     }
 
     /// Stops it as its operator would.
-    fn stop(self) {
+    pub(crate) fn stop(self) {
         self.signal("-TERM");
         let (status, said) = self.ended();
         assert!(status.success(), "{status}: {said}");
@@ -303,11 +303,12 @@ fn receive_frames(
     frames: &Sender<(u16, u8)>,
     replaced: &Mutex<BTreeSet<[u8; 8]>>,
 ) -> io::Result<()> {
-    let (mut header, mut content) = ([0; 16], [0; 72]);
+    let mut header = [0; 16];
     stream.read_exact(&mut header)?;
     if !header.starts_with(b"DKVPEERS") {
         return Ok(());
     }
+    let mut content = vec![0; usize::from(u16::from_le_bytes([header[12], header[13]]))];
     stream.read_exact(&mut content)?;
     let member: [u8; 8] = content[8..16].try_into().expect("it is as long");
     let is_later = replaced.lock().expect("nobody panics with it").contains(&member);

@@ -102,6 +102,18 @@ bugs! {
     ProbeRecorded "probe-recorded"
         "A peer records a start that another peer refuses, as in release 0.1.0."
         in Some("host-stale-directory"), breaks [OwnDirectoryAdmitted]
+    WithdrawalIgnored "withdrawal-ignored"
+        "A peer keeps a start that another peer refuses late, as in release 0.1.0."
+        in Some("host-refused-start"), breaks [OwnDirectoryAdmitted]
+    AdmittedAfterWithdrawal "admitted-after-withdrawal"
+        "A slow connection records a start again after its withdrawal."
+        in Some("host-refused-start"), breaks [OwnDirectoryAdmitted]
+    StrangerAdmitted "stranger-admitted"
+        "Members do not compare the directories that they have met, as in release 0.1.0."
+        in Some("host-stranger"), breaks [StrangerHarmless]
+    StrangerObeyed "stranger-obeyed"
+        "Any refusal stops a member, as in release 0.1.0."
+        in Some("host-stranger"), breaks [StrangerHarmless]
 }
 
 thread_local! {
@@ -191,6 +203,22 @@ impl Rules for Injected {
 
     fn records_probes() -> bool {
         is(HostBug::ProbeRecorded) || Shipped::records_probes()
+    }
+
+    fn are_strangers(same: usize, different: usize) -> bool {
+        !is(HostBug::StrangerAdmitted) && Shipped::are_strangers(same, different)
+    }
+
+    fn obeys_unproven_refusal() -> bool {
+        is(HostBug::StrangerObeyed) || Shipped::obeys_unproven_refusal()
+    }
+
+    fn forgets_withdrawn_start() -> bool {
+        !is(HostBug::WithdrawalIgnored) && Shipped::forgets_withdrawn_start()
+    }
+
+    fn admits_after_withdrawal() -> bool {
+        is(HostBug::AdmittedAfterWithdrawal) || Shipped::admits_after_withdrawal()
     }
 }
 

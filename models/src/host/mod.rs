@@ -8,6 +8,7 @@
 //! Restrictions: links are FIFO, a clock advances only where a scenario says so, and workers finish at once unless the
 //! scenario slows them down. The simulation has none of these restrictions.
 
+mod admission;
 pub mod bugs;
 mod scenarios;
 
@@ -152,7 +153,7 @@ impl Model for HostModel {
     fn properties(&self) -> Vec<Property<HostModel>> {
         let mut properties = invariants! {
             StateMachineSafety ExactlyOnce RefusedHasNoEffect Linearizable AnsweredInTime FullDiskRefuses SnapshotFiles
-            QuorumReachable StaleDirectoryRefused OwnDirectoryAdmitted Progress
+            QuorumReachable StaleDirectoryRefused OwnDirectoryAdmitted StrangerHarmless Progress
         };
         let witness = |model: &HostModel, state: &State| (model.scenario.witness.1)(state);
         properties.push(Property::sometimes(self.scenario.witness.0, witness));
@@ -180,7 +181,13 @@ impl Scenario {
     #[must_use]
     pub fn check(&'static self, bug: Option<HostBug>, watch: &Watch) -> Report {
         let model = || HostModel { scenario: self, bug, counters: Counters::default() };
-        let mut report = watched(self.name, Some(self.pinned.0), None, watch, &model);
+        let mut report = match self.handshakes {
+            None => watched(self.name, Some(self.pinned.0), None, watch, &model),
+            Some(situation) => {
+                let model = || admission::AdmissionModel { situation, bug, counters: Counters::default() };
+                watched(self.name, Some(self.pinned.0), None, watch, &model)
+            }
+        };
         let counts = (report.distinct_states, report.transitions);
         if report.verdict == Verdict::Holds && bug.is_none() && counts != self.pinned {
             report.verdict = Verdict::Changed { pinned: self.pinned };

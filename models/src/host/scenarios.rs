@@ -12,6 +12,7 @@ use dkv::sim::servers::Call::{AddLearner, AddVoter, Read, Remove, Transfer, Writ
 use dkv::sim::servers::{Action, Settings, Worker};
 
 use self::Step::{Now, WhenIdle};
+use super::admission::Situation;
 use super::{Cluster, State, empty_engine};
 
 const A: NodeId = NodeId(1);
@@ -60,6 +61,8 @@ pub struct Scenario {
     pub(super) must_lack_space: &'static [Ticket],
     /// A situation that must be reached, or the run is vacuous.
     pub(super) witness: (&'static str, fn(&State) -> bool),
+    /// If set, the model of admission runs instead of a cluster, and only the name, reason and counts apply.
+    pub(super) handshakes: Option<Situation>,
 }
 
 const DEFAULT: Scenario = Scenario {
@@ -75,10 +78,11 @@ const DEFAULT: Scenario = Scenario {
     must_succeed: &[],
     must_lack_space: &[],
     witness: ("request_succeeds", |state| state.has_succeeded(1)),
+    handshakes: None,
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 14] = [
+pub static SCENARIOS: [Scenario; 16] = [
     Scenario {
         name: "host-restart",
         pinned: (16_985, 33_960),
@@ -258,6 +262,20 @@ pub static SCENARIOS: [Scenario; 14] = [
             ],
         ],
         must_succeed: &[1],
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-refused-start",
+        pinned: (749, 1_353),
+        reason: "a member starts from a stale directory that only one peer recognizes, and peers answer in any order",
+        handshakes: Some(Situation::StaleDirectory),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-stranger",
+        pinned: (360, 699),
+        reason: "a member of another cluster with the same ids answers at the address of a peer",
+        handshakes: Some(Situation::Stranger),
         ..DEFAULT
     },
 ];

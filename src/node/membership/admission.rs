@@ -11,12 +11,14 @@ use super::member_file;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::handoff::{Publisher, Receiver, Responder, Sender, Watch, answer, block_on};
 pub use crate::host::admission::LogPosition as Held;
-use crate::host::admission::{Admission, Identity, Incarnation, LogPosition, Record, Refusal};
+use crate::host::admission::{
+    Admission, Answer, Claim, Identity, Incarnation, LogPosition, Permit, Record, Refusal,
+};
 use crate::host::metadata::Roster;
 use crate::node::process::{Event, Process};
 use crate::node::storage::disk::{self, Disk, DiskFile};
 use crate::node::storage::two_slot::TwoSlotFile;
-use crate::node::transport::handshake::{Hello, OTHER_CLUSTER};
+use crate::node::transport::handshake::OTHER_CLUSTER;
 use crate::raft::{Index, NodeId, Term};
 
 const POSITIONS_FILE: &str = "told";
@@ -44,10 +46,20 @@ pub(crate) type Refusals = BTreeMap<NodeId, PeerRefusal>;
 
 /// What the thread is asked to do. It answers when the result is durable.
 pub(crate) enum Command {
-    /// See [`Admission::probe`].
-    Probe(Hello, Responder<Result<(), Refusal>>),
-    /// See [`Admission::admit`]. The watch follows what the peer acknowledges on this connection, if anything.
-    Admit(Hello, Option<Watch<LogPosition, ()>>, Responder<Result<(), Refusal>>),
+    /// See [`Admission::claim`].
+    Claim(Incarnation, LogPosition, Responder<Claim>),
+    /// See [`Admission::answer`].
+    Answer(Claim, Responder<Answer>),
+    /// See [`Admission::enter`]. The watch follows what the peer acknowledges on this connection, if anything.
+    Enter(Claim, Permit, Option<Watch<LogPosition, ()>>, Responder<bool>),
+    /// See [`Admission::has_advanced`].
+    HasAdvanced(Claim, Responder<bool>),
+    /// See [`Admission::take_back`].
+    TakeBack(Claim, Responder<()>),
+    /// See [`Admission::hear_acceptance`].
+    HearAcceptance(NodeId),
+    /// See [`Admission::hear`].
+    Hear { peer: NodeId, is_proven: bool, must_stop: Responder<bool> },
     /// See [`Admission::confirm`].
     Confirm(Responder<()>),
     /// See [`Admission::withdraw`].
@@ -208,23 +220,49 @@ impl<F: DiskFile> AdmissionFiles<F> {
         while block_on(commands.take(&mut batch)).is_ok() {
             for command in batch.drain(..) {
                 match command {
-                    Command::Probe(Hello { from, incarnation, position, .. }, responder) => {
+                    Command::Claim(incarnation, position, responder) => {
+                        responder.answer(self.admission.claim(incarnation, position));
+                    }
+                    Command::Answer(claim, responder) => {
+                        let (roster, from) = (roster.latest().value, claim.from);
                         if !self.saved_record.others.contains_key(&from) {
-                            let roster = roster.latest().value;
                             self.connections.retain(|peer, _| !roster.has_lost(*peer));
                             self.admission.forget(|peer| roster.has_lost(peer));
                         }
-                        let verdict =
-                            self.change(|admission| admission.probe(from, incarnation, position))?;
-                        note(from, verdict.err().map(PeerRefusal::Admission), |_| true);
-                        responder.answer(verdict);
+                        let answer =
+                            self.change(|admission| admission.answer(&claim, roster.has_lost(from)))?;
+                        match answer {
+                            Answer::Accepted(_) => note(from, None, |_| true),
+                            Answer::Refused { refusal, .. } => {
+                                note(from, Some(PeerRefusal::Admission(refusal)), |_| true)
+                            }
+                            Answer::Stranger | Answer::WrongReceiver | Answer::Removed { .. } => {}
+                        }
+                        responder.answer(answer);
                     }
-                    Command::Admit(Hello { from, incarnation, position, .. }, acknowledged, responder) => {
-                        let verdict =
-                            self.change(|admission| admission.admit(from, incarnation, position))?;
+                    Command::Enter(claim, permit, acknowledged, responder) => {
+                        let has_entered = self.change(|admission| admission.enter(&claim, permit))?;
                         self.connections
-                            .extend(acknowledged.filter(|_| verdict.is_ok()).map(|watch| (from, watch)));
-                        responder.answer(verdict);
+                            .extend(acknowledged.filter(|_| has_entered).map(|watch| (claim.from, watch)));
+                        responder.answer(has_entered);
+                    }
+                    Command::HasAdvanced(claim, responder) => {
+                        responder.answer(self.change(|admission| admission.has_advanced(&claim))?);
+                    }
+                    Command::TakeBack(claim, done) => {
+                        if self.change(|admission| admission.take_back(&claim))? {
+                            self.connections.remove(&claim.from);
+                            self.save_positions();
+                        }
+                        done.answer(());
+                    }
+                    Command::HearAcceptance(peer) => self.admission.hear_acceptance(peer),
+                    Command::Hear { peer, is_proven, must_stop } => {
+                        must_stop.answer(self.admission.hear(
+                            peer,
+                            is_proven,
+                            &roster.latest().value.configuration,
+                        ));
                     }
                     Command::Confirm(done) => self.change(Admission::confirm).map(|()| done.answer(()))?,
                     Command::Withdraw(done) => self.change(Admission::withdraw).map(|()| done.answer(()))?,

@@ -4,18 +4,20 @@
 //! hello     magic "DKVPEERS"  lowest version u16  highest version u16  length u32  content
 //! content   cluster u64  from u64  to u64  directory u64  generation u64  token u64  term u64  last index u64
 //!           lane u64: 0 packets, 1 bulk
-//! verdict   kind u8  version u16  length u16  UTF-8 text
+//!           count u32  (member u64  directory u64)*: the peers that the sender has met; absent in release 0.1.0
+//! verdict   kind u8  version u16  length u16  UTF-8 text; in a refusal, the version is 1 if the refusal is proven
 //! address   length u16  UTF-8 text: the advertised peer URL of the accepted member
 //! ```
 //!
 //! A later version may append fields to the content, and an earlier one skips them. The verdict names the highest
 //! version that both members know. Consecutive releases therefore work together during a rolling upgrade.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::peers::Lane;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::host::admission::{Incarnation, LogPosition};
+use crate::host::admission::{Claim, Incarnation, LogPosition};
 use crate::raft::{Index, NodeId, Term};
 
 /// The versions of the peer protocol that this build speaks.
@@ -38,16 +40,16 @@ const CONTENT_BYTES_MAX: usize = 4096;
 /// A verdict's text is cut to this length.
 const TEXT_BYTES_MAX: usize = 1000;
 
+/// How release 0.1.0 begins to refuse a directory whose id it knows. No stranger knows that id, so it is a proof.
+const OLDER_COPY: &str = "its directory is an older copy";
+
 /// The first message of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub(crate) cluster: u64,
-    pub(crate) from: NodeId,
     pub(crate) to: NodeId,
-    pub(crate) incarnation: Incarnation,
-    /// The position of the sender's log when it started.
-    pub(crate) position: LogPosition,
     pub(crate) lane: Lane,
+    pub(crate) claim: Claim,
 }
 
 /// The reply to a hello.
@@ -59,10 +61,10 @@ pub(super) enum Verdict {
     Unavailable(String),
     /// The receiver belongs to another cluster.
     OtherCluster,
-    /// The sender's directory is stale, for this reason. The sender must stop.
-    Refused(String),
+    /// The sender's directory is stale, for this reason.
+    Refused { reason: String, is_proven: bool },
     /// The sender was removed from the cluster.
-    Removed,
+    Removed { is_proven: bool },
 }
 
 /// Explains that a member of another cluster answered. `dkv doctor` of release 0.1.0 compares this text.
@@ -70,16 +72,25 @@ pub const OTHER_CLUSTER: &str =
     "a member of another cluster is there; all that found one have the same names and the same token";
 
 impl Hello {
-    pub(super) fn to_bytes(self) -> Vec<u8> {
-        let Hello { cluster, from, to, incarnation, position, lane } = self;
-        let Incarnation { directory, generation, token } = incarnation;
-        let LogPosition { term, last } = position;
-        let words = [cluster, from.0, to.0, directory, generation, token, term.0, last.0, lane as u64];
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.put_u16(*VERSIONS.start());
         bytes.put_u16(*VERSIONS.end());
-        bytes.put_count(words.len() * 8);
+        bytes.put_bytes(&self.content());
+        bytes
+    }
+
+    pub(super) fn content(&self) -> Vec<u8> {
+        let Hello { cluster, to, lane, claim: Claim { from, incarnation, position, met } } = self;
+        let Incarnation { directory, generation, token } = *incarnation;
+        let LogPosition { term, last } = position;
+        let words = [*cluster, from.0, to.0, directory, generation, token, term.0, last.0, *lane as u64];
+        let mut bytes = Vec::new();
         words.into_iter().for_each(|word| bytes.put_u64(word));
+        bytes.put_count(met.len());
+        met.iter()
+            .flat_map(|(member, directory)| [member.0, *directory])
+            .for_each(|word| bytes.put_u64(word));
         bytes
     }
 
@@ -93,21 +104,19 @@ impl Hello {
 
     pub(super) fn decode(content: &[u8]) -> Result<Hello, DecodeError> {
         let mut reader = Reader::new(content);
-        let hello = Hello {
-            cluster: reader.u64()?,
-            from: NodeId(reader.u64()?),
-            to: NodeId(reader.u64()?),
-            incarnation: Incarnation {
-                directory: reader.u64()?,
-                generation: reader.u64()?,
-                token: reader.u64()?,
-            },
-            position: LogPosition { term: Term(reader.u64()?), last: Index(reader.u64()?) },
-            lane: if reader.u64()? == Lane::Bulk as u64 { Lane::Bulk } else { Lane::Packets },
-        };
-        let is_valid = hello.from != hello.to && hello.incarnation.generation > 0;
-        if is_valid {
-            Ok(hello)
+        let (cluster, from, to) = (reader.u64()?, NodeId(reader.u64()?), NodeId(reader.u64()?));
+        let incarnation =
+            Incarnation { directory: reader.u64()?, generation: reader.u64()?, token: reader.u64()? };
+        let position = LogPosition { term: Term(reader.u64()?), last: Index(reader.u64()?) };
+        let lane = if reader.u64()? == Lane::Bulk as u64 { Lane::Bulk } else { Lane::Packets };
+        let mut met = BTreeMap::new();
+        if reader.remaining() > 0 {
+            for _ in 0..reader.counted(16)? {
+                met.insert(NodeId(reader.u64()?), reader.u64()?);
+            }
+        }
+        if from != to && incarnation.generation > 0 {
+            Ok(Hello { cluster, to, lane, claim: Claim { from, incarnation, position, met } })
         } else {
             Err(reader.error("the sender is the receiver, or has never started"))
         }
@@ -138,8 +147,8 @@ impl Verdict {
         let (kind, version, text) = match self {
             Verdict::Unavailable(reason) => (0, 0, reason.as_str()),
             Verdict::Accepted(version) => (1, *version, ""),
-            Verdict::Refused(reason) => (2, 0, reason.as_str()),
-            Verdict::Removed => (3, 0, ""),
+            Verdict::Refused { reason, is_proven } => (2, u16::from(*is_proven), reason.as_str()),
+            Verdict::Removed { is_proven } => (3, u16::from(*is_proven), ""),
             // A build that does not know a kind treats it as `Unavailable` and shows the text.
             Verdict::OtherCluster => (4, 0, OTHER_CLUSTER),
         };
@@ -158,10 +167,11 @@ impl Verdict {
 
     pub(super) fn decode(header: &[u8; VERDICT_HEADER_BYTES], text: &[u8]) -> Verdict {
         let reason = String::from_utf8_lossy(text).into_owned();
+        let version = u16::from_le_bytes([header[1], header[2]]);
         match header[0] {
-            1 => Verdict::Accepted(u16::from_le_bytes([header[1], header[2]])),
-            2 => Verdict::Refused(reason),
-            3 => Verdict::Removed,
+            1 => Verdict::Accepted(version),
+            2 => Verdict::Refused { is_proven: version == 1 || reason.starts_with(OLDER_COPY), reason },
+            3 => Verdict::Removed { is_proven: version == 1 },
             4 => Verdict::OtherCluster,
             _ => Verdict::Unavailable(reason),
         }
@@ -175,7 +185,8 @@ mod tests {
     fn hello() -> Hello {
         let incarnation = Incarnation { directory: 4, generation: 5, token: 6 };
         let position = LogPosition { term: Term(7), last: Index(8) };
-        Hello { cluster: 1, from: NodeId(2), to: NodeId(3), incarnation, position, lane: Lane::Bulk }
+        let claim = Claim { from: NodeId(2), incarnation, position, met: [(NodeId(3), 9)].into() };
+        Hello { cluster: 1, to: NodeId(3), lane: Lane::Bulk, claim }
     }
 
     #[test]
@@ -184,7 +195,8 @@ mod tests {
         let (header, content) = bytes.split_first_chunk().expect("it has a header");
         assert_eq!(Hello::header(header), Some((VERSIONS, content.len())));
         assert_eq!(Hello::decode(content), Ok(hello()));
-        assert!(Hello::decode(&content[1..]).is_err());
+        assert!(Hello::decode(&content[..content.len() - 1]).is_err());
+        assert_eq!(Hello::decode(&content[..72]).map(|old| old.claim.met.len()), Ok(0), "as 0.1.0 sends it");
         bytes.extend_from_slice(b"of a later version");
         assert_eq!(Hello::decode(&bytes[HEADER_BYTES..]), Ok(hello()));
         assert_eq!(Hello::header(&[0xff; HEADER_BYTES]), None);
@@ -199,8 +211,12 @@ mod tests {
 
     #[test]
     fn a_verdict_round_trips() {
-        let reasons = [Verdict::Unavailable("gone".to_owned()), Verdict::Refused("ä".repeat(500))];
-        for verdict in reasons.into_iter().chain([Verdict::Accepted(3), Verdict::Removed]) {
+        let reasons = [
+            Verdict::Unavailable("gone".to_owned()),
+            Verdict::Refused { reason: "ä".repeat(500), is_proven: false },
+        ];
+        for verdict in reasons.into_iter().chain([Verdict::Accepted(3), Verdict::Removed { is_proven: true }])
+        {
             let bytes = verdict.to_bytes();
             let (header, text) = bytes.split_first_chunk().expect("it has a header");
             assert_eq!(Verdict::text_bytes(header), text.len());

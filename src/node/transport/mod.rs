@@ -66,6 +66,8 @@ pub struct Context {
     /// Serves the RPCs of peers.
     pub(crate) client: Client,
     pub(crate) admission: Sender<admission::Command>,
+    /// Asks the transport to tell the peers that this start was refused. It answers when they know.
+    pub(crate) withdrawals: Receiver<Responder<()>>,
     pub(crate) process: Process,
 }
 

@@ -5,13 +5,14 @@
 //! content   0 u8  address: bytes              which member has this peer address?
 //!           1 u8  cluster u64  changes: list  change the configuration, if you lead
 //!           2 u8  cluster u64  member u64     report your status in JSON, if you are this member
+//!           3 u8  content of a hello: bytes   forget this incarnation
 //! change    0 add a learner, 1 promote, 2 remove: u8  member u64
 //! response  length u32  content
 //! ```
 //!
 //! A member that [joins](try_join) a running cluster uses the first to learn its id. A follower uses the second to
-//! forward a membership change. The status page and the list of alarms ask for the status; release 0.1.0 closes the
-//! connection instead of answering.
+//! forward a membership change. The status page and the list of alarms use the third. A member whose start was refused
+//! sends the fourth. Release 0.1.0 knows only the first two, and closes the connection at the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,15 +22,18 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::handshake::Hello;
 use super::links::{Links, send};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
+use crate::handoff::Sender;
 use crate::host::address::Address;
-use crate::host::admission::Identity;
+use crate::host::admission::{Claim, Identity};
 use crate::host::metadata::Metadata;
 use crate::host::{self, MembershipError, Outcome, Reply};
 use crate::node::client::Client;
+use crate::node::membership::admission::{Command, ask};
 use crate::node::monitor::report::Reporter;
 use crate::raft::{Bytes, MemberChange, NodeId, Refusal};
 use crate::replica::Failure;
@@ -39,6 +43,9 @@ const VERSION: u32 = 1;
 
 /// The largest request or response.
 const CONTENT_BYTES_MAX: usize = 1 << 20;
+
+/// The pause between two attempts to transfer leadership.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(50);
 
 /// The length of the content, if this is the header of a request.
 pub(crate) fn length(header: &[u8; 16]) -> Option<u32> {
@@ -54,6 +61,8 @@ enum Request {
     Change(u64, Vec<MemberChange>),
     /// Report the status of this member.
     Status(Identity),
+    /// Forget the incarnation that sent this hello.
+    Withdraw(Hello),
 }
 
 /// What a joining member learns from the cluster.
@@ -99,6 +108,10 @@ impl Request {
                 content.put_u64(*cluster);
                 member.encode(&mut content);
             }
+            Request::Withdraw(hello) => {
+                content.put_u8(3);
+                content.put_bytes(&hello.content());
+            }
         }
         let mut bytes = MAGIC.to_vec();
         bytes.put_u32(VERSION);
@@ -108,14 +121,15 @@ impl Request {
 
     fn of(content: &[u8]) -> Result<Request, DecodeError> {
         let mut reader = Reader::new(content);
-        let request = match reader.tag(3)? {
+        let request = match reader.tag(4)? {
             0 => Request::Identify(String::from_utf8_lossy(reader.bytes()?).into_owned()),
             1 => {
                 let cluster = reader.u64()?;
                 let changes = (0..reader.counted(9)?).map(|_| change(&mut reader));
                 Request::Change(cluster, changes.collect::<Result<_, _>>()?)
             }
-            _ => Request::Status(Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? }),
+            2 => Request::Status(Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? }),
+            _ => Request::Withdraw(Hello::decode(reader.bytes()?)?),
         };
         reader.finish()?;
         Ok(request)
@@ -189,18 +203,17 @@ async fn call(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), request: &Requ
     read_content(stream, length).await
 }
 
-/// Sends a configuration change to the leader, at the first of its addresses that accepts a connection.
+/// Sends a configuration change to the leader, if it was found.
 pub(super) async fn forward_change(
     links: &Links,
-    addresses: Vec<Address>,
+    address: Option<Address>,
     cluster: u64,
     changes: Vec<MemberChange>,
     connect_timeout: Duration,
 ) -> Outcome {
-    for address in addresses {
-        let Ok(Ok(mut stream)) = timeout(connect_timeout, links.connect(address.as_str())).await else {
-            continue;
-        };
+    if let Some(address) = address
+        && let Ok(Ok(mut stream)) = timeout(connect_timeout, links.connect(address.as_str())).await
+    {
         return match timeout(2 * connect_timeout, call(&mut stream, &Request::Change(cluster, changes))).await
         {
             Ok(Ok(bytes)) => decode_outcome(&bytes).unwrap_or(Err(Failure::Unknown)),
@@ -219,14 +232,36 @@ pub(crate) async fn member_status(
     member: NodeId,
 ) -> Option<Value> {
     let request = Request::Status(Identity { cluster, member });
-    for url in urls {
-        if let Ok(mut stream) = links.connect(address(&url)).await
+    for address in urls.iter().filter_map(|url| Address::parse(url).ok()) {
+        if let Ok(mut stream) = links.connect(address.as_str()).await
             && let Ok(response) = call(&mut stream, &request).await
         {
             return serde_json::from_slice(&response).ok();
         }
     }
     None
+}
+
+/// Asks the member at `address` to forget the incarnation in `hello`, and returns when it has.
+pub(super) async fn withdraw(links: Links, address: Address, hello: Hello) -> io::Result<()> {
+    call(&mut links.connect(address.as_str()).await?, &Request::Withdraw(hello)).await.map(drop)
+}
+
+/// Forgets a refused incarnation. A leader that has counted its acknowledgements transfers leadership first. That puts
+/// those entries on another voter, and the new leader does not expect them in the member's true directory.
+async fn take_back(claim: Claim, own: NodeId, client: &Client, admission: &Sender<Command>) -> Option<()> {
+    let leads = || client.standing().leader == Some(own);
+    while leads() && ask(admission, |responder| Command::HasAdvanced(claim.clone(), responder)).await? {
+        let voters = client.roster.latest().value.configuration.voters;
+        let others: Vec<_> = voters.into_iter().filter(|voter| ![own, claim.from].contains(voter)).collect();
+        for voter in others {
+            if client.move_leader(voter).await.is_ok() {
+                break;
+            }
+        }
+        sleep(TRANSFER_PAUSE).await;
+    }
+    ask(admission, |done| Command::TakeBack(claim, done)).await
 }
 
 /// Reads the content of a request and answers it.
@@ -239,6 +274,7 @@ pub(super) async fn serve(
     own: Identity,
     client: &Client,
     reporter: &OnceLock<Reporter>,
+    admission: &Sender<Command>,
 ) -> io::Result<()> {
     let content = read_content(stream, length).await?;
     let bytes = match Request::of(&content)? {
@@ -246,13 +282,17 @@ pub(super) async fn serve(
             Ok(introduction) => [vec![1], introduction.to_bytes()].concat(),
             Err(error) => [vec![0], error.to_string().into_bytes()].concat(),
         },
-        Request::Change(cluster, _) if cluster != own.cluster => {
+        Request::Change(cluster, _) | Request::Withdraw(Hello { cluster, .. }) if cluster != own.cluster => {
             return Err(io::ErrorKind::InvalidData.into());
         }
         Request::Status(asked) if asked != own => return Err(io::ErrorKind::InvalidData.into()),
         Request::Status(_) => {
             let status = reporter.get_or_init(|| Reporter::new(client.clone())).report().await;
             status.ok_or(io::ErrorKind::ResourceBusy)?.to_string().into_bytes()
+        }
+        Request::Withdraw(Hello { claim, .. }) => {
+            take_back(claim, own.member, client, admission).await.ok_or(io::ErrorKind::BrokenPipe)?;
+            Vec::new()
         }
         Request::Change(_, changes) => {
             encode_outcome(&client.request(host::Request::ForwardedChange(changes)).await)

@@ -90,6 +90,8 @@ pub enum Action {
     StartFromCopy(NodeId),
     /// The same with an empty directory.
     StartEmpty(NodeId),
+    /// A member exchanges handshakes with a cluster that has the same ids, as if their addresses were crossed.
+    CrossAddresses(NodeId),
     /// A stopped member runs release 0.1.0 for a while, and forwards proposals with ids from this one on.
     RunOldRelease(NodeId, u64),
 }
@@ -116,6 +118,7 @@ impl fmt::Display for Action {
             Action::Copy(id) => write!(f, "the directory of {id} is copied"),
             Action::StartFromCopy(id) => write!(f, "{id} tries to start from the copy"),
             Action::StartEmpty(id) => write!(f, "{id} tries to start with an empty directory"),
+            Action::CrossAddresses(id) => write!(f, "{id} reaches another cluster with the same ids"),
             Action::RunOldRelease(id, first) => {
                 write!(f, "{id} runs release 0.1.0, with ids from {first:#x}")
             }

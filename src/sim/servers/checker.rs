@@ -37,6 +37,8 @@ pub enum Property {
     StaleDirectoryRefused,
     /// A member's own directory is never refused.
     OwnDirectoryAdmitted,
+    /// A member of another cluster is never admitted, and stops no member that can have a quorum.
+    StrangerHarmless,
     /// Once faults stop, the cluster converges, and requests succeed at every member.
     Progress,
 }
@@ -56,6 +58,7 @@ impl Property {
             Property::QuorumReachable => "quorum_reachable",
             Property::StaleDirectoryRefused => "stale_directory_refused",
             Property::OwnDirectoryAdmitted => "own_directory_admitted",
+            Property::StrangerHarmless => "stranger_harmless",
             Property::Progress => "progress",
         }
     }

@@ -50,11 +50,12 @@ enum Event {
     Stall,
     Pause,
     StaleDirectory,
+    CrossedAddresses,
     Upgrade,
 }
 
 /// Each event with its highest rate, per thousand steps.
-const RATES: [(Event, u64); 15] = [
+const RATES: [(Event, u64); 16] = [
     (Event::Write, 150),
     (Event::Read, 100),
     (Event::Membership, 12),
@@ -69,6 +70,7 @@ const RATES: [(Event, u64); 15] = [
     (Event::Stall, 20),
     (Event::Pause, 6),
     (Event::StaleDirectory, 12),
+    (Event::CrossedAddresses, 6),
     (Event::Upgrade, 3),
 ];
 
@@ -267,6 +269,7 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
                     if self.random.chance(800) { Action::StartFromCopy(id) } else { Action::StartEmpty(id) };
                 self.perform(action);
             }
+            (Event::CrossedAddresses, _) => self.perform(Action::CrossAddresses(id)),
             (Event::Upgrade, _) if self.has_small_window => {
                 self.crash(id);
                 // Release 0.1.0 draws from the whole range. Decision 0017 says why the top 2^48 ids are left out.

@@ -1,13 +1,16 @@
 //! Faults that operators meet, one module for each kind.
 
+mod addresses;
 mod blocked_io;
 mod etcd_clients;
 mod foreign_files;
 mod handshakes;
 mod lost_directory;
+mod refused_starts;
 mod replies;
 mod restarts;
 mod restore;
 mod settings;
 mod silent_members;
 mod stalls;
+mod strangers;

@@ -14,7 +14,7 @@ use super::{FRAME_HEADER_BYTES, HANDSHAKE_TIMEOUT, position};
 use crate::codec::{crc32c, from_bytes};
 use crate::handoff::{Publisher, Sender, watch};
 use crate::host::Packet;
-use crate::host::admission::{Identity, LogPosition};
+use crate::host::admission::{Answer, Identity, LogPosition};
 use crate::node::client::Client;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
@@ -94,7 +94,7 @@ impl Acceptor {
                 },
                 Some(opened) = handshakes.join_next() => {
                     let Ok(Ok(Some(connection))) = opened else { continue };
-                    let (peer, address) = (connection.hello.from, &connection.advertised);
+                    let (peer, address) = (connection.hello.claim.from, &connection.advertised);
                     if advertised.insert(peer, address.clone()).as_ref() != Some(address) {
                         version += 1;
                         publisher.publish(version, Arc::new(advertised.clone()));
@@ -127,11 +127,12 @@ impl Acceptor {
                 timeout(HANDSHAKE_TIMEOUT, self.admit(stream, hello, version)).await?.map(Some)
             }
             Opening::Rpc(_) if tls.is_err() => Err(invalid()),
-            Opening::Rpc(length) => {
-                timeout(RPC_TIMEOUT, rpc::serve(&mut stream, length, self.own, &self.client, &self.reporter))
-                    .await?
-                    .map(|()| None)
-            }
+            Opening::Rpc(length) => timeout(
+                RPC_TIMEOUT,
+                rpc::serve(&mut stream, length, self.own, &self.client, &self.reporter, &self.admission),
+            )
+            .await?
+            .map(|()| None),
         }
     }
 
@@ -153,8 +154,6 @@ impl Acceptor {
                 "member {:x} is there, and not {:x}",
                 self.own.member, hello.to
             )))
-        } else if self.client.roster.latest().value.has_lost(hello.from) {
-            Err(Verdict::Removed)
         } else {
             common_version(&versions).map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()))
         };
@@ -169,27 +168,43 @@ impl Acceptor {
         hello: Hello,
         version: Result<u16, Verdict>,
     ) -> io::Result<Connection> {
-        let verdict = match version {
-            Err(verdict) => verdict,
+        let claim = &hello.claim;
+        let accepted = match version {
+            Err(verdict) => Err(verdict),
             Ok(version) => {
-                let probed =
-                    admission::ask(&self.admission, |responder| Command::Probe(hello, responder)).await;
-                match probed.ok_or_else(invalid)? {
-                    Ok(()) => Verdict::Accepted(version),
-                    Err(refusal) => Verdict::Refused(refusal.to_string()),
+                let answer =
+                    admission::ask(&self.admission, |responder| Command::Answer(claim.clone(), responder));
+                match answer.await.ok_or_else(invalid)? {
+                    Answer::Accepted(permit) => Ok((version, permit)),
+                    Answer::Stranger => Err(Verdict::OtherCluster),
+                    Answer::WrongReceiver => Err(Verdict::Unavailable(format!(
+                        "member {:x} runs there with another directory than before, or in another cluster",
+                        hello.to
+                    ))),
+                    Answer::Refused { refusal, is_proven } => {
+                        Err(Verdict::Refused { reason: refusal.to_string(), is_proven })
+                    }
+                    Answer::Removed { is_proven } => Err(Verdict::Removed { is_proven }),
                 }
             }
         };
-        send(&mut stream, &verdict.to_bytes()).await?;
-        let Verdict::Accepted(_) = verdict else { return Err(io::ErrorKind::ConnectionRefused.into()) };
+        let (version, permit) = match accepted {
+            Ok(accepted) => accepted,
+            Err(verdict) => {
+                send(&mut stream, &verdict.to_bytes()).await?;
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
+        };
+        send(&mut stream, &Verdict::Accepted(version).to_bytes()).await?;
         let mut advertised = vec![0; usize::from(stream.read_u16_le().await?)];
         stream.read_exact(&mut advertised).await?;
         let (acknowledged, positions) = watch(LogPosition::default(), ());
         // The bulk lane carries no acknowledgements.
         let positions = Some(positions).filter(|_| hello.lane == Lane::Packets);
-        let admitted =
-            admission::ask(&self.admission, |responder| Command::Admit(hello, positions, responder)).await;
-        admitted.ok_or_else(invalid)?.map_err(io::Error::other)?;
+        let enter = |responder| Command::Enter(claim.clone(), permit, positions, responder);
+        if admission::ask(&self.admission, enter).await != Some(true) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
         Ok(Connection {
             hello,
             advertised: String::from_utf8_lossy(&advertised).into_owned(),
@@ -200,7 +215,7 @@ impl Acceptor {
 
     /// Reads packets until the connection ends or the peer is removed. It learns of its removal when it reconnects.
     async fn receive(self: Arc<Self>, connection: Connection) -> io::Result<()> {
-        let peer = connection.hello.from;
+        let peer = connection.hello.claim.from;
         tokio::select! {
             ended = self.receive_packets(connection) => ended,
             () = wait_for_removal(&self.client.roster, peer) => Ok(()),
@@ -208,7 +223,8 @@ impl Acceptor {
     }
 
     async fn receive_packets(&self, connection: Connection) -> io::Result<()> {
-        let Connection { hello: Hello { from, lane, .. }, mut acknowledged, stream, .. } = connection;
+        let Connection { hello, mut acknowledged, stream, .. } = connection;
+        let (from, lane) = (hello.claim.from, hello.lane);
         let frame_bytes_max = if lane == Lane::Bulk { BULK_BYTES_MAX } else { PACKET_BYTES_MAX };
         let traffic = self.metrics.traffic_with(from);
         let mut stream = BufReader::with_capacity(1 << 16, stream);

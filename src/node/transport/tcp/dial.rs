@@ -1,7 +1,9 @@
-//! Outgoing connections: the probes at the start, and one sender per peer and lane.
+//! Outgoing connections: the probes at the start, one sender per peer and lane, and the withdrawal of a refused start.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
@@ -10,11 +12,12 @@ use tokio::time::{sleep, timeout};
 
 use super::{HANDSHAKE_TIMEOUT, put_frame, put_position};
 use crate::codec::Wire;
-use crate::handoff::{Receiver, Watch};
+use crate::handoff::{Receiver, Sender, Watch};
 use crate::host::Packet;
 use crate::host::address::Address;
-use crate::host::admission::LogPosition;
+use crate::host::admission::{Incarnation, LogPosition};
 use crate::node::error::ServerError;
+use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::process::{Event, Process};
 use crate::node::transport::addresses::Addresses;
@@ -23,6 +26,7 @@ use crate::node::transport::handshake::{
 };
 use crate::node::transport::links::{Links, send};
 use crate::node::transport::peers::{Lane, Outgoing};
+use crate::node::transport::rpc;
 use crate::raft::NodeId;
 use crate::tls::{self, Stream};
 
@@ -36,28 +40,49 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// What the outgoing connections of a member share.
 pub(super) struct Dialer {
     pub(super) links: Links,
-    /// This member's handshake. Each connection fills in its peer and lane.
-    pub(super) hello: Hello,
+    pub(super) cluster: u64,
+    pub(super) incarnation: Incarnation,
+    /// The position of this member's log when it started.
+    pub(super) position: LogPosition,
+    pub(super) admission: Sender<Command>,
+    /// Once the start is withdrawn, no peer may record it again.
+    pub(super) is_withdrawn: AtomicBool,
     pub(super) addresses: Addresses,
     pub(super) advertised: String,
     pub(super) leader_position: Watch<LogPosition, ()>,
     pub(super) process: Process,
 }
 
-/// The error with which a peer's verdict stops this member, if it does.
-fn fatal(peer: NodeId, verdict: &Verdict) -> Option<ServerError> {
-    match verdict {
-        Verdict::Refused(reason) => Some(ServerError::Refused { peer, reason: reason.clone() }),
-        Verdict::Removed => Some(ServerError::RemovedAtPeer(peer)),
-        Verdict::Accepted(_) | Verdict::Unavailable(_) | Verdict::OtherCluster => None,
-    }
+/// Explains a refusal that does not stop this member.
+const UNPROVEN_REFUSAL: &str = "the member there does not accept this one, and may belong to another cluster";
+
+/// Whether a stranger may have sent this refusal. It counts only if the peer is at none of its other addresses.
+fn is_unproven(verdict: &Verdict) -> bool {
+    matches!(verdict, Verdict::Refused { is_proven: false, .. } | Verdict::Removed { is_proven: false })
 }
 
 impl Dialer {
+    async fn hello(&self, to: NodeId, lane: Lane) -> io::Result<Hello> {
+        let claim = |responder| Command::Claim(self.incarnation, self.position, responder);
+        let claim = admission::ask(&self.admission, claim).await.ok_or(io::ErrorKind::BrokenPipe)?;
+        Ok(Hello { cluster: self.cluster, to, lane, claim })
+    }
+
+    /// The error with which a peer's verdict stops this member, if it does.
+    async fn fatal(&self, peer: NodeId, verdict: Verdict) -> Option<ServerError> {
+        let (error, is_proven) = match verdict {
+            Verdict::Refused { reason, is_proven } => (ServerError::Refused { peer, reason }, is_proven),
+            Verdict::Removed { is_proven } => (ServerError::RemovedAtPeer(peer), is_proven),
+            Verdict::Accepted(_) | Verdict::Unavailable(_) | Verdict::OtherCluster => return None,
+        };
+        let hear = |must_stop| Command::Hear { peer, is_proven, must_stop };
+        admission::ask(&self.admission, hear).await?.then_some(error)
+    }
+
     async fn handshake(&self, address: &Address, to: NodeId, lane: Lane) -> io::Result<(Stream, Verdict)> {
         let handshake = async {
             let mut stream = self.links.connect(address.as_str()).await?;
-            send(&mut stream, &Hello { to, lane, ..self.hello }.to_bytes()).await?;
+            send(&mut stream, &self.hello(to, lane).await?.to_bytes()).await?;
             let mut header = [0; VERDICT_HEADER_BYTES];
             stream.read_exact(&mut header).await?;
             let mut text = vec![0; Verdict::text_bytes(&header)];
@@ -80,16 +105,18 @@ impl Dialer {
         for &peer in self.addresses.initial.keys() {
             let dialer = Arc::clone(self);
             probes.spawn(timeout(wait, async move {
+                let mut refusal = None;
                 for address in dialer.addresses.of(peer) {
                     match dialer.handshake(&address, peer, Lane::Packets).await {
                         Ok((_, Verdict::OtherCluster)) if bootstraps => {
                             return Some(ServerError::ClusterExists(address.to_string()));
                         }
                         Ok((_, Verdict::Unavailable(_) | Verdict::OtherCluster)) | Err(_) => {}
-                        Ok((_, verdict)) => return fatal(peer, &verdict),
+                        Ok((_, verdict)) if is_unproven(&verdict) => refusal = Some(verdict),
+                        Ok((_, verdict)) => return dialer.fatal(peer, verdict).await,
                     }
                 }
-                None
+                dialer.fatal(peer, refusal?).await
             }));
         }
         while let Some(probe) = probes.join_next().await {
@@ -98,6 +125,52 @@ impl Dialer {
             }
         }
         Ok(())
+    }
+
+    /// Connects to a peer once, as soon as it is up, so that it records this member's directory. Followers send each
+    /// other no packets, and could otherwise not tell each other from strangers.
+    pub(super) async fn introduce(self: Arc<Self>, to: NodeId) {
+        let introduce = async {
+            // On the other lane this connection would replace the one whose acknowledgements the peer follows.
+            if let Some((mut stream, _)) = self.reconnect(to, Lane::Bulk, &mut None).await {
+                drop(self.send_address(&mut stream).await);
+            }
+        };
+        tokio::select! {
+            () = introduce => {}
+            () = wait_for_removal(&self.addresses.roster, to) => {}
+        }
+    }
+
+    /// Asks every reachable peer to forget this incarnation, which one of them has refused.
+    pub(super) async fn withdraw(&self) {
+        self.is_withdrawn.store(true, Ordering::SeqCst);
+        let mut peers: BTreeSet<_> = self.addresses.roster.latest().value.configuration.members().collect();
+        peers.extend(self.addresses.initial.keys());
+        let mut calls = JoinSet::new();
+        for peer in peers {
+            let Ok(hello) = self.hello(peer, Lane::Packets).await else { return };
+            for address in self.addresses.of(peer).into_iter().filter(|_| peer != hello.claim.from) {
+                calls.spawn(timeout(
+                    HANDSHAKE_TIMEOUT,
+                    rpc::withdraw(self.links.clone(), address, hello.clone()),
+                ));
+            }
+        }
+        while calls.join_next().await.is_some() {}
+    }
+
+    /// The first address at which a peer accepts this member within `wait`. An RPC has no handshake of its own, and
+    /// must not reach another cluster.
+    pub(super) async fn locate(&self, peer: NodeId, wait: Duration) -> Option<Address> {
+        for address in self.addresses.of(peer) {
+            if let Ok(Ok((_, Verdict::Accepted(_)))) =
+                timeout(wait, self.handshake(&address, peer, Lane::Bulk)).await
+            {
+                return Some(address);
+            }
+        }
+        None
     }
 
     /// Sends a queue's packets, reconnecting as needed, until the queue closes or the peer is removed.
@@ -128,8 +201,9 @@ impl Dialer {
     ) -> Option<(Stream, u16)> {
         let (mut backoff, mut last_warning, mut found_other_cluster) = (BACKOFF_MIN, String::new(), false);
         let mut addresses: Vec<Address> = last_address.take().into_iter().collect();
-        loop {
-            if addresses.is_empty() {
+        while !self.is_withdrawn.load(Ordering::SeqCst) {
+            let (mut refusal, tries_all) = (None, addresses.is_empty());
+            if tries_all {
                 addresses = self.addresses.of(to);
                 // This member may have taken over the peer's old address.
                 addresses.retain(|candidate| *candidate != Address::of(&self.advertised));
@@ -140,6 +214,7 @@ impl Dialer {
                         if found_other_cluster {
                             self.process.report(Event::OtherCluster(to, false));
                         }
+                        drop(self.admission.push(Command::HearAcceptance(to)));
                         *last_address = Some(address);
                         return Some((stream, version));
                     }
@@ -150,8 +225,12 @@ impl Dialer {
                         }
                         Some(OTHER_CLUSTER.to_owned())
                     }
+                    Ok((_, verdict)) if is_unproven(&verdict) => {
+                        refusal = Some(verdict);
+                        Some(UNPROVEN_REFUSAL.to_owned())
+                    }
                     Ok((_, verdict)) => {
-                        self.process.report(Event::Stop(fatal(to, &verdict)?));
+                        self.process.report(Event::Stop(self.fatal(to, verdict).await?));
                         return None;
                     }
                     Err(error) => tls::explain(&error),
@@ -165,9 +244,25 @@ impl Dialer {
                 }
             }
             self.process.metrics.count_send_failure(to);
+            if let Some(verdict) = refusal.filter(|_| tries_all)
+                && let Some(error) = self.fatal(to, verdict).await
+            {
+                self.process.report(Event::Stop(error));
+                return None;
+            }
             sleep(backoff).await;
             backoff = BACKOFF_MAX.min(backoff * 2);
         }
+        None
+    }
+
+    /// Completes a handshake. The peer then records this incarnation.
+    async fn send_address(&self, stream: &mut Stream) -> io::Result<()> {
+        if self.is_withdrawn.load(Ordering::SeqCst) {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        let advertised = &self.advertised.as_bytes()[..self.advertised.len().min(usize::from(u16::MAX))];
+        send(stream, &[&(advertised.len() as u16).to_le_bytes(), advertised].concat()).await
     }
 
     /// Sends this member's address and then packets, until the queue closes.
@@ -181,8 +276,7 @@ impl Dialer {
         (to, lane): (NodeId, Lane),
         packets: &mut Receiver<Packet>,
     ) -> io::Result<()> {
-        let advertised = &self.advertised.as_bytes()[..self.advertised.len().min(usize::from(u16::MAX))];
-        send(&mut stream, &[&(advertised.len() as u16).to_le_bytes(), advertised].concat()).await?;
+        self.send_address(&mut stream).await?;
         let traffic = self.process.metrics.traffic_with(to);
         let (mut batch, mut bytes, mut sent_position) = (Vec::new(), Vec::new(), LogPosition::default());
         loop {

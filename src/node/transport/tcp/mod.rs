@@ -21,14 +21,13 @@ use tokio::net::TcpListener;
 use self::accept::Acceptor;
 use self::dial::Dialer;
 use super::addresses::{Addresses, Advertised};
-use super::handshake::Hello;
 use super::links::Links;
-use super::peers::Lane;
 use super::{Context, ForwardedChange, GroupQueues, Transport, for_each, rpc};
 use crate::codec::{Reader, Writer, crc32c};
 use crate::handoff::watch;
 use crate::host::admission::LogPosition;
 use crate::node::error::ServerError;
+use crate::node::membership::admission::{Command, ask};
 use crate::raft::{Index, Term};
 
 const FRAME_HEADER_BYTES: usize = 8;
@@ -63,7 +62,7 @@ impl Transport for Tcp {
             identity: own, incarnation, position, connect_timeout, client, admission, process, ..
         } = member;
         let GroupQueues { incoming, outgoing, changes, leader_position } = member.queues;
-        let (Tcp { listener, links }, from) = (self, own.member);
+        let Tcp { listener, links } = self;
         // It has never run, and was not asked to join a cluster.
         let bootstraps = incarnation.generation == 1
             && position == LogPosition::default()
@@ -76,7 +75,7 @@ impl Transport for Tcp {
         let acceptor = Acceptor {
             own,
             client,
-            admission,
+            admission: admission.clone(),
             incoming,
             links: links.clone(),
             metrics,
@@ -84,20 +83,48 @@ impl Transport for Tcp {
         };
         tokio::spawn(acceptor.run(listener, publish_advertised));
 
-        let hello =
-            Hello { cluster: own.cluster, from, to: from, incarnation, position, lane: Lane::Packets };
-        let advertised = member.advertised;
-        let dialer = Arc::new(Dialer { links, hello, addresses, advertised, leader_position, process });
-        dialer.probe_all(connect_timeout, bootstraps).await?;
+        let dialer = Arc::new(Dialer {
+            links,
+            cluster: own.cluster,
+            incarnation,
+            position,
+            admission,
+            is_withdrawn: false.into(),
+            addresses,
+            advertised: member.advertised,
+            leader_position,
+            process,
+        });
+        if let Err(error) = dialer.probe_all(connect_timeout, bootstraps).await {
+            // An earlier attempt with this incarnation may have run for a moment.
+            if matches!(error, ServerError::Refused { .. }) {
+                dialer.withdraw().await;
+            }
+            return Err(error);
+        }
+        // No peer may record a new directory before it is confirmed, because the next start would replace it.
+        ask(&dialer.admission, Command::Confirm).await.ok_or(ServerError::WorkerEnded)?;
+        for peer in dialer.addresses.initial.keys() {
+            tokio::spawn(Arc::clone(&dialer).introduce(*peer));
+        }
+        let (withdrawer, mut withdrawals) = (Arc::clone(&dialer), member.withdrawals);
+        tokio::spawn(async move {
+            let mut waiting = Vec::new();
+            if withdrawals.take(&mut waiting).await.is_ok() {
+                withdrawer.withdraw().await;
+                waiting.into_iter().for_each(|done| done.answer(()));
+            }
+        });
         let sender = Arc::clone(&dialer);
         tokio::spawn(for_each(outgoing, move |queue| {
             drop(tokio::spawn(Arc::clone(&sender).send_all(queue)))
         }));
         tokio::spawn(for_each(changes, move |ForwardedChange { leader, changes, responder }| {
-            let (addresses, links) = (dialer.addresses.of(leader), dialer.links.clone());
+            let dialer = Arc::clone(&dialer);
             tokio::spawn(async move {
+                let address = dialer.locate(leader, connect_timeout).await;
                 responder.answer(
-                    rpc::forward_change(&links, addresses, own.cluster, changes, connect_timeout).await,
+                    rpc::forward_change(&dialer.links, address, own.cluster, changes, connect_timeout).await,
                 );
             });
         }));

@@ -10,7 +10,7 @@ use core::time::Duration;
 use super::{Cluster, Settings};
 use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::codec::to_bytes;
-use crate::host::admission::{Admission, Identity, Incarnation, LogPosition, Record, Refusal};
+use crate::host::admission::{Admission, Answer, Claim, Identity, Incarnation, LogPosition, Record, Refusal};
 use crate::host::metadata::{Metadata, Roster};
 use crate::host::{Config, Host, Input, Output, Packet, Rules, apply_entry};
 use crate::kv::{Command, Engine, Op, Store};
@@ -166,6 +166,40 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
         Ok(true)
     }
 
+    /// Lets `id` exchange handshakes with a stranger in the place of each peer in turn. The strangers have met all
+    /// members of their own cluster. Each is tried as this release and as 0.1.0, and with `id` removed there.
+    pub(super) fn cross_addresses(&mut self, id: NodeId) -> Result<bool, Violation> {
+        let Some(Process { admission, incarnation, position, roster, .. }) = self.process(id) else {
+            return Ok(false);
+        };
+        let foreign = Incarnation { directory: 3, generation: 1, token: 1 };
+        let (claim, voters) = (admission.claim(*incarnation, *position), &roster.configuration.voters);
+        for peer in roster.configuration.members().filter(|peer| *peer != id) {
+            let mut record = Record::new(Identity { cluster: 1, member: peer }, foreign.directory);
+            record.others.extend(self.members().chain([id]).map(|member| (member, foreign)));
+            let mut stranger = Admission::<H>::begin(record, BTreeMap::new(), foreign.token).0;
+            let answer = admission.clone().answer(&stranger.claim(foreign, *position), false);
+            let mut is_harmless = !matches!(answer, Answer::Accepted(_));
+            let has_quorum = !claim.met.is_empty()
+                && 2 * voters.iter().filter(|voter| **voter != peer).count() > voters.len();
+            let old_claim = Claim { met: BTreeMap::new(), ..claim.clone() };
+            for (claim, is_removed) in
+                [(&claim, false), (&claim, true), (&old_claim, false), (&old_claim, true)]
+            {
+                is_harmless &= match stranger.answer(claim, is_removed) {
+                    Answer::Accepted(_) => false,
+                    Answer::Stranger | Answer::WrongReceiver => true,
+                    Answer::Refused { is_proven, .. } | Answer::Removed { is_proven } => {
+                        !has_quorum || !admission.clone().hear(peer, is_proven, &roster.configuration)
+                    }
+                };
+            }
+            Property::StrangerHarmless
+                .require(is_harmless, || format!("{id} takes a stranger for {peer}"))?;
+        }
+        Ok(true)
+    }
+
     /// Makes sure that this run of `from` has a connection to `to`. Returns whether it has one.
     pub(super) fn connect(&mut self, from: NodeId, run: u64, to: NodeId) -> Result<bool, Violation> {
         let receiver = self.process(to).expect("it runs");
@@ -178,17 +212,15 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
         }
         // A process that has ended opens no connection.
         let sender = self.servers.get(&from).filter(|sender| sender.directory.runs == run);
-        let Some(&Process { incarnation, position, .. }) = sender.and_then(|sender| sender.process.as_ref())
-        else {
-            return Ok(false);
-        };
+        let Some(sender) = sender.and_then(|sender| sender.process.as_ref()) else { return Ok(false) };
+        let claim = sender.admission.claim(sender.incarnation, sender.position);
         let Some(Server { directory, met, process: Some(process), .. }) = self.server_mut(to) else {
             unreachable!("it runs")
         };
-        let admitted = process.admission.admit(from, incarnation, position);
-        admitted.map_err(|refusal| {
-            Property::OwnDirectoryAdmitted.violated(format!("{to} refuses {from}: {refusal}"))
-        })?;
+        let answer = process.admission.answer(&claim, false);
+        let is_admitted =
+            matches!(answer, Answer::Accepted(permit) if process.admission.enter(&claim, permit));
+        Property::OwnDirectoryAdmitted.require(is_admitted, || format!("{to} refuses {from}: {answer:?}"))?;
         directory.record.clone_from(process.admission.record());
         process.connections.insert((from, run));
         met.insert(from, run);

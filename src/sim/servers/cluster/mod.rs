@@ -214,6 +214,7 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
             Action::Copy(id) => return Ok(self.copy(id)),
             Action::StartFromCopy(id) => return self.start_stale(id, true),
             Action::StartEmpty(id) => return self.start_stale(id, false),
+            Action::CrossAddresses(id) => return self.cross_addresses(id),
             Action::RunOldRelease(id, first_id) => return self.run_old_release(id, first_id),
         }
         Ok(true)

@@ -1,0 +1,285 @@
+//! A model of the shipped [`Admission`] alone: one member starts, and its handshakes with two peers interleave.
+//!
+//! The member may stop waiting for answers at any moment. Each message of a handshake is a step of its own, and so is
+//! the withdrawal of a refused start. Restrictions: the member starts once, and no peer crashes.
+
+use std::collections::BTreeMap;
+
+use dkv::host::admission::{self, Answer, Claim, Identity, Incarnation, LogPosition, Permit, Record};
+use dkv::raft::{Configuration, Index, NodeId, Term};
+use dkv::sim::servers::Property::{OwnDirectoryAdmitted, StaleDirectoryRefused, StrangerHarmless};
+use stateright::{Model, Property};
+
+use super::bugs::{HostBug, Injected, with_bug};
+use crate::checker::exhaust::{Counters, Explored};
+
+type Admission = admission::Admission<Injected>;
+
+const A: NodeId = NodeId(1);
+const B: NodeId = NodeId(2);
+/// The member that starts.
+const C: NodeId = NodeId(3);
+
+/// Directory ids are the member's id plus one of these.
+const OURS: u64 = 10;
+const EMPTY: u64 = 20;
+const FOREIGN: u64 = 30;
+
+/// What is wrong when `C` starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Situation {
+    /// Its directory is empty or a copy. `A` knows better, and `B` may not.
+    StaleDirectory,
+    /// `A` belongs to another cluster.
+    Stranger,
+}
+
+/// How far the connection from `C` to a peer has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Link {
+    Dialing,
+    Answered(Answer),
+    Accepted(Permit),
+    AddressSent(Permit),
+    Admitted,
+    Closed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Peer {
+    admission: Admission,
+    incarnation: Incarnation,
+    /// What it had recorded before `C` started.
+    before: Record,
+    /// It runs release 0.1.0, which ignores the directories in a claim.
+    is_old: bool,
+    has_removed_c: bool,
+    link: Link,
+    has_taken_back: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct State {
+    member: Admission,
+    incarnation: Incarnation,
+    position: LogPosition,
+    is_running: bool,
+    is_stopped: bool,
+    was_recorded: bool,
+    /// `A` and `B`.
+    peers: [Peer; 2],
+}
+
+/// A step. The number is the index of a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// `C` stops waiting for answers, and runs.
+    Run,
+    /// The connection to a peer takes its next step.
+    Advance(usize),
+    /// The peer connects to `C`.
+    Dial(usize),
+    /// The withdrawal reaches the peer.
+    Withdraw(usize),
+}
+
+fn at(last: u64) -> LogPosition {
+    LogPosition { term: Term(1), last: Index(last) }
+}
+
+fn incarnation(directories: u64, member: NodeId, generation: u64) -> Incarnation {
+    Incarnation { directory: directories + member.0, generation, token: generation }
+}
+
+/// Begins the start after `generation` of a member that has met the first incarnations of these peers.
+fn begin(directories: u64, member: NodeId, generation: u64, met: &[NodeId]) -> (Admission, Incarnation) {
+    let others = met.iter().map(|peer| (*peer, incarnation(directories, *peer, 1))).collect();
+    let start = incarnation(directories, member, generation);
+    Admission::begin(Record { identity: Identity { cluster: 1, member }, start, others }, BTreeMap::new(), 1)
+}
+
+/// A running peer that has met `met`, and this generation of `C` with this position.
+fn peer(directories: u64, member: NodeId, met: NodeId, c: Option<(u64, u64)>) -> Peer {
+    let (mut admission, own) = begin(directories, member, 0, &[met]);
+    admission.confirm();
+    if let Some((generation, last)) = c {
+        admission.admit(C, incarnation(directories, C, generation), at(0)).expect("it is new");
+        admission.observe(C, at(last));
+    }
+    let (before, link) = (admission.record().clone(), Link::Dialing);
+    Peer {
+        admission,
+        incarnation: own,
+        before,
+        is_old: false,
+        has_removed_c: false,
+        link,
+        has_taken_back: false,
+    }
+}
+
+fn state((member, incarnation): (Admission, Incarnation), position: LogPosition, peers: [Peer; 2]) -> State {
+    State { member, incarnation, position, is_running: false, is_stopped: false, was_recorded: false, peers }
+}
+
+/// The start of `C` from its true directory.
+fn true_start() -> ((Admission, Incarnation), LogPosition) {
+    (begin(OURS, C, 2, &[A, B]), at(5))
+}
+
+impl State {
+    fn claim(&self) -> Claim {
+        self.member.claim(self.incarnation, self.position)
+    }
+
+    fn step(&mut self, step: Step) -> Option<()> {
+        let mut claim = self.claim();
+        match step {
+            Step::Run if !self.is_running && !self.is_stopped => {
+                self.member.confirm();
+                self.is_running = true;
+            }
+            Step::Dial(number) if !self.is_stopped && !self.peers[number].is_old => {
+                let peer = &self.peers[number];
+                let claim = peer.admission.claim(peer.incarnation, at(0));
+                let Answer::Accepted(permit) = self.member.answer(&claim, false) else { return None };
+                self.member.enter(&claim, permit);
+            }
+            Step::Withdraw(number) if self.is_stopped && !self.peers[number].has_taken_back => {
+                let peer = &mut self.peers[number];
+                peer.has_taken_back = true;
+                if peer.admission.take_back(&claim) {
+                    peer.link = Link::Closed;
+                }
+            }
+            Step::Advance(number) => {
+                let peer = &mut self.peers[number];
+                claim.met.retain(|_, _| !peer.is_old);
+                peer.link = match peer.link {
+                    Link::Dialing => Link::Answered(peer.admission.answer(&claim, peer.has_removed_c)),
+                    Link::Answered(Answer::Accepted(permit)) => Link::Accepted(permit),
+                    Link::Answered(Answer::Refused { is_proven, .. } | Answer::Removed { is_proven }) => {
+                        let voters = Configuration::of_voters([A, B, C]);
+                        self.is_stopped |= self.member.hear([A, B][number], is_proven, &voters);
+                        // It dials again, and may have met a peer by then.
+                        if self.is_stopped { Link::Closed } else { Link::Dialing }
+                    }
+                    Link::Accepted(permit) if self.is_running && !self.is_stopped => {
+                        Link::AddressSent(permit)
+                    }
+                    Link::AddressSent(permit) if peer.admission.enter(&claim, permit) => {
+                        self.was_recorded = true;
+                        Link::Admitted
+                    }
+                    Link::Admitted => {
+                        peer.admission.observe(C, at(9));
+                        Link::Closed
+                    }
+                    Link::Answered(_) | Link::AddressSent(_) => Link::Closed,
+                    Link::Accepted(_) | Link::Closed => return None,
+                };
+            }
+            Step::Run | Step::Dial(_) | Step::Withdraw(_) => return None,
+        }
+        Some(())
+    }
+
+    /// Once a start is withdrawn, each peer has the record that it had before, and admits the true directory.
+    fn leaves_no_trace(&self) -> bool {
+        let ((member, incarnation), position) = true_start();
+        let claim = member.claim(incarnation, position);
+        self.peers.iter().filter(|peer| peer.has_taken_back).all(|Peer { admission, before, .. }| {
+            admission.record() == before
+                && matches!(admission.clone().answer(&claim, false), Answer::Accepted(_))
+        })
+    }
+
+    /// `A` never accepts the stale directory, and its first answer or a later one stops `C`.
+    fn is_refused(&self) -> bool {
+        match self.peers[0].link {
+            Link::Dialing | Link::Answered(Answer::Refused { .. }) => true,
+            Link::Closed => self.is_stopped,
+            _ => false,
+        }
+    }
+
+    fn ignores_stranger(&self) -> bool {
+        let [stranger, _] = &self.peers;
+        let is_recorded = self.claim().met.get(&A) == Some(&stranger.incarnation.directory);
+        !self.is_stopped && !is_recorded && *stranger.admission.record() == stranger.before
+    }
+}
+
+pub(super) struct AdmissionModel {
+    pub(super) situation: Situation,
+    pub(super) bug: Option<HostBug>,
+    pub(super) counters: Counters,
+}
+
+impl Model for AdmissionModel {
+    type State = State;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<State> {
+        let mut states = Vec::new();
+        if self.situation == Situation::StaleDirectory {
+            for known_to_b in [None, Some((1, 2)), Some((2, 2)), Some((2, 5))] {
+                let peers = [peer(OURS, A, B, Some((2, 5))), peer(OURS, B, A, known_to_b)];
+                states.push(state(begin(EMPTY, C, 0, &[]), LogPosition::default(), peers.clone()));
+                states.extend(
+                    [1, 2].map(|copied| state(begin(OURS, C, copied, &[A, B]), at(3), peers.clone())),
+                );
+            }
+            return states;
+        }
+        let knows_c = Some((2, 5));
+        // Release 0.1.0 accepts a stranger whose id it has never met, so it has met `C` here.
+        for (known, is_old) in [(None, false), (knows_c, false), (knows_c, true)] {
+            for (met, has_removed_c) in [(&[B][..], false), (&[B], true), (&[A, B], false), (&[A, B], true)] {
+                let stranger = Peer { is_old, has_removed_c, ..peer(FOREIGN, A, B, known) };
+                states.push(state(begin(OURS, C, 2, met), at(5), [stranger, peer(OURS, B, A, knows_c)]));
+            }
+        }
+        states
+    }
+
+    fn actions(&self, _: &State, steps: &mut Vec<Step>) {
+        if self.counters.expand() {
+            steps.push(Step::Run);
+            steps.extend(
+                (0..2).flat_map(|peer| [Step::Advance(peer), Step::Dial(peer), Step::Withdraw(peer)]),
+            );
+        }
+    }
+
+    fn next_state(&self, state: &State, step: Step) -> Option<State> {
+        let mut next = state.clone();
+        with_bug(self.bug, || next.step(step)).filter(|()| next != *state)?;
+        self.counters.count(0);
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        match self.situation {
+            Situation::StaleDirectory => vec![
+                Property::always(OwnDirectoryAdmitted.name(), |_, state: &State| state.leaves_no_trace()),
+                Property::always(StaleDirectoryRefused.name(), |_, state: &State| state.is_refused()),
+                Property::sometimes("refused_late", |_, state: &State| {
+                    state.was_recorded && state.is_stopped
+                }),
+            ],
+            Situation::Stranger => vec![
+                Property::always(StrangerHarmless.name(), |_, state: &State| state.ignores_stranger()),
+                Property::sometimes("admitted_by_its_peer", |_, state: &State| state.was_recorded),
+            ],
+        }
+    }
+}
+
+impl Explored for AdmissionModel {
+    const KINDS: &'static [&'static str] = &["handshake"];
+
+    fn counters(&self) -> &Counters {
+        &self.counters
+    }
+}

@@ -1,0 +1,40 @@
+//! Two spellings of one address are one address, and a peer URL that cannot be honoured stops the start.
+
+use crate::directory::Scratch;
+use crate::member::Serve;
+use crate::server::free_port;
+
+#[test]
+fn invalid_peer_urls_are_explained() {
+    let scratch = Scratch::new("peer-urls");
+    let port = free_port();
+    for (flag, expected) in [
+        (format!("--initial-cluster=a=localhost:{port},b=http://127.0.0.1:0{port}/"), "cannot both be at"),
+        (format!("--initial-cluster=a=[::1]:{port},b=[0:0::0001]:{port}"), "cannot both be at"),
+        (format!("--initial-cluster=a=127.0.0.1:{port},a=127.0.0.2:{port}"), "its one peer address"),
+        (format!("--listen-peer-urls=127.0.0.1:{port},127.0.0.2:{port}"), "only one peer address"),
+        (format!("--listen-peer-urls=https://127.0.0.1:{port}"), "needs --peer-cert-file"),
+    ] {
+        let (status, said) = Serve::start(&scratch.0, free_port(), &["--name=a", &flag]).err().expect(&flag);
+        assert!(status.code() == Some(2) && said.contains(expected), "{flag}: {said}");
+    }
+}
+
+#[test]
+fn a_member_is_added_once_and_joins_under_another_spelling() {
+    let scratch = Scratch::new("spellings");
+    let [a, b] = [free_port(), free_port()];
+    let start = |name: &str, flags: [&str; 2]| {
+        let started = Serve::start(&scratch.0.join(name), free_port(), &["--name", name, flags[0], flags[1]]);
+        started.unwrap_or_else(|(_, said)| panic!("{said}"))
+    };
+    let cluster = format!("--initial-cluster=a=127.0.0.1:{a}");
+    let first = start("a", [&cluster, &format!("--initial-advertise-peer-urls=http://127.0.0.1:0{a}/")]);
+    assert!((0..50).any(|_| first.asked(&["put", "key", "value"]).0));
+    let (is_added, said) = first.asked(&["member", "add", "b", &format!("LOCALHOST:{a}")]);
+    assert!(!is_added && said.contains("already"), "{said}");
+    let (is_added, said) = first.asked(&["member", "add", "b", &format!("127.0.0.1:0{b}")]);
+    assert!(is_added, "{said}");
+    let second = start("b", [&format!("{cluster},b=127.0.0.1:{b}"), "--initial-cluster-state=existing"]);
+    assert!((0..50).any(|_| second.asked(&["get", "key"]) == (true, "key\nvalue\n".to_owned())));
+}
