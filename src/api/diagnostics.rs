@@ -33,6 +33,9 @@ pub(crate) struct Problems {
     /// A message for each thread that has stalled.
     #[prost(string, repeated, tag = "10")]
     pub(crate) stalls: Vec<String>,
+    /// Why snapshots cannot be written, read or received, for people.
+    #[prost(string, repeated, tag = "8")]
+    pub(crate) snapshot_faults: Vec<String>,
 }
 
 /// A peer whose connections the member refuses.
@@ -64,7 +67,11 @@ impl Problems {
             (self.is_disk_full || self.is_store_full).then(|| format!("memberID:{own_id} {NO_SPACE}"));
         let refusals = self.refused_peers.iter();
         let refusals = refusals.map(|peer| format!("member {:x}{REFUSED}{}", peer.member_id, peer.message));
-        alarm.into_iter().chain(refusals).chain(self.stalls.iter().cloned())
+        alarm
+            .into_iter()
+            .chain(refusals)
+            .chain(self.stalls.iter().cloned())
+            .chain(self.snapshot_faults.iter().cloned())
     }
 
     /// Recovers the problems from the sentences of a server that lacks [`METHOD`].
@@ -106,6 +113,7 @@ impl Api {
             is_disk_full: !self.client.has_room(),
             stalls: self.client.stalls().iter().map(ToString::to_string).collect(),
             is_store_full: self.client.filling() == Filling::Full,
+            snapshot_faults: self.client.metrics().snapshot_faults.current(),
             refused_peers: refused_peers.collect(),
         }
     }

@@ -41,6 +41,7 @@ enum Check {
     LinearizableRead,
     NonLearner,
     Progress,
+    SnapshotTransfer,
 }
 
 const LIVE: &[Check] = &[Check::SerializableRead, Check::Progress];
@@ -50,6 +51,7 @@ const READY: &[Check] = &[
     Check::LinearizableRead,
     Check::NonLearner,
     Check::Progress,
+    Check::SnapshotTransfer,
 ];
 
 impl Check {
@@ -61,6 +63,7 @@ impl Check {
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
             Check::Progress => "thread_progress",
+            Check::SnapshotTransfer => "snapshot_transfer",
         }
     }
 }
@@ -80,6 +83,8 @@ enum CheckError {
     Learner,
     #[error(transparent)]
     Stalled(Stall),
+    #[error("{0}")]
+    Snapshot(String),
 }
 
 /// The body of `/health`. As in etcd, `health` is a string.
@@ -145,6 +150,8 @@ impl Api {
             "ALARM NOSPACE".to_owned()
         } else if !self.client.stalls().is_empty() {
             "THREAD STALLED".to_owned()
+        } else if !is_serializable && self.has_snapshot_alarm(query) {
+            "ALARM SNAPSHOT".to_owned()
         } else {
             match self.check_one(read).await {
                 Ok(()) => return json(StatusCode::OK, &Health { health: "true", reason: String::new() }),
@@ -153,6 +160,13 @@ impl Api {
             }
         };
         json(StatusCode::SERVICE_UNAVAILABLE, &Health { health: "false", reason })
+    }
+
+    /// A liveness probe never sees this alarm, because a member cannot restart from a damaged snapshot. A full disk has
+    /// an alarm of its own.
+    fn has_snapshot_alarm(&self, query: &str) -> bool {
+        let is_excluded = excludes(query, "SNAPSHOT") || !self.client.has_room();
+        !is_excluded && !self.client.metrics().snapshot_faults.current().is_empty()
     }
 
     /// Makes the checks that the query does not exclude.
@@ -197,6 +211,13 @@ impl Api {
             Check::Progress => {
                 self.client.stalls().pop().map_or(Ok(()), |stall| Err(CheckError::Stalled(stall)))
             }
+            Check::SnapshotTransfer => self
+                .client
+                .metrics()
+                .snapshot_faults
+                .of_transfer()
+                .map(CheckError::Snapshot)
+                .map_or(Ok(()), Err),
         }
     }
 }

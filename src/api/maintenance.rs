@@ -3,8 +3,7 @@
 //! A member answers for itself, so all of this works without a majority too. Alarms are not replicated, so a list of
 //! them asks every member, and fails if one does not answer.
 //!
-//! There is nothing to defragment: keys are in memory, and the log's files are written over in turn. So that request
-//! succeeds at once, for scripts that send it every night.
+//! To defragment, a member takes a snapshot and purges its log.
 //!
 //! Left out: alarms that somebody raises by hand.
 
@@ -19,7 +18,7 @@ use super::messages::{
     HashKvRequest, HashKvResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
 };
 use super::page::events::Contact;
-use super::{Api, ETCD_VERSION, reads};
+use super::{Api, ETCD_VERSION, errors, reads};
 use crate::kv::View;
 use crate::node::backup;
 use crate::node::quota::Filling;
@@ -118,7 +117,11 @@ impl Api {
     }
 
     pub(super) async fn defragment(&self, _request: DefragmentRequest) -> Result<DefragmentResponse, Status> {
-        Ok(DefragmentResponse { header: None })
+        let Err(failure) = self.client.defragment().await else {
+            return Ok(DefragmentResponse { header: None });
+        };
+        let reason = self.client.metrics().snapshot_faults.of_writing();
+        Err(reason.map_or_else(|| errors::failed(failure), Status::internal))
     }
 
     /// The `errors` of this member's status response.

@@ -245,6 +245,13 @@ impl MemberMetrics {
             "Whether the disk has space for writes.",
             u64::from(client.has_room()),
         )?;
+        let failures = client.metrics().snapshot_faults.counts();
+        out.family(
+            MetricType::Counter,
+            "dkv_snapshot_failures_total",
+            "Failures to write, read, receive or send a snapshot.",
+            failures.map(|(operation, count)| (vec![("operation", operation.to_owned())], count)).into(),
+        )?;
         out.histograms(
             "etcd_disk_wal_fsync_duration_seconds",
             "The time to sync one batch of the log.",

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::metadata::Roster;
-use super::{MembershipError, Packet, ReplicaEffects, ReplicaInput, Thread};
+use super::{MembershipError, Packet, ReplicaEffects, ReplicaInput, SnapshotFault, Thread};
 use crate::kv::Response;
 use crate::raft::ready::Stage;
 use crate::raft::{
@@ -42,6 +42,8 @@ pub enum Request {
     Transfer(NodeId),
     /// Transfer leadership to any voter that takes it, if this member leads.
     Resign,
+    /// Take a snapshot and purge the log, and wait until the space is free. Fails if the snapshot cannot be written.
+    Defragment,
 }
 
 /// The result of a request that reached a decision.
@@ -87,6 +89,12 @@ pub enum Input {
     Tick,
     /// A worker reports on an [`Effect::Write`], [`Effect::Apply`] or [`Effect::Snapshot`].
     Report(ReplicaInput),
+    /// The snapshot that ends at this entry could not be written, read or received, for this reason.
+    SnapshotFailed(SnapshotFault, EntryId, String),
+    /// A [`SnapshotWork::RemoveBefore`] is done.
+    SnapshotsRemoved(EntryId),
+    /// The store takes about this many bytes now.
+    StoreSize(u64),
     /// Applied entries changed the members. This comes before the report of those entries.
     Roster(Roster),
     /// The disk became full, or has space again.
@@ -112,6 +120,10 @@ pub enum Effect {
     Apply(ApplyWork),
     /// Queue this for the snapshot files.
     Snapshot(SnapshotWork),
+    /// Tell the operator of this failure and its reason.
+    SnapshotFailed(SnapshotFault, String),
+    /// Tell the operator that this fault has ended.
+    SnapshotRecovered(SnapshotFault),
     /// Answer a request.
     Reply(Ticket, Outcome),
     /// Pass a [`Request::ForwardedChange`] to the leader, at most once, and report [`Input::ChangeAnswered`].
@@ -155,9 +167,9 @@ pub enum SnapshotWork {
     Send(Envelope<Bytes>),
     /// Store a received chunk.
     Stage(Stage, Bytes),
-    /// Verify the received snapshot, make it durable, and report `SnapshotInstalled` or `SnapshotRejected`.
+    /// Verify the received snapshot, make it durable, and report `SnapshotInstalled` or [`Input::SnapshotFailed`].
     Install(SnapshotMeta),
-    /// Remove the snapshots that end before this entry.
+    /// Remove the snapshots that end before this entry, and report [`Input::SnapshotsRemoved`].
     RemoveBefore(EntryId),
 }
 

@@ -15,6 +15,8 @@
 //! | whether a leader begins a configuration change | `changes` |
 //! | the steps that add, promote, update or remove a member | `procedures` |
 //! | when a snapshot file may be removed | `snapshots` |
+//! | when a snapshot is taken to free space or to replace a damaged one | `compaction` |
+//! | when a failed transfer is repeated, and how long the log waits for a follower | `transfers` |
 //! | whether a peer's data directory is stale, or of another cluster | [`admission`] |
 //!
 //! [`admission`] is a value of its own, because it decides before the replica starts. [`Rules`] holds the decisions
@@ -31,7 +33,9 @@
 pub(crate) mod address;
 pub mod admission;
 mod apply;
+mod backoff;
 mod changes;
+mod compaction;
 mod effects;
 mod full_disk;
 mod ids;
@@ -41,6 +45,7 @@ mod reads;
 mod requests;
 mod rules;
 mod snapshots;
+mod transfers;
 mod watchdog;
 
 use alloc::collections::BTreeMap;
@@ -51,6 +56,7 @@ use core::time::Duration;
 
 pub(crate) use self::apply::apply_entry;
 pub use self::changes::MembershipError;
+use self::compaction::Compaction;
 pub use self::effects::{ApplyWork, Effect, Input, Outcome, Output, Reply, Request, SnapshotWork, Ticket};
 use self::full_disk::FullDisk;
 pub use self::ids::IDS_PER_GENERATION;
@@ -63,6 +69,8 @@ use self::reads::Reads;
 use self::requests::Requests;
 pub use self::rules::{Rules, Shipped};
 use self::snapshots::SnapshotFiles;
+pub use self::transfers::SnapshotFault;
+use self::transfers::Transfers;
 pub use self::watchdog::Thread;
 use self::watchdog::Watchdog;
 use crate::kv::Response;
@@ -155,6 +163,8 @@ pub struct Host<R = Raft, H = Shipped> {
     full_disk: FullDisk,
     watchdog: Watchdog,
     snapshots: SnapshotFiles,
+    compaction: Compaction,
+    transfers: Transfers,
     rules: PhantomData<H>,
 }
 
@@ -170,6 +180,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     ) -> Self {
         let mut host = Host {
             snapshots: SnapshotFiles::new(replica.node().log().snapshot().last),
+            compaction: Compaction::new(replica.node().log().snapshot().size_bytes),
+            transfers: Transfers::default(),
             replica,
             ids: RequestIds::new::<H>(&config),
             config: Arc::new(config),
@@ -201,13 +213,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
         let own = [self.requests.deadline(), self.read_deadline(), self.procedures.deadline()];
-        self.timers.into_iter().chain(own).flatten().min()
+        self.timers.into_iter().chain(own).chain([self.compaction.deadline(self.now)]).flatten().min()
     }
 
     /// Whether no request or procedure is under way.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.requests.is_empty() && self.reads.is_idle() && self.procedures.is_empty()
+        self.requests.is_empty()
+            && self.reads.is_idle()
+            && self.procedures.is_empty()
+            && self.compaction.is_idle()
     }
 
     /// Takes one input at time `now` and returns what to do, in order.
@@ -224,7 +239,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         match input {
             Input::Packet(packet) => {
                 self.heard.insert(packet.from(), self.now);
-                if self.screen_packet(&packet, out) {
+                if !self.is_early_chunk(&packet) && self.screen_packet(&packet, out) {
                     self.step_replica(ReplicaInput::Packet(packet), out);
                 }
             }
@@ -236,7 +251,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 self.requests.cancel_parked(tickets);
             }
             Input::Tick => self.tick(out),
-            Input::Report(report) => self.step_replica(report, out),
+            Input::Report(report) => self.take_report(report, out),
+            Input::SnapshotFailed(fault, last, reason) => self.take_fault(fault, last, reason, out),
+            Input::SnapshotsRemoved(last) => self.compaction.removed_before(last),
+            Input::StoreSize(size_bytes) => self.take_store_size(size_bytes),
             Input::Roster(roster) => self.roster = roster,
             Input::DiskFull(is_full) => self.full_disk.is_full = is_full,
             Input::Stuck(threads) => self.watch_threads(threads, out),
@@ -271,6 +289,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.follow_leadership();
             self.repeat_read_under_new_leader(out);
             self.advance_procedures(out);
+            self.follow_transfers(out);
+            self.advance_compaction(out);
             let has_stepped = self.dispatch(out) | self.begin_read(out);
             if !has_stepped {
                 break;
@@ -294,10 +314,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.snapshots.written::<H>(write.snapshot.as_ref().map(|snapshot| snapshot.last));
             out.effects.push(Effect::Write(write));
         }
-        out.effects.extend(effects.messages.into_iter().map(|envelope| match envelope.message {
-            Message::InstallSnapshot { .. } => Effect::Snapshot(SnapshotWork::Send(envelope)),
-            _ => Effect::Send(Packet::Raft { envelope, chunk: None }),
-        }));
+        for envelope in effects.messages {
+            match envelope.message {
+                Message::InstallSnapshot { .. } => self.send_chunk(envelope, out),
+                _ => out.effects.push(Effect::Send(Packet::Raft { envelope, chunk: None })),
+            }
+        }
         for (to, forward) in effects.forwards {
             if let Forward::Propose { request, term, .. } = &forward {
                 self.requests.forwarded(*request, *term);

@@ -199,6 +199,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 let check = Step::RequireFreeUrls(Some(id), urls.clone());
                 vec![Step::Read, check, Step::RequireMember(id), Step::Edit(id, Edit::PeerUrls(urls))]
             }
+            Request::Defragment => return self.compaction.defragment(ticket),
             Request::Resign => self.transfers(),
         };
         self.procedures.begin(Purpose::Client(ticket), steps);

@@ -83,6 +83,37 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         snapshot <= applied
     }
 
+    /// The pause before a snapshot is written, sent or received again, after this many earlier failures. It doubles
+    /// from half a unit to 16 units.
+    fn retry_pause(unit: Duration, failures: u32) -> Duration {
+        unit * (1 << failures.min(5)) / 2
+    }
+
+    /// Whether a snapshot that could not be written is tried again. The replica asks for no other meanwhile.
+    fn retries_snapshot_write() -> bool {
+        true
+    }
+
+    /// Whether a damaged snapshot file is replaced without waiting for the next regular snapshot.
+    fn replaces_damaged_snapshot() -> bool {
+        true
+    }
+
+    /// Whether an entry must be appended before a damaged snapshot can be replaced.
+    fn repair_needs_entry(snapshot: Index, applied: Index) -> bool {
+        applied <= snapshot
+    }
+
+    /// Whether a compaction goes ahead during a transfer, which may never end.
+    fn snapshots_during_transfer() -> bool {
+        true
+    }
+
+    /// Whether a leader keeps its old snapshot and log while a follower is catching up from them.
+    fn keeps_log_for_followers() -> bool {
+        true
+    }
+
     /// Whether a new incarnation comes from a copy made before the latest known one started.
     fn is_older_generation(generation: u64, known: u64) -> bool {
         generation <= known

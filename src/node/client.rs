@@ -92,6 +92,11 @@ impl Client {
         Ok(self.view())
     }
 
+    /// Takes a snapshot, purges the log, and waits until their old files are gone.
+    pub(crate) async fn defragment(&self) -> Result<(), Failure> {
+        self.request(Request::Defragment).await.map(drop)
+    }
+
     /// Hands a request to the host and waits for its outcome.
     pub(crate) async fn request(&self, request: Request) -> Outcome {
         let (responder, outcome) = answer();

@@ -16,7 +16,8 @@
 //!
 //! * The disk holds the [`Durable`](crate::raft::Durable) state after a prefix of the writes that includes every
 //!   acknowledged one. Otherwise the server refuses to start.
-//! * After a failed write or sync the server writes nothing more and stops.
+//! * After a failed write or sync the server writes nothing more and stops. Only an unfinished snapshot file is
+//!   discarded and written again.
 //! * A client that learns that an entry is applied finds it in the view.
 //!
 //! Left out: authentication of peers, unless they use [`tls`](crate::tls).

@@ -330,7 +330,7 @@ fn a_member_tells_how_it_is_and_names_each_request() {
     assert!(answer.contains("x-request-id: shop-17\r\n"), "{answer}");
     assert_eq!(next("shop-17")["method"], "/version");
 
-    let ready = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n[+]thread_progress ok\nok\n";
+    let ready = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n[+]thread_progress ok\n[+]snapshot_transfer ok\nok\n";
     let (status, answer) = get(&watchers, "/readyz?verbose", "");
     assert!(status == 200 && answer.ends_with(&format!("\r\n\r\n{ready}")), "{answer}");
     assert_eq!(get(&watchers, "/readyz/linearizable_read", "").0, 200);

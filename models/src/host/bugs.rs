@@ -93,6 +93,24 @@ bugs! {
     SnapshotRemovedBeforeLoad "snapshot-removed-before-load"
         "A snapshot is removed while the store has yet to load it."
         in None, breaks [SnapshotFiles]
+    RetryWithoutPause "retry-without-pause"
+        "A snapshot that failed is tried again at once."
+        in None, breaks [RetriesBackOff]
+    SnapshotWriteAbandoned "snapshot-write-abandoned"
+        "A snapshot that could not be written is not tried again."
+        in None, breaks [Progress]
+    DamagedSnapshotKept "damaged-snapshot-kept"
+        "A damaged snapshot file stays until the next regular snapshot, as in release 0.1.0."
+        in None, breaks [Progress]
+    RepairWithoutEntry "repair-without-entry"
+        "A damaged snapshot is not replaced if nothing was applied after it."
+        in None, breaks [Progress]
+    RepairWaitsForTransfer "repair-waits-for-transfer"
+        "The replacement of a damaged snapshot waits for the end of that snapshot's transfer."
+        in None, breaks [Progress]
+    TransferOvertaken "transfer-overtaken"
+        "A new snapshot restarts a transfer that is advancing, as in release 0.1.0."
+        in None, breaks [TransferCompletes]
     GenerationIgnored "generation-ignored"
         "A directory from before the member's latest start is admitted."
         in Some("host-stale-directory"), breaks [StaleDirectoryRefused]
@@ -191,6 +209,30 @@ impl Rules for Injected {
 
     fn may_remove_before(snapshot: Index, applied: Index) -> bool {
         is(HostBug::SnapshotRemovedBeforeLoad) || Shipped::may_remove_before(snapshot, applied)
+    }
+
+    fn retry_pause(unit: Duration, failures: u32) -> Duration {
+        if is(HostBug::RetryWithoutPause) { Duration::ZERO } else { Shipped::retry_pause(unit, failures) }
+    }
+
+    fn retries_snapshot_write() -> bool {
+        !is(HostBug::SnapshotWriteAbandoned) && Shipped::retries_snapshot_write()
+    }
+
+    fn replaces_damaged_snapshot() -> bool {
+        !is(HostBug::DamagedSnapshotKept) && Shipped::replaces_damaged_snapshot()
+    }
+
+    fn repair_needs_entry(snapshot: Index, applied: Index) -> bool {
+        !is(HostBug::RepairWithoutEntry) && Shipped::repair_needs_entry(snapshot, applied)
+    }
+
+    fn snapshots_during_transfer() -> bool {
+        !is(HostBug::RepairWaitsForTransfer) && Shipped::snapshots_during_transfer()
+    }
+
+    fn keeps_log_for_followers() -> bool {
+        !is(HostBug::TransferOvertaken) && Shipped::keeps_log_for_followers()
     }
 
     fn is_older_generation(generation: u64, known: u64) -> bool {

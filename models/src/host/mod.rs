@@ -153,7 +153,7 @@ impl Model for HostModel {
     fn properties(&self) -> Vec<Property<HostModel>> {
         let mut properties = invariants! {
             StateMachineSafety ExactlyOnce RefusedHasNoEffect Linearizable AnsweredInTime FullDiskRefuses SnapshotFiles
-            QuorumReachable StaleDirectoryRefused OwnDirectoryAdmitted StrangerHarmless Progress
+            RetriesBackOff TransferCompletes QuorumReachable StaleDirectoryRefused OwnDirectoryAdmitted StrangerHarmless Progress
         };
         let witness = |model: &HostModel, state: &State| (model.scenario.witness.1)(state);
         properties.push(Property::sometimes(self.scenario.witness.0, witness));

@@ -16,6 +16,9 @@ use crate::node::storage::engine::SharedEngine;
 use crate::node::storage::snapshots::Snapshots;
 use crate::raft::{Bytes, Configuration, Durable, EntryId, Index, Payload, SnapshotMeta};
 
+/// The host learns of the store's size whenever that crosses a multiple of this.
+const SIZE_STEP_BYTES: u64 = 1 << 20;
+
 /// The store of a server.
 pub(crate) type ServerStore = Store<SharedEngine, Shipped>;
 
@@ -71,6 +74,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         while block_on(work.take(&mut batch)).is_ok() {
             let _busy = pulse.busy();
             let (mut reports, mut snapshots, mut configuration) = (Vec::new(), Vec::new(), None);
+            let size_before = self.store.engine().size_bytes();
             for work in batch.drain(..) {
                 match work {
                     ApplyWork::Load(snapshot) => {
@@ -98,6 +102,10 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
                             .extend(snapshot.map(|members| Job::Write(self.store.engine().view(), members)));
                     }
                 }
+            }
+            let size_bytes = self.store.engine().size_bytes();
+            if size_bytes / SIZE_STEP_BYTES != size_before / SIZE_STEP_BYTES {
+                drop(self.report.push(Input::StoreSize(size_bytes)));
             }
             self.publish(configuration);
             if reports.into_iter().any(|report| self.report.push(Input::Report(report)).is_err()) {

@@ -28,6 +28,7 @@ use crate::node::membership::admission;
 use crate::node::monitor::metrics::Metrics;
 use crate::node::monitor::stalls::Stall;
 use crate::node::monitor::status::Status;
+use crate::node::process::{Event, Process};
 use crate::node::transport::ForwardedChange;
 use crate::node::transport::peers::{Lane, Peers};
 use crate::raft::{Bytes, MemberChange, Message, NodeId, Refusal, RequestId, Write};
@@ -62,6 +63,7 @@ pub(super) struct Channels {
     pub(super) status: Publisher<u64, RaftStatus>,
     /// This member's durable position while it leads, for the transport to send to the peers.
     pub(super) position: Publisher<LogPosition, ()>,
+    pub(super) process: Process,
 }
 
 /// A host with its channels.
@@ -255,6 +257,14 @@ impl<R: Rules> Driver<R> {
                     SnapshotWork::Install(snapshot) => Job::Install(snapshot),
                     SnapshotWork::RemoveBefore(last) => Job::RemoveBefore(last),
                 })),
+                Effect::SnapshotFailed(fault, reason) => {
+                    let line = self.metrics.snapshot_faults.failed(fault, &reason);
+                    self.channels.process.report(Event::Warning(line));
+                }
+                Effect::SnapshotRecovered(fault) => {
+                    let line = self.metrics.snapshot_faults.recovered(fault);
+                    self.channels.process.report(Event::Warning(line.to_owned()));
+                }
                 Effect::Reply(ticket, outcome) => {
                     if let Some(responder) = self.responders.remove(&ticket) {
                         responder.answer(outcome);

@@ -40,6 +40,9 @@ pub(super) fn run<D: Disk>(
             }
         }
         metrics.log_syncs.add(wal.last_sync());
+        if batch.iter().any(|write| write.purge.is_some()) {
+            pulse.during(|| wal.reclaim()).map_err(Some)?;
+        }
         if wal.segment() != segment {
             // The queue is full if a request is already waiting.
             spares.push(()).ok();

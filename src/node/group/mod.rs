@@ -5,6 +5,7 @@
 //!               │  ▲           └──► preallocator      the next WAL segment
 //!               │  ├──── apply ──► engine             the store and its views
 //!               │  └──── snapshot_worker              snapshot files
+//!               │           └──► memory                returns freed memory
 //!               ├──► recorder                         the replica's inputs, if asked for
 //!               └──► transport                        packets to peers
 //! ```
@@ -14,6 +15,7 @@
 pub(crate) mod apply;
 pub(crate) mod driver;
 mod log_writer;
+mod memory;
 mod pulse;
 pub mod recorder;
 mod snapshot_worker;
@@ -43,7 +45,7 @@ use super::transport::peers::Peers;
 use crate::handoff::{Sender, Watch, queue, watch};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
-use crate::host::{self, Host, Output, ReplicaEffects, Thread};
+use crate::host::{self, Host, Input, Output, ReplicaEffects, Thread};
 use crate::kv::Response;
 use crate::raft::{Bytes, Configuration, Durable, Limits, Node, SnapshotMeta};
 use crate::recording::format::Start;
@@ -159,6 +161,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         let files =
             |pulse: &Arc<Pulse>| Snapshots::new(Arc::new(Pulsing(Arc::clone(&directory), Arc::clone(pulse))));
         let (apply_files, worker_files) = (files(&apply_pulse), files(&snapshot_pulse));
+        drop(report.push(Input::StoreSize(store.engine().size_bytes())));
 
         let (want_segment, wanted) = queue(1);
         want_segment.push(()).expect("the queue is empty");
@@ -175,9 +178,16 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             Ok(log_writer::run(wal, writes, &persisted, &want_segment, &metrics, &log_pulse)?)
         })?;
 
+        let (purged, purges) = queue(1);
+        process.spawn("memory", move || {
+            memory::run(purges);
+            Ok(())
+        })?;
+
         let (snapshots, jobs) = queue(UNBOUNDED);
         let finished = report.clone();
-        process.spawn("snapshots", move || Ok(snapshot_worker::run(worker_files, jobs, &finished)?))?;
+        process
+            .spawn("snapshots", move || Ok(snapshot_worker::run(worker_files, jobs, &finished, &purged)?))?;
 
         let (apply, work) = queue(UNBOUNDED);
         let (views, view) = watch(applied, store.engine().clone());
@@ -228,6 +238,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             forwarded_changes,
             status,
             position,
+            process: process.clone(),
         };
         Ok((Standby { replica, roster, channels, recorder }, client, queues))
     }

@@ -1,17 +1,18 @@
 //! The thread that reads and writes snapshots, so that nothing else waits for them.
+//!
+//! It reports every failure to the host, which decides when to try again.
 
 use std::io;
 use std::sync::Arc;
-use std::thread;
 
 use crate::codec::kv::write_snapshot;
 use crate::handoff::{Receiver, Sender, block_on};
-use crate::host::{Input, Packet, ReplicaInput};
+use crate::host::{Input, Packet, ReplicaInput, SnapshotFault};
 use crate::kv::{Shipped, View};
-use crate::node::storage::disk::{Disk, is_full};
+use crate::node::storage::corruption::Damage;
+use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::SharedEngine;
-use crate::node::storage::preallocator::FULL_DISK_PAUSE;
-use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
+use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots, name};
 use crate::raft::ready::Stage;
 use crate::raft::{Bytes, Configuration, EntryId, Envelope, Message, SnapshotMeta};
 
@@ -32,48 +33,21 @@ pub(super) enum Job {
 /// Runs until the server stops.
 ///
 /// # Errors
-/// The disk failed.
+/// The directory could not be synced, or an old snapshot could not be removed.
 pub(super) fn run<D: Disk>(
-    mut snapshots: Snapshots<Arc<D>>,
+    files: Snapshots<Arc<D>>,
     mut work: Receiver<Job>,
     reports: &Sender<Input>,
+    purged: &Sender<()>,
 ) -> io::Result<()> {
-    let mut batch = Vec::new();
+    let (mut worker, mut batch) = (Worker { files, verified: None }, Vec::new());
     while block_on(work.take(&mut batch)).is_ok() {
-        for work in batch.drain(..) {
-            let report = match work {
-                Job::Write(view, configuration) => {
-                    let last = view.position().applied;
-                    let (size_bytes, checksum) = loop {
-                        let state = |put: Put<'_>| write_snapshot::<Shipped, _>(&view, CHUNK_BYTES, put);
-                        match snapshots.write(last, &configuration, state) {
-                            // The log is not purged meanwhile, and others who ask for a snapshot wait.
-                            Err(error) if is_full(&error) => thread::sleep(FULL_DISK_PAUSE),
-                            written => break written?,
-                        }
-                    };
-                    Some(ReplicaInput::SnapshotWritten { last, size_bytes, checksum })
-                }
-                Job::Send(envelope, queue) => {
-                    send(&snapshots, envelope, &queue)?;
-                    None
-                }
-                Job::Stage(stage, bytes) => {
-                    // Whatever is missing at the end is asked for again.
-                    drop(snapshots.stage(&stage, &bytes));
-                    None
-                }
-                Job::Install(snapshot) => Some(if snapshots.install(&snapshot)? {
-                    ReplicaInput::SnapshotInstalled(snapshot.last)
-                } else {
-                    ReplicaInput::SnapshotRejected(snapshot.last)
-                }),
-                Job::RemoveBefore(last) => {
-                    snapshots.remove_before(last)?;
-                    None
-                }
-            };
-            if report.is_some_and(|report| reports.push(Input::Report(report)).is_err()) {
+        for job in batch.drain(..) {
+            if let Job::RemoveBefore(_) = job {
+                // The queue is full if a signal is already waiting.
+                purged.push(()).ok();
+            }
+            if worker.work(job)?.is_some_and(|report| reports.push(report).is_err()) {
                 return Ok(());
             }
         }
@@ -81,16 +55,117 @@ pub(super) fn run<D: Disk>(
     Ok(())
 }
 
-/// Attaches the bytes to a message that names them.
-fn send<D: Disk>(
-    snapshots: &Snapshots<Arc<D>>,
-    envelope: Envelope<Bytes>,
-    queue: &Sender<Packet>,
-) -> io::Result<()> {
-    let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message else { return Ok(()) };
-    // A file that is gone was replaced by a later one, which the leader will send.
-    if let Some(chunk) = snapshots.piece(snapshot.last, *offset, *length)? {
-        drop(queue.push(Packet::Raft { envelope, chunk: Some(Bytes::from(chunk)) }));
+struct Worker<D: Disk> {
+    files: Snapshots<D>,
+    /// The snapshot whose file was found intact since a transfer last began.
+    verified: Option<EntryId>,
+}
+
+impl<D: Disk> Worker<D> {
+    /// Does one job, and returns its report if it has one.
+    fn work(&mut self, job: Job) -> io::Result<Option<Input>> {
+        Ok(match job {
+            Job::Write(view, configuration) => {
+                let last = view.position().applied;
+                let state = |put: Put<'_>| write_snapshot::<Shipped, _>(&view, CHUNK_BYTES, put);
+                Some(match self.files.write_file(last, &configuration, state) {
+                    Ok((size_bytes, checksum)) => {
+                        self.files.sync_names()?;
+                        Input::Report(ReplicaInput::SnapshotWritten { last, size_bytes, checksum })
+                    }
+                    Err(error) => failure(SnapshotFault::Write, last, error),
+                })
+            }
+            Job::Send(envelope, queue) => {
+                let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message else {
+                    return Ok(None);
+                };
+                match self.read_chunk(snapshot, *offset, *length) {
+                    Ok(chunk) => {
+                        drop(queue.push(Packet::Raft { envelope, chunk: Some(Bytes::from(chunk)) }));
+                        None
+                    }
+                    Err(error) => Some(failure(SnapshotFault::Read, snapshot.last, error)),
+                }
+            }
+            // These jobs were queued before the host learned that their transfer had failed.
+            Job::Stage(stage, _) if stage.offset > 0 && !self.files.is_receiving(&stage.snapshot) => {
+                Some(Input::Report(ReplicaInput::SnapshotRejected(stage.snapshot.last)))
+            }
+            Job::Install(snapshot) if !self.files.is_receiving(&snapshot) => {
+                Some(Input::Report(ReplicaInput::SnapshotRejected(snapshot.last)))
+            }
+            Job::Stage(stage, bytes) => {
+                let staged = self.files.stage(&stage, &bytes);
+                staged.err().map(|error| self.discard(stage.snapshot.last, error))
+            }
+            Job::Install(snapshot) => Some(match self.files.install_file(&snapshot) {
+                Ok(true) => {
+                    self.files.sync_names()?;
+                    Input::Report(ReplicaInput::SnapshotInstalled(snapshot.last))
+                }
+                Ok(false) => self.discard(snapshot.last, io::Error::other("its size or checksum is wrong")),
+                Err(error) => self.discard(snapshot.last, error),
+            }),
+            Job::RemoveBefore(last) => {
+                self.files.remove_before(last)?;
+                self.files.discard_received(last);
+                Some(Input::SnapshotsRemoved(last))
+            }
+        })
     }
-    Ok(())
+
+    /// Reads a chunk to send. Before the last chunk of a transfer it verifies the whole file.
+    fn read_chunk(&mut self, snapshot: &SnapshotMeta, offset: u64, length: u32) -> io::Result<Vec<u8>> {
+        if offset == 0 {
+            self.verified = None;
+        }
+        if offset + u64::from(length) == snapshot.size_bytes && self.verified != Some(snapshot.last) {
+            self.files.verify(snapshot)?;
+            self.verified = Some(snapshot.last);
+        }
+        match self.files.piece(snapshot.last, offset, length) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(io::Error::other("it is truncated"))
+            }
+            chunk => chunk?.ok_or_else(|| io::Error::other("it is missing")),
+        }
+    }
+
+    /// Gives up the snapshot that is arriving. The log may need its space.
+    fn discard(&mut self, last: EntryId, error: io::Error) -> Input {
+        self.files.discard_received(last);
+        failure(SnapshotFault::Receive, last, error)
+    }
+}
+
+fn failure(fault: SnapshotFault, last: EntryId, error: io::Error) -> Input {
+    // The remedy in a `Damage` is for a member that cannot start.
+    let reason = error.downcast::<Damage>().map_or_else(|error| error.to_string(), |damage| damage.reason);
+    Input::SnapshotFailed(fault, last, format!("{}: {reason}", name(last)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::storage::disk::simulated::SimulatedDisk;
+    use crate::raft::{Index, Term};
+
+    #[test]
+    fn a_received_snapshot_with_a_wrong_checksum_is_reported_and_removed() {
+        let disk = SimulatedDisk::new();
+        let mut worker = Worker { files: Snapshots::new(disk.clone()), verified: None };
+        let last = EntryId::new(Term(1), Index(1));
+        let snapshot = SnapshotMeta { last, size_bytes: 3, checksum: 7, ..SnapshotMeta::default() };
+        let stage = Stage { snapshot: snapshot.clone(), offset: 0, length: 3 };
+        assert!(
+            worker.work(Job::Stage(stage, Bytes::from(vec![1, 2, 3]))).expect("the disk works").is_none()
+        );
+        let report = worker.work(Job::Install(snapshot)).expect("the disk works");
+        assert!(
+            matches!(&report, Some(Input::SnapshotFailed(SnapshotFault::Receive, _, reason)) if reason.contains("checksum")),
+            "{report:?}"
+        );
+        assert!(disk.names().expect("the disk works").is_empty());
+    }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 
+use super::snapshot_faults::SnapshotFaults;
 use crate::raft::NodeId;
 
 /// How many log lines this process has dropped.
@@ -131,6 +132,7 @@ pub struct Metrics {
     pub proposals_failed: Counter,
     /// The time to sync one batch of the log. Buckets range from 1 ms to 8.2 s, as in etcd.
     pub log_syncs: Times,
+    pub(crate) snapshot_faults: SnapshotFaults,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
     send_failures: Mutex<BTreeMap<NodeId, u64>>,
 }
@@ -143,6 +145,7 @@ impl Default for Metrics {
             proposals_ended: Counter::default(),
             proposals_failed: Counter::default(),
             log_syncs: Times::new(Duration::from_millis(1), 14),
+            snapshot_faults: SnapshotFaults::default(),
             traffic: Mutex::default(),
             send_failures: Mutex::default(),
         }

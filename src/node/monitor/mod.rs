@@ -6,5 +6,6 @@ mod memory;
 pub mod metrics;
 pub mod quota;
 pub(crate) mod report;
+pub(crate) mod snapshot_faults;
 pub(crate) mod stalls;
 pub mod status;

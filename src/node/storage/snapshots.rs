@@ -45,7 +45,7 @@ pub struct Snapshots<D: Disk> {
     arriving: Option<(SnapshotMeta, D::File)>,
 }
 
-fn name(last: EntryId) -> String {
+pub(crate) fn name(last: EntryId) -> String {
     format!("snapshot-{:020}-{:020}", last.term.0, last.index.0)
 }
 
@@ -66,6 +66,22 @@ impl<D: Disk> Snapshots<D> {
         configuration: &Configuration,
         state: impl FnOnce(Put<'_>) -> io::Result<()>,
     ) -> io::Result<(u64, u32)> {
+        let written = self.write_file(last, configuration, state)?;
+        self.sync_names().map(|()| written)
+    }
+
+    /// Makes the names of new snapshots durable. The log shares the directory, so a failure must stop the member.
+    pub(crate) fn sync_names(&self) -> io::Result<()> {
+        self.disk.sync_names()
+    }
+
+    /// As [`write`](Snapshots::write), but without [`sync_names`](Snapshots::sync_names). It may be retried after any failure.
+    pub(crate) fn write_file(
+        &self,
+        last: EntryId,
+        configuration: &Configuration,
+        state: impl FnOnce(Put<'_>) -> io::Result<()>,
+    ) -> io::Result<(u64, u32)> {
         let mut file = self.disk.create(WRITING)?;
         let (mut size_bytes, mut checksum) = (0, Crc32c::new());
         let mut put = |piece: &[u8]| {
@@ -81,7 +97,6 @@ impl<D: Disk> Snapshots<D> {
             return Err(error);
         }
         self.disk.rename(WRITING, &name(last))?;
-        self.disk.sync_names()?;
         Ok((size_bytes, checksum.finish()))
     }
 
@@ -116,6 +131,25 @@ impl<D: Disk> Snapshots<D> {
     /// # Errors
     /// The disk failed. What arrived is given up.
     pub fn install(&mut self, snapshot: &SnapshotMeta) -> io::Result<bool> {
+        Ok(self.install_file(snapshot)? && self.sync_names().map(|()| true)?)
+    }
+
+    /// Whether the first chunks of this snapshot are stored.
+    pub(crate) fn is_receiving(&self, snapshot: &SnapshotMeta) -> bool {
+        self.arriving.as_ref().is_some_and(|(arriving, _)| arriving == snapshot)
+    }
+
+    /// Removes the file of a transfer, unless it is that of a snapshot that ends after `last`.
+    pub(crate) fn discard_received(&mut self, last: EntryId) {
+        if self.arriving.as_ref().is_none_or(|(arriving, _)| arriving.last <= last) {
+            self.arriving = None;
+            // Usually there is no such file.
+            drop(self.disk.remove(ARRIVING));
+        }
+    }
+
+    /// As [`install`](Snapshots::install), but without [`sync_names`](Snapshots::sync_names).
+    pub(crate) fn install_file(&mut self, snapshot: &SnapshotMeta) -> io::Result<bool> {
         let Some((_, mut file)) = self.arriving.take().filter(|(arrived, _)| arrived == snapshot) else {
             return Ok(false);
         };
@@ -126,7 +160,6 @@ impl<D: Disk> Snapshots<D> {
         }
         file.sync()?;
         self.disk.rename(ARRIVING, &name(snapshot.last))?;
-        self.disk.sync_names()?;
         Ok(true)
     }
 

@@ -232,7 +232,7 @@ pub(crate) async fn member_status(
     member: NodeId,
 ) -> Option<Value> {
     let request = Request::Status(Identity { cluster, member });
-    for address in urls.iter().filter_map(|url| Address::parse(url).ok()) {
+    for address in urls.iter().map(|url| Address::of(url)) {
         if let Ok(mut stream) = links.connect(address.as_str()).await
             && let Ok(response) = call(&mut stream, &request).await
         {

@@ -33,6 +33,8 @@ pub enum Call {
     Update(NodeId),
     /// Transfer leadership.
     Transfer(NodeId),
+    /// Take a snapshot and purge the log.
+    Defragment,
 }
 
 impl Call {
@@ -54,6 +56,7 @@ impl Call {
             Call::Remove(id) => Request::RemoveMember(id),
             Call::Update(id) => Request::UpdateMember(id, peer_urls()),
             Call::Transfer(id) => Request::Transfer(id),
+            Call::Defragment => Request::Defragment,
         }
     }
 }
@@ -80,6 +83,10 @@ pub enum Action {
     Abandon(NodeId, Ticket),
     /// Fill a member's disk, or free it.
     DiskFull(NodeId, bool),
+    /// A member can no longer read its latest snapshot file, until it restarts.
+    DamageSnapshot(NodeId),
+    /// A member's writes of snapshot files begin to fail, or work again.
+    FailSnapshotWrites(NodeId, bool),
     /// Kill a member. This many of its unsynced log writes survive.
     Crash(NodeId, usize),
     /// Start a member with this random number. A member that has never run gets an empty directory.
@@ -111,6 +118,9 @@ impl fmt::Display for Action {
             Action::Abandon(id, ticket) => write!(f, "request {ticket} at {id} is abandoned"),
             Action::DiskFull(id, true) => write!(f, "the disk of {id} fills"),
             Action::DiskFull(id, false) => write!(f, "the disk of {id} has space"),
+            Action::DamageSnapshot(id) => write!(f, "the snapshot file of {id} is damaged"),
+            Action::FailSnapshotWrites(id, true) => write!(f, "{id} cannot write snapshot files"),
+            Action::FailSnapshotWrites(id, false) => write!(f, "{id} can write snapshot files"),
             Action::Crash(id, 0) => write!(f, "{id} crashes and loses its unsynced writes"),
             Action::Crash(id, usize::MAX) => write!(f, "{id} crashes and keeps its unsynced writes"),
             Action::Crash(id, keep) => write!(f, "{id} crashes and keeps {keep} of its unsynced writes"),

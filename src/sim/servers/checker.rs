@@ -31,6 +31,10 @@ pub enum Property {
     FullDiskRefuses,
     /// A snapshot file exists for as long as it is needed, and no longer.
     SnapshotFiles,
+    /// Time passes between the attempts to write a snapshot that keep failing.
+    RetriesBackOff,
+    /// A leader's new snapshot does not restart a transfer that is advancing.
+    TransferCompletes,
     /// A leader changes the voters only if it has recently heard from a quorum of the new ones.
     QuorumReachable,
     /// A stale directory is refused if a reachable peer has seen something newer.
@@ -55,6 +59,8 @@ impl Property {
             Property::AnsweredInTime => "answered_in_time",
             Property::FullDiskRefuses => "full_disk_refuses",
             Property::SnapshotFiles => "snapshot_files",
+            Property::RetriesBackOff => "retries_back_off",
+            Property::TransferCompletes => "transfer_completes",
             Property::QuorumReachable => "quorum_reachable",
             Property::StaleDirectoryRefused => "stale_directory_refused",
             Property::OwnDirectoryAdmitted => "own_directory_admitted",

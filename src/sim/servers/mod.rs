@@ -15,6 +15,7 @@ mod checker;
 mod cluster;
 mod run;
 mod server;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 

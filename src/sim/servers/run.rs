@@ -12,6 +12,7 @@ use super::{Action, Call, Cluster, Settings, Violation, Worker};
 use crate::host::{Reply, Rules, Ticket, Timeouts};
 use crate::kv::Engine;
 use crate::raft::NodeId;
+use crate::raft::progress::Flow;
 use crate::random::Random;
 
 const TIMEOUTS: Timeouts = Timeouts {
@@ -52,10 +53,13 @@ enum Event {
     StaleDirectory,
     CrossedAddresses,
     Upgrade,
+    Defragment,
+    DamagedSnapshot,
+    UnwritableSnapshot,
 }
 
 /// Each event with its highest rate, per thousand steps.
-const RATES: [(Event, u64); 16] = [
+const RATES: [(Event, u64); 19] = [
     (Event::Write, 150),
     (Event::Read, 100),
     (Event::Membership, 12),
@@ -72,6 +76,9 @@ const RATES: [(Event, u64); 16] = [
     (Event::StaleDirectory, 12),
     (Event::CrossedAddresses, 6),
     (Event::Upgrade, 3),
+    (Event::Defragment, 8),
+    (Event::DamagedSnapshot, 20),
+    (Event::UnwritableSnapshot, 12),
 ];
 
 /// What a run did.
@@ -277,6 +284,12 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
                 self.perform(Action::RunOldRelease(id, first_id));
             }
             (Event::Upgrade, _) => {}
+            (Event::Defragment, _) => self.call(id, Call::Defragment),
+            (Event::DamagedSnapshot, _) => self.perform(Action::DamageSnapshot(leader)),
+            (Event::UnwritableSnapshot, _) => {
+                let fail = self.random.chance(500);
+                self.perform(Action::FailSnapshotWrites(id, fail));
+            }
         }
     }
 
@@ -303,7 +316,20 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
     fn drain(&mut self) {
         while let Some(action) = self.cluster.next_unless(|worker| self.stalled.contains(worker)) {
             self.perform(action);
+            // Most transfers happen here, and are too short for a random event to hit one.
+            if let Action::Deliver((follower, leader), _) = action
+                && self.is_amid_transfer(leader, follower)
+                && self.random.chance(200)
+            {
+                self.call(leader, Call::Defragment);
+            }
         }
+    }
+
+    fn is_amid_transfer(&self, leader: NodeId, follower: NodeId) -> bool {
+        let progress =
+            self.cluster.host(leader).and_then(|host| host.replica().node().progress()?.get(&follower));
+        progress.is_some_and(|progress| matches!(progress.flow, Flow::Snapshot { offset: 1.., .. }))
     }
 
     fn heartbeat_interval(&mut self) {
@@ -322,6 +348,7 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
         for id in self.cluster.members().collect::<Vec<_>>() {
             self.start(id);
             self.perform(Action::DiskFull(id, false));
+            self.perform(Action::FailSnapshotWrites(id, false));
         }
         let mut quiet = 0;
         for _ in 0..RECOVERY_HEARTBEATS_MAX {

@@ -8,14 +8,15 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::checker::{Checked, Checker, Property, Violation};
+use super::snapshots::SnapshotFaults;
 use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::codec::packet::{open_snapshot_file, snapshot_file};
-use crate::codec::{crc32c, from_bytes, to_bytes};
+use crate::codec::{from_bytes, to_bytes};
 use crate::host::admission::{Admission, Incarnation, LogPosition, Record};
 use crate::host::metadata::Roster;
 use crate::host::{ApplyWork, Host, Input, Packet, ReplicaInput, Rules, SnapshotWork, apply_entry};
 use crate::kv::{Engine, Store};
-use crate::raft::{Bytes, EntryId, Index, Message, NodeId, Payload, Raft};
+use crate::raft::{Bytes, EntryId, Index, NodeId, Payload, Raft};
 
 /// A thread of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -72,6 +73,7 @@ pub(super) struct Process<E, H> {
     pub(super) is_disk_full: bool,
     /// The workers that have had work and done none since the clock last advanced.
     pub(super) waiting: BTreeSet<Worker>,
+    pub(super) snapshot_faults: SnapshotFaults,
     /// The peers' incarnations that have a connection to this process, by run.
     pub(super) connections: BTreeSet<(NodeId, u64)>,
     /// For the checks: when each peer was last heard, and the highest position that it has shown this process.
@@ -148,7 +150,8 @@ impl<E: Engine, H: Rules> Server<E, H> {
             }
             Worker::Snapshots => {
                 let job = process.snapshots.pop_front().expect("it has work");
-                work_on_snapshots(disk, job, &mut worked.packet)
+                worked = process.work_on_snapshots(disk, job)?;
+                None
             }
             Worker::Admission => {
                 process.admission.reserve(process.reservation.take().expect("it has work"));
@@ -198,37 +201,4 @@ impl<E: Engine, H: Rules> Process<E, H> {
         let report = (last > before).then_some(ReplicaInput::Applied { last, responses });
         Ok((report, self.roster.update(configuration.as_deref(), self.store.members())))
     }
-}
-
-fn work_on_snapshots(
-    disk: &mut Disk<Bytes>,
-    job: SnapshotJob,
-    packet: &mut Option<Packet>,
-) -> Option<ReplicaInput> {
-    match job {
-        SnapshotJob::Write(last, file) => {
-            let (size_bytes, checksum) = (file.len() as u64, crc32c(&file));
-            disk.keep_snapshot((last, file));
-            return Some(ReplicaInput::SnapshotWritten { last, size_bytes, checksum });
-        }
-        SnapshotJob::Host(SnapshotWork::Install(snapshot)) => {
-            let Some(file) = disk.verify(&snapshot) else {
-                return Some(ReplicaInput::SnapshotRejected(snapshot.last));
-            };
-            disk.keep_snapshot(file);
-            return Some(ReplicaInput::SnapshotInstalled(snapshot.last));
-        }
-        SnapshotJob::Host(SnapshotWork::Send(envelope)) => {
-            // A file that is gone was replaced by a newer one, which the leader will send.
-            if let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message
-                && let Some(file) = disk.snapshot(snapshot.last)
-            {
-                let chunk = Some(file.slice(*offset as usize..*offset as usize + *length as usize));
-                *packet = Some(Packet::Raft { envelope, chunk });
-            }
-        }
-        SnapshotJob::Host(SnapshotWork::Stage(stage, chunk)) => disk.stage(&stage, &chunk),
-        SnapshotJob::Host(SnapshotWork::RemoveBefore(last)) => disk.remove_snapshots_before(last),
-    }
-    None
 }

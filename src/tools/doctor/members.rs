@@ -237,6 +237,11 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
                           Otherwise replace the member";
             findings.push(Finding::new(address, Problem::StalledThread, stall.clone(), remedy));
         }
+        for fault in &problems.snapshot_faults {
+            let remedy = "Check this member's disk, its free space and the permissions of its data directory. The \
+                          member retries by itself. Do not restart it while its snapshot file is damaged";
+            findings.push(Finding::new(address, Problem::FailedSnapshot, fault, remedy));
+        }
         if let Some((gap, is_ahead)) = clock {
             let (seconds, way) = (gap.as_secs(), if *is_ahead { "ahead of" } else { "behind" });
             let reason = format!("its clock is at least {seconds} seconds {way} this machine's");

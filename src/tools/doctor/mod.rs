@@ -44,6 +44,8 @@ pub(crate) enum Problem {
     FullDisk,
     /// The store has reached its quota.
     FullStore,
+    /// A snapshot cannot be written, read or received.
+    FailedSnapshot,
     /// Two clocks differ, or one has gone back.
     ClockStep,
     /// There is no leader.
@@ -84,6 +86,7 @@ impl fmt::Display for Problem {
             Problem::StalledThread => "stalled thread",
             Problem::FullDisk => "full disk",
             Problem::FullStore => "full store",
+            Problem::FailedSnapshot => "failed snapshot",
             Problem::ClockStep => "clock step",
             Problem::LostQuorum => "lost quorum",
             Problem::SeveralClusters => "several clusters",

@@ -12,5 +12,7 @@ mod restarts;
 mod restore;
 mod settings;
 mod silent_members;
+mod snapshots;
+mod space;
 mod stalls;
 mod strangers;

@@ -30,6 +30,7 @@
 //!
 //! Left out: reading entries from an open log (a node keeps them in memory), compression and encryption.
 
+mod reclaim;
 mod recovery;
 mod segment;
 

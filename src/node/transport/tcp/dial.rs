@@ -30,9 +30,6 @@ use crate::node::transport::rpc;
 use crate::raft::NodeId;
 use crate::tls::{self, Stream};
 
-/// The bulk lane's rate limit, so that a member that catches up leaves bandwidth for clients.
-const BULK_BYTES_PER_SECOND: u32 = 16 << 20;
-
 /// The pause after all addresses of a peer failed. It doubles each time, up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -302,9 +299,6 @@ impl Dialer {
             }
             send(&mut stream, &bytes).await?;
             traffic.sent_bytes.add(bytes.len() as u64);
-            if lane == Lane::Bulk {
-                sleep(Duration::from_secs(1) * bytes.len() as u32 / BULK_BYTES_PER_SECOND).await;
-            }
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, RequestId};
 use crate::replica::{Forward, Replica};
 use crate::sim::servers::checker::{Checker, Property, Violation};
 use crate::sim::servers::server::{Directory, Process, Server, load};
+use crate::sim::servers::snapshots::SnapshotFaults;
 
 fn metadata(id: NodeId) -> Metadata {
     let url = format!("http://member-{}", id.0);
@@ -109,6 +110,7 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
             reservation: None,
             is_disk_full: false,
             waiting: BTreeSet::new(),
+            snapshot_faults: SnapshotFaults::default(),
             connections: BTreeSet::new(),
             seen: BTreeMap::new(),
         };

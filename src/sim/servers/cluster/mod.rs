@@ -209,6 +209,13 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
                 process.is_disk_full = is_full;
                 self.step(id, Input::DiskFull(is_full))?;
             }
+            Action::DamageSnapshot(id) => {
+                return Ok(self.process_mut(id).map(Process::damage_snapshot).is_some());
+            }
+            Action::FailSnapshotWrites(id, fail) => {
+                let Some(process) = self.process_mut(id) else { return Ok(false) };
+                process.snapshot_faults.writes_fail = fail;
+            }
             Action::Crash(id, keep) => return Ok(self.crash(id, keep)),
             Action::Start(id, random) => return self.start(id, random),
             Action::Copy(id) => return Ok(self.copy(id)),
@@ -312,7 +319,9 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
 
     fn step(&mut self, id: NodeId, input: Input) -> Checked {
         let process = self.process_mut(id).expect("only a running member steps");
+        let protected = process.protected_snapshot(&input);
         let effects = process.host.step(process.clock, input);
+        process.check_transfer(protected)?;
         self.execute(id, effects)
     }
 
@@ -332,6 +341,7 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
                 Effect::Apply(work) => process.apply.push_back(work),
                 Effect::Snapshot(work) => process.snapshots.push_back(SnapshotJob::Host(work)),
                 Effect::Stalled(..) => {}
+                Effect::SnapshotFailed(..) | Effect::SnapshotRecovered(_) => {}
                 Effect::ReserveGeneration(generation) => process.reservation = Some(generation),
                 Effect::ForwardChange { request, leader, changes } => {
                     self.send((id, leader), Body::Change(request, changes))

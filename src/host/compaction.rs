@@ -1,0 +1,270 @@
+//! The snapshots that the replica's policy does not ask for, and the retries of those that cannot be written.
+//!
+//! A compaction begins when an operator defragments, when the store has shrunk, or when the snapshot file is damaged.
+//!
+//! ```text
+//! append no-ops, if needed ──► take a snapshot ──► wait until the old log and the older snapshots are removed
+//! ```
+//!
+//! No-ops serve two purposes. The log names a snapshot's size and checksum, so a damaged file can only be replaced by a
+//! snapshot of a later entry. And the replica keeps a fixed number of entries behind a snapshot, so large ones leave the
+//! log only when small ones follow them.
+//!
+//! The replica postpones a snapshot while it sends or receives one, even if that transfer can never end. The host then
+//! orders the snapshot itself. Raft allows a snapshot of applied entries at any time.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::mem::take;
+use core::time::Duration;
+
+use super::backoff::Backoff;
+use super::requests::{Caller, Operation};
+use super::{ApplyWork, Effect, Host, Output, ReplicaInput, Reply, Rules, SnapshotFault, Ticket};
+use crate::codec::to_bytes;
+use crate::kv::{Command, Op};
+use crate::raft::progress::Flow;
+use crate::raft::{Bytes, Entry, EntryId, Index, Payload, Refusal};
+use crate::replica::{self, Failure};
+
+/// A store has shrunk if it has lost half of its size, and at least this much.
+const SHRUNK_BYTES_MIN: u64 = 16 << 20;
+
+/// For how many election timeouts a store must stay shrunk. It may be filled again at once.
+const SHRUNK_ELECTIONS: u32 = 5;
+
+/// The entries kept for followers are large if they exceed both the store and this.
+const KEPT_BYTES_MAX: u64 = 4 << 20;
+
+/// How many no-ops are proposed at once. A follower forwards each in a packet of its own.
+const NO_OPS_PER_BATCH: u64 = 256;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Compaction {
+    phase: Option<Phase>,
+    /// The defragment requests that the running compaction answers, and those that need the next one.
+    served: Vec<Ticket>,
+    waiting: Vec<Ticket>,
+    store_bytes: u64,
+    /// The largest size of the store since the last compaction.
+    peak_bytes: u64,
+    /// When the store will have been shrunk for long enough.
+    shrunk_at: Option<Duration>,
+    /// The log's snapshot, if its file is damaged.
+    damaged: Option<EntryId>,
+    repairs: Backoff,
+    /// Whether a snapshot that the host ordered is being written.
+    is_writing: bool,
+    /// The snapshot that could not be written, until another is.
+    failed: Option<EntryId>,
+    writes: Backoff,
+    /// The files of the snapshots before this index are removed.
+    removed_before: Index,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Phase {
+    /// No-ops fill the log up to `end`. The current batch reaches `batch_end`, or is given up at `deadline`.
+    NoOps { end: Index, batch_end: Index, deadline: Duration },
+    /// A snapshot must reach this index.
+    Snapshot(Index),
+}
+
+pub(super) fn payload_bytes(entry: &Entry<Bytes>) -> u64 {
+    match &entry.payload {
+        Payload::Command(command) => command.len() as u64,
+        Payload::Noop | Payload::Configuration(_) => 0,
+    }
+}
+
+impl Compaction {
+    /// The state at a start. The store may have shrunk since its snapshot.
+    pub(super) fn new(snapshot_bytes: u64) -> Compaction {
+        Compaction { store_bytes: snapshot_bytes, peak_bytes: snapshot_bytes, ..Compaction::default() }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.phase.is_none() && self.damaged.is_none() && self.failed.is_none()
+    }
+
+    pub(super) fn is_damaged(&self, snapshot: EntryId) -> bool {
+        self.damaged == Some(snapshot)
+    }
+
+    pub(super) fn deadline(&self, now: Duration) -> Option<Duration> {
+        let next = match self.phase {
+            Some(Phase::NoOps { deadline, .. }) => Some(deadline),
+            Some(Phase::Snapshot(_)) => None,
+            None => self.shrunk_at,
+        };
+        [next, self.repairs.pause(now), self.writes.pause(now)].into_iter().flatten().min()
+    }
+
+    pub(super) fn defragment(&mut self, ticket: Ticket) {
+        self.waiting.push(ticket);
+    }
+
+    pub(super) fn removed_before(&mut self, last: EntryId) {
+        self.removed_before = self.removed_before.max(last.index);
+    }
+}
+
+impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// Takes a worker's report.
+    pub(super) fn take_report(&mut self, report: ReplicaInput, out: &mut Output) {
+        let ReplicaInput::SnapshotWritten { last, .. } = report else {
+            return self.step_replica(report, out);
+        };
+        self.compaction.is_writing = false;
+        if self.compaction.failed.take().is_some() {
+            out.effects.push(Effect::SnapshotRecovered(SnapshotFault::Write));
+        }
+        self.withhold(last.index, report);
+    }
+
+    pub(super) fn take_fault(
+        &mut self,
+        fault: SnapshotFault,
+        last: EntryId,
+        reason: String,
+        out: &mut Output,
+    ) {
+        let state = &mut self.compaction;
+        match fault {
+            SnapshotFault::Receive => self.fail_receiving(last, reason, out),
+            SnapshotFault::Write => {
+                (state.is_writing, state.failed) = (false, Some(last));
+                state.writes.fail::<H>(self.now, self.config.timeouts.election);
+                let refused = |ticket| Effect::Reply(ticket, Err(Failure::Refused(Refusal::NoRoom)));
+                out.effects.push(Effect::SnapshotFailed(fault, reason));
+                out.effects.extend(state.served.drain(..).chain(state.waiting.drain(..)).map(refused));
+            }
+            // The file of a replaced snapshot is rightly gone.
+            SnapshotFault::Read
+                if last == self.replica.node().log().snapshot().last && !state.is_damaged(last) =>
+            {
+                state.damaged = Some(last);
+                out.effects.push(Effect::SnapshotFailed(fault, reason));
+            }
+            SnapshotFault::Read | SnapshotFault::Send => {}
+        }
+    }
+
+    pub(super) fn take_store_size(&mut self, size_bytes: u64) {
+        let state = &mut self.compaction;
+        (state.store_bytes, state.peak_bytes) = (size_bytes, state.peak_bytes.max(size_bytes));
+        let has_shrunk = state.peak_bytes - size_bytes >= size_bytes.max(SHRUNK_BYTES_MIN);
+        let at = state.shrunk_at.unwrap_or(self.now + self.config.timeouts.election * SHRUNK_ELECTIONS);
+        state.shrunk_at = has_shrunk.then_some(at);
+    }
+
+    /// Does what is due for a compaction or a failed write.
+    pub(super) fn advance_compaction(&mut self, out: &mut Output) {
+        let snapshot = self.node().log().snapshot().last;
+        if self.compaction.damaged.take_if(|damaged| *damaged != snapshot).is_some() {
+            out.effects.push(Effect::SnapshotRecovered(SnapshotFault::Read));
+        }
+        let state = &self.compaction;
+        if let Some(last) = state.failed.filter(|_| !state.is_writing) {
+            if last.index <= snapshot.index {
+                // A snapshot from the leader has overtaken it. The replica ignores all but the end of the request.
+                self.take_report(ReplicaInput::SnapshotWritten { last, size_bytes: 0, checksum: 0 }, out);
+                self.follow_transfers(out);
+            } else if state.writes.pause(self.now).is_none() && H::retries_snapshot_write() {
+                self.order_snapshot(out);
+            }
+        }
+        while self.compaction.phase.is_some() || self.begin_compaction() {
+            if !self.run_compaction(out) {
+                return;
+            }
+            self.compaction.phase = None;
+            out.effects.extend(
+                self.compaction.served.drain(..).map(|ticket| Effect::Reply(ticket, Ok(Reply::Done))),
+            );
+        }
+    }
+
+    /// Begins a compaction if there is a reason for one.
+    fn begin_compaction(&mut self) -> bool {
+        let (now, node, state) = (self.now, self.replica.node(), &mut self.compaction);
+        let repairs =
+            state.damaged.is_some() && state.repairs.pause(now).is_none() && H::replaces_damaged_snapshot();
+        if !repairs && state.waiting.is_empty() && state.shrunk_at.is_none_or(|at| now < at) {
+            return false;
+        }
+        if repairs {
+            state.repairs.fail::<H>(now, self.config.timeouts.election);
+        }
+        (state.served, state.shrunk_at, state.peak_bytes) =
+            (take(&mut state.waiting), None, state.store_bytes);
+
+        let (log, applied) = (node.log(), node.applied_index());
+        let keep_entries = self.replica.snapshot_policy().keep_entries;
+        let kept_after = Index(applied.0.saturating_sub(keep_entries)).max(log.purged().index);
+        let kept_bytes: u64 = log.range(kept_after, applied.max(kept_after)).map(payload_bytes).sum();
+        let no_ops = if kept_bytes > state.store_bytes.max(KEPT_BYTES_MAX) {
+            keep_entries
+        } else {
+            u64::from(state.damaged.is_some() && H::repair_needs_entry(log.snapshot().last.index, applied))
+        };
+        state.phase = Some(Phase::NoOps { end: applied.plus(no_ops), batch_end: applied, deadline: now });
+        true
+    }
+
+    /// Takes the compaction as far as it gets. Returns whether it is complete.
+    fn run_compaction(&mut self, out: &mut Output) -> bool {
+        let applied = self.node().applied_index();
+        if let Some(Phase::NoOps { end, batch_end, deadline }) = self.compaction.phase {
+            if applied < batch_end && self.now < deadline {
+                return false;
+            }
+            // Without a quorum the snapshot is taken as the log is.
+            if (batch_end..end).contains(&applied) && self.node().leader().is_some() {
+                let count = NO_OPS_PER_BATCH.min(end.0 - applied.0);
+                let no_op = Bytes::from(to_bytes(&Command::new(Op::NoOp)));
+                (0..count).for_each(|_| self.submit(Caller::Nobody, Operation::Propose(no_op.clone())));
+                let (batch_end, deadline) = (applied.plus(count), self.now + self.config.timeouts.patience);
+                self.compaction.phase = Some(Phase::NoOps { end, batch_end, deadline });
+                return false;
+            }
+            self.compaction.phase = Some(Phase::Snapshot(applied));
+        }
+        let Some(Phase::Snapshot(goal)) = self.compaction.phase else { return false };
+        let (node, state) = (self.node(), &self.compaction);
+        if goal <= node.log().snapshot().last.index {
+            return goal <= state.removed_before;
+        }
+        // A member that has joined and does not know the voters yet cannot take a snapshot.
+        if node.log().configuration_at(applied.max(node.log().snapshot().last.index)).voters.is_empty() {
+            return true;
+        }
+        if self.replica.is_taking_snapshot()
+            || state.is_writing
+            || state.failed.is_some()
+            || self.transfers.is_withholding()
+        {
+            return false;
+        }
+        let mut followers = node.progress().into_iter().flatten();
+        let is_transferring = node.incoming_snapshot().is_some()
+            || followers.any(|(_, follower)| matches!(follower.flow, Flow::Snapshot { .. }));
+        if is_transferring && H::snapshots_during_transfer() {
+            self.order_snapshot(out);
+        } else {
+            self.step_replica(ReplicaInput::Compact, out);
+        }
+        false
+    }
+
+    /// Orders a snapshot of everything that was handed to the store. That must be more than the log's snapshot holds.
+    fn order_snapshot(&mut self, out: &mut Output) {
+        let snapshot = Some(self.node().log().configuration_at(self.node().handed_index()).clone());
+        out.effects.push(Effect::Apply(ApplyWork::Entries {
+            entries: Vec::new(),
+            wants_responses: false,
+            snapshot,
+        }));
+        self.compaction.is_writing = true;
+    }
+}

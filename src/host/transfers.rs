@@ -1,0 +1,180 @@
+//! Makes snapshot transfers end: it paces the ones that fail, and keeps the log for the ones that advance.
+//!
+//! The replica repeats a chunk at every heartbeat and restarts a rejected transfer at once. The host drops such chunks,
+//! as a network might, until a pause has passed.
+//!
+//! A new snapshot restarts a transfer and purges the entries that the follower needs next. Under heavy writes the
+//! follower would never catch up. So a leader withholds the report of a new snapshot from its replica, as a slow disk
+//! might, until every follower that advances has passed that snapshot.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::backoff::Backoff;
+use super::compaction::payload_bytes;
+use super::{Effect, Host, Output, Packet, ReplicaInput, Rules, SnapshotWork};
+use crate::raft::progress::Flow;
+use crate::raft::{Bytes, EntryId, Envelope, Index, Message, NodeId};
+use crate::replica;
+
+/// A follower has stalled if it does not advance for this many election timeouts, plus the time to verify the snapshot.
+const STALL_ELECTIONS: u32 = 10;
+const VERIFY_BYTES_PER_SECOND: u64 = 32 << 20;
+
+/// While a report is withheld, the log may grow by this much, or by twice the snapshot. A follower that needs more
+/// is slower than the writes, and the log is in memory.
+const WITHHELD_LOG_BYTES_MIN: u64 = 256 << 20;
+
+/// What can go wrong with a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum SnapshotFault {
+    /// This member cannot write a snapshot of its store.
+    Write,
+    /// This member's snapshot file is damaged, missing or unreadable.
+    Read,
+    /// This member cannot store the leader's snapshot, or finds it damaged.
+    Receive,
+    /// A follower discarded what this leader had sent. This is an event and has no [`Effect::SnapshotRecovered`].
+    Send,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Transfers {
+    outgoing: BTreeMap<NodeId, Outgoing>,
+    /// The end of the snapshot that this member failed to receive, until it has caught up.
+    failed_incoming: Option<Index>,
+    receiving: Backoff,
+    withheld: Option<Withheld>,
+}
+
+/// The transfer to one follower.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Outgoing {
+    /// The snapshot and offset of the latest chunk.
+    chunk: (EntryId, u64),
+    repeats: Backoff,
+    restarts: Backoff,
+}
+
+/// The `SnapshotWritten` reports that wait for followers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Withheld {
+    reports: Vec<ReplicaInput>,
+    /// The end of the newest of those snapshots.
+    last: Index,
+    /// The followers' furthest progress, as the sums of their indexes and offsets, and when they made it.
+    progress: ((u64, u64), Duration),
+    /// The last entry that `grown_bytes` includes.
+    counted: Index,
+    grown_bytes: u64,
+}
+
+impl Transfers {
+    pub(super) fn is_withholding(&self) -> bool {
+        self.withheld.is_some()
+    }
+}
+
+impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// Sends a chunk, unless its file is damaged or its transfer pauses.
+    pub(super) fn send_chunk(&mut self, envelope: Envelope<Bytes>, out: &mut Output) {
+        let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message else { return };
+        if self.compaction.is_damaged(snapshot.last) {
+            return;
+        }
+        let (now, election) = (self.now, self.config.timeouts.election);
+        let transfer = self.transfers.outgoing.entry(envelope.to).or_default();
+        let before = core::mem::replace(&mut transfer.chunk, (snapshot.last, *offset));
+        if before != transfer.chunk {
+            transfer.repeats = Backoff::default();
+            if before.0 == snapshot.last && *offset == 0 {
+                transfer.restarts.fail::<H>(now, election);
+                let reason = format!("member {:x} discarded the snapshot that it was receiving", envelope.to);
+                out.effects.push(Effect::SnapshotFailed(SnapshotFault::Send, reason));
+            }
+        }
+        // A chunk without bytes only asks whether the snapshot is installed.
+        if *length > 0 {
+            if transfer.restarts.pause(now).or(transfer.repeats.pause(now)).is_some() {
+                return;
+            }
+            // A chunk may simply have been lost, so these pauses are shorter.
+            transfer.repeats.fail::<H>(now, election / 8);
+        }
+        out.effects.push(Effect::Snapshot(SnapshotWork::Send(envelope)));
+    }
+
+    /// Whether a packet is a chunk that arrives during the pause after a failure.
+    pub(super) fn is_early_chunk(&self, packet: &Packet) -> bool {
+        self.transfers.receiving.pause(self.now).is_some()
+            && matches!(packet, Packet::Raft { chunk: Some(_), .. })
+    }
+
+    pub(super) fn fail_receiving(&mut self, last: EntryId, reason: String, out: &mut Output) {
+        self.transfers.failed_incoming = Some(last.index);
+        self.transfers.receiving.fail::<H>(self.now, self.config.timeouts.election);
+        out.effects.push(Effect::SnapshotFailed(SnapshotFault::Receive, reason));
+        self.step_replica(ReplicaInput::SnapshotRejected(last), out);
+    }
+
+    /// Takes a `SnapshotWritten` report. [`follow_transfers`](Host::follow_transfers) passes it on.
+    pub(super) fn withhold(&mut self, last: Index, report: ReplicaInput) {
+        let (progress, counted) = (((0, 0), self.now), self.node().log().last().index);
+        let withheld =
+            self.transfers.withheld.get_or_insert(Withheld { progress, counted, ..Withheld::default() });
+        withheld.last = withheld.last.max(last);
+        withheld.reports.push(report);
+    }
+
+    /// Forgets the transfers that have ended, and releases the reports that no follower holds up.
+    pub(super) fn follow_transfers(&mut self, out: &mut Output) {
+        let node = self.replica.node();
+        self.transfers.outgoing.retain(|to, _| {
+            let progress = node.progress().and_then(|followers| followers.get(to));
+            progress.is_some_and(|progress| matches!(progress.flow, Flow::Snapshot { .. }))
+        });
+        if self.transfers.failed_incoming.take_if(|last| *last <= node.commit_index()).is_some() {
+            out.effects.push(Effect::SnapshotRecovered(SnapshotFault::Receive));
+        }
+        let Some(mut withheld) = self.transfers.withheld.take() else { return };
+        if H::keeps_log_for_followers() && self.is_worth_waiting(&mut withheld) {
+            self.transfers.withheld = Some(withheld);
+        } else {
+            withheld.reports.into_iter().for_each(|report| self.step_replica(report, out));
+        }
+    }
+
+    /// Whether a follower is catching up that the withheld snapshot would set back.
+    fn is_worth_waiting(&self, withheld: &mut Withheld) -> bool {
+        let (log, election) = (self.node().log(), self.config.timeouts.election);
+        let Some(followers) = self.node().progress() else { return false };
+        if self.compaction.is_damaged(log.snapshot().last) {
+            return false;
+        }
+        let (mut is_needed, mut progress) = (false, (0, 0));
+        for (id, follower) in followers {
+            let is_heard = self.heard.get(id).is_some_and(|at| self.now <= *at + 2 * election);
+            is_needed |= is_heard && follower.match_index < withheld.last;
+            progress.0 += follower.match_index.min(withheld.last).0;
+            if let Flow::Snapshot { offset, .. } = follower.flow {
+                progress.1 += offset;
+            }
+        }
+        if progress > withheld.progress.0 {
+            withheld.progress = (progress, self.now);
+        }
+        let appended = log.range(withheld.counted.max(log.purged().index), log.last().index);
+        withheld.grown_bytes += appended.map(payload_bytes).sum::<u64>();
+        withheld.counted = log.last().index;
+
+        let size_bytes = log.snapshot().size_bytes;
+        let stall = election * STALL_ELECTIONS + Duration::from_secs(size_bytes / VERIFY_BYTES_PER_SECOND);
+        is_needed
+            && self.now < withheld.progress.1 + stall
+            && withheld.grown_bytes < WITHHELD_LOG_BYTES_MIN.max(2 * size_bytes)
+    }
+}

@@ -1,0 +1,115 @@
+//! The snapshot worker of a simulated server, its faults, and the checks of how the host handles them.
+
+use alloc::format;
+use core::time::Duration;
+
+use super::checker::{Checked, Property, Violation};
+use super::server::{Process, SnapshotJob, Worked};
+use crate::cluster::disk::Disk;
+use crate::codec::crc32c;
+use crate::host::{Input, Packet, ReplicaInput, Rules, SnapshotFault, SnapshotWork};
+use crate::raft::progress::Flow;
+use crate::raft::{Bytes, EntryId, Message};
+
+/// More failed writes than this at one instant cannot all have been queued before the first failure.
+const FAILURES_AT_ONCE_MAX: u32 = 8;
+
+/// The faults of one process. A crash ends them, because a member cannot start from a damaged snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct SnapshotFaults {
+    pub(super) writes_fail: bool,
+    damaged: Option<EntryId>,
+    /// When a write last failed, and how many failed at that instant.
+    failures: (Duration, u32),
+    /// When the worker last sent a chunk other than a first one, and the furthest such chunk.
+    advanced: Option<(Duration, (EntryId, u64))>,
+}
+
+impl<E, H: Rules> Process<E, H> {
+    fn snapshot(&self) -> EntryId {
+        self.host.replica().node().log().snapshot().last
+    }
+
+    pub(super) fn damage_snapshot(&mut self) {
+        self.snapshot_faults.damaged = Some(self.snapshot());
+    }
+
+    pub(super) fn work_on_snapshots(
+        &mut self,
+        disk: &mut Disk<Bytes>,
+        job: SnapshotJob,
+    ) -> Result<Worked, Violation> {
+        let (now, faults, mut worked) = (self.clock, &mut self.snapshot_faults, Worked::default());
+        let failure = |fault, last| Some(Input::SnapshotFailed(fault, last, "a simulated fault".into()));
+        let input = match job {
+            SnapshotJob::Write(last, _) if faults.writes_fail => {
+                let count = if faults.failures.0 == now { faults.failures.1 + 1 } else { 1 };
+                faults.failures = (now, count);
+                Property::RetriesBackOff.require(count <= FAILURES_AT_ONCE_MAX, || {
+                    format!("{count} writes of a snapshot failed at once")
+                })?;
+                failure(SnapshotFault::Write, last)
+            }
+            SnapshotJob::Write(last, file) => {
+                let (size_bytes, checksum) = (file.len() as u64, crc32c(&file));
+                disk.keep_snapshot((last, file));
+                Some(Input::Report(ReplicaInput::SnapshotWritten { last, size_bytes, checksum }))
+            }
+            SnapshotJob::Host(SnapshotWork::Stage(stage, _)) if faults.writes_fail => {
+                failure(SnapshotFault::Receive, stage.snapshot.last)
+            }
+            SnapshotJob::Host(SnapshotWork::Stage(stage, chunk)) => {
+                disk.stage(&stage, &chunk);
+                None
+            }
+            SnapshotJob::Host(SnapshotWork::Install(snapshot)) => match disk.verify(&snapshot) {
+                Some(file) => {
+                    disk.keep_snapshot(file);
+                    Some(Input::Report(ReplicaInput::SnapshotInstalled(snapshot.last)))
+                }
+                None => failure(SnapshotFault::Receive, snapshot.last),
+            },
+            SnapshotJob::Host(SnapshotWork::Send(envelope)) => {
+                let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message else {
+                    unreachable!("only chunks go to the snapshot worker")
+                };
+                match disk.snapshot(snapshot.last).filter(|_| faults.damaged != Some(snapshot.last)) {
+                    Some(file) => {
+                        let position = (snapshot.last, *offset);
+                        if *offset > 0 && faults.advanced.is_none_or(|(_, furthest)| furthest < position) {
+                            faults.advanced = Some((now, position));
+                        }
+                        let chunk = Some(file.slice(*offset as usize..*offset as usize + *length as usize));
+                        worked.packet = Some(Packet::Raft { envelope, chunk });
+                        None
+                    }
+                    None => failure(SnapshotFault::Read, snapshot.last),
+                }
+            }
+            SnapshotJob::Host(SnapshotWork::RemoveBefore(last)) => {
+                disk.remove_snapshots_before(last);
+                Some(Input::SnapshotsRemoved(last))
+            }
+        };
+        worked.inputs.extend(input);
+        Ok(worked)
+    }
+
+    /// The snapshot that this input must not replace: it is intact, and a follower has just asked for more of it.
+    pub(super) fn protected_snapshot(&self, input: &Input) -> Option<EntryId> {
+        let Input::Report(ReplicaInput::SnapshotWritten { .. }) = input else { return None };
+        let (at, (last, offset)) = self.snapshot_faults.advanced?;
+        let is_receiving = self.host.replica().node().progress()?.iter().any(|(id, follower)| {
+            follower.flow == Flow::Snapshot { last, offset }
+                && self.seen.get(id).is_some_and(|(heard, _)| *heard == at)
+        });
+        let is_intact = last == self.snapshot() && self.snapshot_faults.damaged != Some(last);
+        (at == self.clock && is_receiving && is_intact).then_some(last)
+    }
+
+    pub(super) fn check_transfer(&self, protected: Option<EntryId>) -> Checked {
+        Property::TransferCompletes.require(protected.is_none_or(|last| last == self.snapshot()), || {
+            format!("snapshot {} replaces {protected:?} during its transfer", self.snapshot())
+        })
+    }
+}
