@@ -1,7 +1,7 @@
 //! What an operator asks of one member: whether it holds what the others hold, whether its disk is full, a backup.
 //!
 //! A member answers for itself, so all of this works without a majority too. Alarms are not replicated, so a list of
-//! them asks every member, and fails if one does not answer.
+//! them asks every member. It leaves out members that are down, and fails if a running one cannot be asked.
 //!
 //! To defragment, a member takes a snapshot and purges its log.
 //!
@@ -17,11 +17,12 @@ use super::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     HashKvRequest, HashKvResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
 };
-use super::page::events::Contact;
+use super::page::events::{Contact, StatusError};
 use super::{Api, ETCD_VERSION, errors, reads};
 use crate::kv::View;
 use crate::node::backup;
 use crate::node::quota::Filling;
+use crate::tls::HandshakeError;
 
 /// The part of a member's `/status` that decides whether it has an alarm.
 #[derive(Deserialize)]
@@ -33,7 +34,13 @@ struct Space {
 
 /// Whether member `id` lacks space. The error continues a sentence about the member.
 async fn has_alarm(id: u64, contact: &Contact) -> Result<bool, String> {
-    let status = contact.status().await.map_err(|error| error.to_string())?;
+    let status = match contact.status().await {
+        Ok(status) => status,
+        // `etcdctl endpoint health` lists the alarms. One member that is down must not make all look unhealthy.
+        Err(StatusError::Timeout) => return Ok(false),
+        Err(StatusError::Unreachable(error)) if HandshakeError::find(&error).is_none() => return Ok(false),
+        Err(error) => return Err(error.to_string()),
+    };
     let space = Space::deserialize(status).ok().filter(|space| space.id == id);
     let space = space.ok_or("is not the server that answers at its address")?;
     Ok(!space.has_room || space.is_store_full)
@@ -74,7 +81,7 @@ impl Api {
         !self.client.has_room() || self.client.filling() == Filling::Full
     }
 
-    /// The alarms of all members. A member that does not answer may have one, so the list is then an error.
+    /// The alarms of all members. A running member that cannot be asked may have one, so the list is then an error.
     async fn all_alarms(&self) -> Result<Vec<AlarmMember>, Status> {
         // A member without a name has been added, but has never run.
         let started = self.client.members().into_iter().filter(|member| !member.note.name.is_empty());

@@ -1,5 +1,5 @@
-//! A member that cannot be asked never passes for a healthy one: in the list of alarms, on the status page, or in
-//! `dkv member list`.
+//! Alarms and the status page reach a member whose client port is closed to its peers, and `dkv member list` marks
+//! members that do not answer.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use dkv::api::messages::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::etcd_clients::{call, put};
 use crate::doctor::Cluster;
@@ -46,9 +46,7 @@ async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
     assert!(event.contains(r#""is_store_full":true"#), "{event}");
 
     drop(c);
-    let error = alarms(&a).await.expect_err("the alarm of a member that is down is unknown");
-    assert_eq!(error.code(), Code::FailedPrecondition);
-    assert!(error.message().contains("member 3 (c) cannot be reached"), "{error}");
+    assert_eq!(alarms(&a).await.expect("as in etcd, a member that is down does not fail the call"), []);
 }
 
 #[test]
