@@ -2,11 +2,11 @@
 //!
 //! | what is handed over | by |
 //! |---|---|
-//! | requests and packets to the consensus task, writes to the log's thread, entries to the store's thread | [`queue`] |
-//! | back from those threads, how many writes are durable and what was applied | [`queue`] |
-//! | how much this member holds, for the others to be told | [`watch`] of a number, a watermark |
-//! | a view of the store together with the index that it shows | [`watch`] of a value |
-//! | what became of a request | [`answer`] |
+//! | requests and packets to the consensus task, writes to the log's thread, entries to the store's thread | [`queue()`] |
+//! | back from those threads, how many writes are durable and what was applied | [`queue()`] |
+//! | how much this member holds, for the others to be told | [`watch()`] of a number, a watermark |
+//! | a view of the store together with the index that it shows | [`watch()`] of a value |
+//! | what became of a request | [`answer()`] |
 //!
 //! Whoever waits can be a task of any executor, since waiting is a future, or a thread, through [`block_on`].
 //!

@@ -84,11 +84,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             return self.conclude(key, Ok(Reply::Rejected(objection.into())), out);
         }
         if changes.contains(&MemberChange::Remove(own))
-            && self.resigned_in != Some(term)
+            && self.resigned_until <= self.now
             && let Some(successor) = self.replica.heir(|peer| self.is_reachable(peer))
         {
-            // If the transfer fails, the next attempt in this term removes the leader without one.
-            self.resigned_in = Some(term);
+            // One transfer per request. It may fail, and two members that both leave would pass leadership to and fro.
+            self.resigned_until = self.now + self.config.timeouts.patience;
             self.submit(Caller::Nobody, Operation::Transfer(successor));
             return self.conclude(key, Err(Failure::Refused(Refusal::Transferring)), out);
         }

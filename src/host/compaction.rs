@@ -6,9 +6,10 @@
 //! append no-ops, if needed ──► take a snapshot ──► wait until the old log and the older snapshots are removed
 //! ```
 //!
-//! No-ops serve two purposes. The log names a snapshot's size and checksum, so a damaged file can only be replaced by a
-//! snapshot of a later entry. And the replica keeps a fixed number of entries behind a snapshot, so large ones leave the
-//! log only when small ones follow them.
+//! The replica keeps a fixed number of entries behind a snapshot, so large ones leave the log only when no-ops follow.
+//!
+//! A damaged file is rewritten in place if nothing was applied since. Snapshots are canonical, so the new file has the
+//! size and checksum that the log names. This needs no quorum, which may depend on that very snapshot.
 //!
 //! The replica postpones a snapshot while it sends or receives one, even if that transfer can never end. The host then
 //! orders the snapshot itself. Raft allows a snapshot of applied entries at any time.
@@ -112,14 +113,22 @@ impl Compaction {
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Takes a worker's report.
     pub(super) fn take_report(&mut self, report: ReplicaInput, out: &mut Output) {
-        let ReplicaInput::SnapshotWritten { last, .. } = report else {
+        let ReplicaInput::SnapshotWritten { last, size_bytes, checksum } = report else {
             return self.step_replica(report, out);
         };
         self.compaction.is_writing = false;
         if self.compaction.failed.take().is_some() {
             out.effects.push(Effect::SnapshotRecovered(SnapshotFault::Write));
         }
-        self.withhold(last.index, report);
+        if !self.compaction.is_damaged(last) {
+            return self.withhold(last.index, report);
+        }
+        // The file was rewritten in place, which changes nothing for the replica.
+        let named = self.node().log().snapshot();
+        if (named.size_bytes, named.checksum) == (size_bytes, checksum) {
+            self.compaction.damaged = None;
+            out.effects.push(Effect::SnapshotRecovered(SnapshotFault::Read));
+        }
     }
 
     pub(super) fn take_fault(
@@ -174,7 +183,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 self.order_snapshot(out);
             }
         }
-        while self.compaction.phase.is_some() || self.begin_compaction() {
+        while self.compaction.phase.is_some() || self.begin_compaction(out) {
             if !self.run_compaction(out) {
                 return;
             }
@@ -186,7 +195,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     /// Begins a compaction if there is a reason for one.
-    fn begin_compaction(&mut self) -> bool {
+    fn begin_compaction(&mut self, out: &mut Output) -> bool {
         let (now, node, state) = (self.now, self.replica.node(), &mut self.compaction);
         let repairs =
             state.damaged.is_some() && state.repairs.pause(now).is_none() && H::replaces_damaged_snapshot();
@@ -195,6 +204,13 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
         if repairs {
             state.repairs.fail::<H>(now, self.config.timeouts.election);
+            let (snapshot, applied) = (node.log().snapshot().last.index, node.applied_index());
+            if H::repairs_in_place(snapshot, applied) {
+                if !state.is_writing && state.failed.is_none() && snapshot == applied {
+                    self.order_snapshot(out);
+                }
+                return false;
+            }
         }
         (state.served, state.shrunk_at, state.peak_bytes) =
             (take(&mut state.waiting), None, state.store_bytes);
@@ -203,11 +219,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let keep_entries = self.replica.snapshot_policy().keep_entries;
         let kept_after = Index(applied.0.saturating_sub(keep_entries)).max(log.purged().index);
         let kept_bytes: u64 = log.range(kept_after, applied.max(kept_after)).map(payload_bytes).sum();
-        let no_ops = if kept_bytes > state.store_bytes.max(KEPT_BYTES_MAX) {
-            keep_entries
-        } else {
-            u64::from(state.damaged.is_some() && H::repair_needs_entry(log.snapshot().last.index, applied))
-        };
+        let no_ops = if kept_bytes > state.store_bytes.max(KEPT_BYTES_MAX) { keep_entries } else { 0 };
         state.phase = Some(Phase::NoOps { end: applied.plus(no_ops), batch_end: applied, deadline: now });
         true
     }
@@ -257,7 +269,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         false
     }
 
-    /// Orders a snapshot of everything that was handed to the store. That must be more than the log's snapshot holds.
+    /// Orders a snapshot of everything that was handed to the store.
     fn order_snapshot(&mut self, out: &mut Output) {
         let snapshot = Some(self.node().log().configuration_at(self.node().handed_index()).clone());
         out.effects.push(Effect::Apply(ApplyWork::Entries {

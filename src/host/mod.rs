@@ -154,8 +154,8 @@ pub struct Host<R = Raft, H = Shipped> {
     roster: Roster,
     /// When a packet last arrived from each peer.
     heard: BTreeMap<NodeId, Duration>,
-    /// The term in which this leader tried to transfer leadership before removing itself.
-    resigned_in: Option<Term>,
+    /// Until when this member removes itself without transferring leadership first.
+    resigned_until: Duration,
     ids: RequestIds,
     requests: Requests,
     reads: Reads,
@@ -189,7 +189,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             timers: [None; Timer::ALL.len()],
             roster,
             heard: BTreeMap::new(),
-            resigned_in: None,
+            resigned_until: Duration::ZERO,
             requests: Requests::default(),
             reads: Reads::default(),
             procedures: Procedures::default(),

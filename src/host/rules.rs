@@ -99,8 +99,8 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         true
     }
 
-    /// Whether an entry must be appended before a damaged snapshot can be replaced.
-    fn repair_needs_entry(snapshot: Index, applied: Index) -> bool {
+    /// Whether a damaged snapshot is rewritten in place, because there is no later entry to take a new one of.
+    fn repairs_in_place(snapshot: Index, applied: Index) -> bool {
         applied <= snapshot
     }
 

@@ -223,8 +223,8 @@ impl Rules for Injected {
         !is(HostBug::DamagedSnapshotKept) && Shipped::replaces_damaged_snapshot()
     }
 
-    fn repair_needs_entry(snapshot: Index, applied: Index) -> bool {
-        !is(HostBug::RepairWithoutEntry) && Shipped::repair_needs_entry(snapshot, applied)
+    fn repairs_in_place(snapshot: Index, applied: Index) -> bool {
+        !is(HostBug::RepairWithoutEntry) && Shipped::repairs_in_place(snapshot, applied)
     }
 
     fn snapshots_during_transfer() -> bool {

@@ -24,6 +24,9 @@ const TIMEOUTS: Timeouts = Timeouts {
 /// The longest fault phase, in steps.
 const FAULT_STEPS_MAX: u64 = 1000;
 
+/// More steps than this while the clocks stand still are a livelock.
+const DRAIN_STEPS_MAX: u64 = 100_000;
+
 /// The longest recovery phase, in heartbeat intervals.
 const RECOVERY_HEARTBEATS_MAX: u64 = 1200;
 
@@ -314,7 +317,10 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
 
     /// Delivers all messages and does all work.
     fn drain(&mut self) {
-        while let Some(action) = self.cluster.next_unless(|worker| self.stalled.contains(worker)) {
+        for _ in 0..DRAIN_STEPS_MAX {
+            let Some(action) = self.cluster.next_unless(|worker| self.stalled.contains(worker)) else {
+                return;
+            };
             self.perform(action);
             // Most transfers happen here, and are too short for a random event to hit one.
             if let Action::Deliver((follower, leader), _) = action
@@ -324,6 +330,7 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
                 self.call(leader, Call::Defragment);
             }
         }
+        self.cluster.fail_progress("messages cause each other without end".into());
     }
 
     fn is_amid_transfer(&self, leader: NodeId, follower: NodeId) -> bool {

@@ -53,6 +53,7 @@ impl<E, H: Rules> Process<E, H> {
             SnapshotJob::Write(last, file) => {
                 let (size_bytes, checksum) = (file.len() as u64, crc32c(&file));
                 disk.keep_snapshot((last, file));
+                faults.damaged.take_if(|damaged| *damaged == last);
                 Some(Input::Report(ReplicaInput::SnapshotWritten { last, size_bytes, checksum }))
             }
             SnapshotJob::Host(SnapshotWork::Stage(stage, _)) if faults.writes_fail => {

@@ -79,3 +79,10 @@ fn concurrent_requests_add_one_peer_url_once() {
     assert!(outcomes.contains(&Ok(Reply::Rejected(MembershipError::UrlExists))), "{outcomes:?}");
     assert_eq!((member_count(&cluster), outcomes.len()), (4, 2));
 }
+
+/// This seed found a damaged snapshot that the quorum depended on, so that no later entry could commit.
+#[test]
+fn a_damaged_snapshot_is_repaired_without_a_quorum() {
+    let mut run = super::Run::<_, Shipped>::new(73, <Store>::default().engine().clone());
+    assert!(run.round(), "{:?}", run.report().violation);
+}

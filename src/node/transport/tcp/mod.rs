@@ -1,7 +1,7 @@
 //! The TCP transport.
 //!
-//! Each member dials every peer once per [lane](super::peers::Lane), and sends on those connections. Nothing comes back
-//! but the reply to the [handshake](super::handshake). [`Links`] decides whether connections are encrypted.
+//! Each member dials every peer once per lane, and sends on those connections. Nothing comes back
+//! but the reply to the handshake. [`Links`] decides whether connections are encrypted.
 //!
 //! ```text
 //! frame   length u32  crc32c u32 of the content  content
