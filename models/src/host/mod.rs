@@ -1,6 +1,6 @@
 //! A stateright model of the shipped [`Host`](dkv::host::Host): `cargo model host`.
 //!
-//! The state is a [`Cluster`] of simulated servers, the same one that `dkv sim servers` moves at random. A
+//! The state is a `Cluster` of simulated servers, the same one that `dkv sim servers` moves at random. A
 //! [`Scenario`] lists a few sequences of actions. The model explores every interleaving of those sequences with the
 //! delivery of messages, and with a budget of lost and duplicated ones. The cluster checks each
 //! [`Property`](dkv::sim::servers::Property) after every step.
