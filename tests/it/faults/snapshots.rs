@@ -154,7 +154,8 @@ fn a_member_that_cannot_store_a_snapshot_says_so_and_recovers() {
     assert!(failures(&late, "receive") > 0);
     assert!(get(&late, "/readyz").contains("[-]snapshot_transfer failed: cannot receive"));
     eventually("the leader counts it", || members.iter().any(|member| failures(member, "send") > 0));
-    eventually("the doctor finds it", || doctor(&members[0]).contains("failed snapshot"));
+    // The member may not have published its client URL yet, so the doctor is given its address.
+    eventually("the doctor finds it", || doctor(&late).contains("failed snapshot"));
 
     fs::remove_dir(&obstacle).expect("it exists");
     eventually("the member catches up", || has_caught_up(&late));
