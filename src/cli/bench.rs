@@ -23,15 +23,15 @@ pub(super) struct Arguments {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Put one key per request
+    /// Measure puts of one key
     Put(LoadArguments),
-    /// Read one key per request, linearizably
+    /// Measure linearizable reads of one key
     Get(LoadArguments),
-    /// Read one key per request, serializably
+    /// Measure serializable reads of one key
     Sget(LoadArguments),
-    /// Run a transaction that compares one key and puts it
+    /// Measure transactions that compare and put one key
     Txn(LoadArguments),
-    /// Mix one put with nine linearizable reads
+    /// Measure a mix of 10% puts and 90% linearizable reads
     Mixed(LoadArguments),
     /// Start three etcd members and three dkv members on this machine, and run the same loads against both
     Compare(CompareArguments),

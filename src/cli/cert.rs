@@ -10,13 +10,13 @@ use crate::tools::certificates::{AUTHORITY, CLIENTS, DAYS, Holder, file, make, o
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// Members, and the names and addresses of the machine that each runs on
+    /// Each member's name, with the host names and IP addresses for its certificate
     #[arg(required = true, value_name = "NAME=HOST,…")]
     members: Vec<String>,
-    /// Where certificates and keys go
+    /// Directory for the certificates and keys; a CA is created there if it has none
     #[arg(long, value_name = "DIRECTORY", default_value = "certs")]
     directory: PathBuf,
-    /// How long those of members and clients are good
+    /// Validity period of member and client certificates
     #[arg(long, value_name = "DAYS", default_value_t = DAYS, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
 }

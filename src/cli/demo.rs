@@ -19,10 +19,10 @@ use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// Do not pause for a person to read
+    /// Do not pause between frames
     #[arg(long)]
     fast: bool,
-    /// One JSON object per frame, without pauses
+    /// Print one JSON object per frame, without pauses
     #[arg(long)]
     json: bool,
 }

@@ -10,8 +10,8 @@ use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// Data directories of members or of `dkv up`, PEM certificates, and client addresses of members; one address
-    /// is enough to find the whole cluster
+    /// Data directories (of a member or of `dkv up`), PEM certificates or client addresses; one address is
+    /// enough to find the whole cluster
     #[arg(value_name = "DIRECTORY|CERTIFICATE|ADDRESS,…", required = true, value_delimiter = ',')]
     targets: Vec<String>,
     #[command(flatten)]

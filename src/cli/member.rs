@@ -35,40 +35,40 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Print the members, their addresses, and which of them do not answer
+    /// List the members with their roles and addresses, and mark those that do not answer
     List(Cluster),
-    /// Add a member, and print how to start it; it votes as soon as it has caught up
+    /// Add a member and print the command that starts it; it becomes a voter once it has caught up
     Add(Add),
-    /// Have a learner vote
+    /// Promote a learner to a voter
     Promote(One),
-    /// Remove a member for good; it ends by itself
+    /// Remove a member permanently; its process exits once it learns of the removal
     Remove(One),
-    /// Tell the others where a member is from now on
+    /// Change a member's peer address
     Update(Update),
 }
 
-/// Whom to ask, and how to answer.
+/// The endpoints and the output format.
 #[derive(clap::Args, Debug)]
 struct Cluster {
     #[command(flatten)]
     endpoints: Endpoints,
-    /// Print one object
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }
 
 #[derive(clap::Args, Debug)]
 struct Add {
-    /// Its name
+    /// Name of the new member
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
-    /// Where the others will find it, such as 10.0.0.4:2380
+    /// Peer address of the new member, such as 10.0.0.4:2380
     address: String,
-    /// Where it will listen for clients, for the command that starts it [default: the same host, port 2379, or if another member
-    /// has that, the one after ADDRESS's]
+    /// Client address for the printed `dkv serve` command [default: port 2379 of the same host, or the peer
+    /// port plus one if another member is on that host]
     #[arg(long, value_name = "ADDRESS")]
     clients: Option<String>,
-    /// It is to receive everything and not to vote, until it is promoted
+    /// Keep the member a non-voting learner until `dkv member promote`
     #[arg(long)]
     learner: bool,
     #[command(flatten)]
@@ -77,7 +77,7 @@ struct Add {
 
 #[derive(clap::Args, Debug)]
 struct One {
-    /// Its name or id
+    /// Name or id of the member
     member: String,
     #[command(flatten)]
     cluster: Cluster,
@@ -85,9 +85,9 @@ struct One {
 
 #[derive(clap::Args, Debug)]
 struct Update {
-    /// Its name or id
+    /// Name or id of the member
     member: String,
-    /// Where the others find it from now on
+    /// The new peer address
     address: String,
     #[command(flatten)]
     cluster: Cluster,
@@ -95,7 +95,7 @@ struct Update {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct MoveLeader {
-    /// Who is to lead, by name or id
+    /// Name or id of the new leader
     member: String,
     #[command(flatten)]
     cluster: Cluster,

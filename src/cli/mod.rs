@@ -51,47 +51,47 @@ struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Run a whole cluster on this machine, for etcd's clients and ours
+    /// Run a local cluster, with one process for each member
     Up(up::Arguments),
     /// Run one member of a cluster
     Serve(Box<serve::Arguments>),
-    /// Make certificates for members and clients, for a start
+    /// Issue TLS certificates for members and clients
     Cert(cert::Arguments),
-    /// Look at what a member keeps, beside it if it runs; cut off what a crash left
+    /// Verify, print or repair a member's write-ahead log
     Wal(wal::Arguments),
-    /// Say what is wrong with members, and what to do
+    /// Diagnose a cluster, data directories or certificates, and suggest fixes
     Doctor(doctor::Arguments),
-    /// Save all keys in a file, and begin a new cluster with it
+    /// Save, verify or restore a backup
     Snapshot(snapshot::Arguments),
-    /// Begin a new cluster with the one member that is left
+    /// Create a new cluster from one surviving member after quorum is lost
     Recover(recover::Arguments),
-    /// Do once more what a member recorded, and compare
+    /// Replay and check recordings made with `dkv serve --record`
     Replay(replay::Arguments),
     /// Set a key
     Put(put::Put),
-    /// Print a key and its value
+    /// Print a key and its value, or all keys with a prefix
     Get(get::Get),
-    /// Remove keys
+    /// Delete a key, or all keys with a prefix
     Del(request::Keys),
-    /// Compare keys, then do one thing or the other, all at once
+    /// Run an atomic if/then/else transaction
     Txn(txn::Arguments),
-    /// Ask members how they are
+    /// Print each endpoint's leader, term, applied index and revision
     Status(request::RequestOptions),
-    /// See who takes part in a cluster, and change that while it runs
+    /// List, add, promote, remove or update members
     Member(member::Arguments),
-    /// Have another member lead
+    /// Transfer leadership to another member
     MoveLeader(member::MoveLeader),
-    /// Measure a cluster of dkv or etcd: requests per second, and how long they take
+    /// Measure the throughput and latency of a dkv or etcd cluster
     Bench(bench::Arguments),
-    /// Start a cluster, do to it whatever goes wrong with machines and networks, and judge what clients saw
+    /// Inject faults into a local cluster and check the client history for linearizability
     Torture(torture::Arguments),
-    /// Watch five replicas: operations, a minority, a new leader, a heal
+    /// Show five simulated replicas going through partitions and an election
     Demo(demo::Arguments),
-    /// Run scenario files: what can happen to a cluster, and what must hold
+    /// Run scripted scenarios on a simulated cluster and check their expectations
     Scenario(scenario::Arguments),
-    /// Run seeded worlds in which everything goes wrong that may, or one of them again
+    /// Run deterministic simulations with fault injection, or replay one seed
     Sim(sim::Arguments),
-    /// Run one of the frozen workloads and print the SHA-256 of the snapshot it leaves behind
+    /// Run a deterministic workload and print the SHA-256 of the resulting snapshot
     Workload(workload::Arguments),
 }
 

@@ -12,6 +12,7 @@ use crate::client::{ClientError, submit};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Put {
+    /// The key
     key: String,
     /// The value [default: standard input]
     value: Option<String>,

@@ -14,20 +14,20 @@ use crate::node::wal::{OpenError, SEGMENT_BYTES};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// The directory of the member that is left, which is stopped
+    /// Data directory of the surviving member, which must be stopped
     directory: PathBuf,
-    /// Make it the only member of a new cluster. What only others had is lost
+    /// Make this member the only member of a new cluster; writes that it has not received are lost
     #[arg(long, required = true)]
     force_new_cluster: bool,
     /// The member's name in the new cluster
     #[arg(long, default_value = "default")]
     name: String,
-    /// The new cluster's token [default: drawn at random]
+    /// The new cluster's token [default: a random token]
     #[arg(long, value_name = "TOKEN")]
     initial_cluster_token: Option<String>,
     #[command(flatten)]
     bump: RevisionBump,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }

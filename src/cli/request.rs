@@ -23,6 +23,7 @@ pub(super) struct RequestOptions {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Keys {
+    /// The key, or the prefix with --prefix
     key: String,
     /// Match all keys that start with KEY
     #[arg(long)]

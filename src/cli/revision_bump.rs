@@ -15,7 +15,7 @@ pub(super) struct RevisionBump {
     /// every member
     #[arg(long, value_name = "AMOUNT", default_value_t = 0)]
     bump_revision: u64,
-    /// Treat all revisions before the bumped one as compacted. dkv always does, and accepts the flag as etcd requires it
+    /// Accepted for compatibility with etcd; dkv always treats revisions before the bumped one as compacted
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     mark_compacted: Option<bool>,
 }

@@ -18,7 +18,7 @@ pub(super) struct Arguments {
     /// Print one JSON object per file instead of the transcript
     #[arg(long)]
     json: bool,
-    /// Print every step as one dense line
+    /// Print one line for every step
     #[arg(long)]
     trace: bool,
 }

@@ -52,63 +52,66 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct Arguments {
-    /// Which of the members it is
+    /// Name of this member in --initial-cluster
     #[arg(long, default_value = "default")]
     name: String,
-    /// Where it keeps everything
+    /// Data directory [default: NAME.dkv]
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
-    /// All members, and where they listen for each other; the same for all that found a cluster [default: this one alone]
+    /// Names and peer addresses of all members; pass the same list to every member of a new cluster [default:
+    /// only this member]
     #[arg(long, value_name = "NAME=ADDRESS,…", value_delimiter = ',')]
     initial_cluster: Vec<String>,
-    /// Clusters with different tokens do not mix
+    /// Token from which a new cluster's id is derived; use a different one for each cluster
     #[arg(long, value_name = "TOKEN", default_value = DEFAULT_TOKEN)]
     initial_cluster_token: String,
-    /// Whether the members of --initial-cluster found one (new), or it runs and this one was added to it (existing)
+    /// Bootstrap a cluster (new), or join a running one after `dkv member add` (existing)
     #[arg(long, value_name = "STATE", default_value = "new", value_parser = ["new", "existing"])]
     initial_cluster_state: String,
-    /// Where it listens for clients
+    /// Addresses to listen on for clients
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     listen_client_urls: Vec<String>,
-    /// Where clients are told to find it [default: where it listens for them]
+    /// Client addresses to publish in the member list [default: same as --listen-client-urls]
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     advertise_client_urls: Vec<String>,
-    /// Where it listens for other members [default: its address in --initial-cluster]
+    /// Address to listen on for peers [default: this member's address in --initial-cluster]
     #[arg(long, value_name = "ADDRESS")]
     listen_peer_urls: Option<String>,
-    /// Its address in --initial-cluster; may be left out
+    /// This member's peer address; optional, and must match its entry in --initial-cluster
     #[arg(long, value_name = "ADDRESS")]
     initial_advertise_peer_urls: Option<String>,
-    /// Milliseconds between two heartbeats of a leader
+    /// Time between the leader's heartbeats, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     heartbeat_interval: u64,
-    /// Milliseconds after which a leader is given up
+    /// Election timeout, in milliseconds; at least five times --heartbeat-interval
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(5..=600_000))]
     election_timeout: u64,
-    /// Take a snapshot after this many entries, or 64 MiB of them
+    /// Take a snapshot after this many log entries or 64 MiB of them, once they are as large as the previous
+    /// snapshot
     #[arg(long, value_name = "ENTRIES", default_value_t = 100_000)]
     snapshot_count: u64,
-    /// Refuse puts when keys and values take more memory than this; 0 is a third of what there is, and -1 is no limit
+    /// Reject puts when keys and values use more memory than this; 0 means a third of the memory that the
+    /// process may use, and -1 means no limit
     #[arg(long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true)]
     quota_backend_bytes: i128,
-    /// Where it tells how it is, for Prometheus and probes, without certificates unless the address begins with https://; there is
-    /// nothing else to find
+    /// Additional addresses that serve only metrics, health checks and the status page; plain HTTP unless the
+    /// scheme is https
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     listen_metrics_urls: Vec<String>,
     #[command(flatten)]
     credentials: MemberTls,
     #[command(flatten)]
     log: log::LogOptions,
-    /// Record what happens to its consensus in this file, for `dkv replay`; in a directory, in NAME.rec there
+    /// Record this member's consensus inputs for `dkv replay`; if FILE is a directory, write NAME.rec in it
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
-    /// End the recording before it is longer
+    /// Stop recording before the file exceeds this size
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 30)]
     record_bytes: u64,
-    /// A file with any of these settings, in TOML: name = "a"
+    /// TOML file whose keys are these flags, such as name = "a"; flags and environment variables override it
     #[arg(long, value_name = "FILE")]
     config_file: Option<PathBuf>,
-    /// Stop when standard input ends, and say on standard output when clients are served, whatever the format of the log
+    /// Exit when standard input closes, and print the startup line on standard output in every log format
     #[arg(long, hide = true)]
     until_input_ends: bool,
 }

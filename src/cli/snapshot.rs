@@ -38,16 +38,17 @@ pub(super) struct Arguments {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Write what one member holds to a file, which has its name only once it is whole
+    /// Save a backup of one member's store; the file appears only once it is complete
     Save(Save),
-    /// Say whether a file is whole, and what is in it
+    /// Check a backup's integrity, and print its revision, key count and hash
     Verify(Verify),
-    /// Make the directory of one member of a new cluster that begins with a file: run it once for each of them
+    /// Create a data directory for a new cluster from a backup; run it once for each member
     Restore(Restore),
 }
 
 #[derive(clap::Args, Debug)]
 struct Save {
+    /// The backup file to write
     file: PathBuf,
     #[command(flatten)]
     endpoints: Endpoints,
@@ -55,6 +56,7 @@ struct Save {
 
 #[derive(clap::Args, Debug)]
 struct Verify {
+    /// The backup file
     file: PathBuf,
     /// Print JSON
     #[arg(long)]
@@ -63,14 +65,15 @@ struct Verify {
 
 #[derive(clap::Args, Debug)]
 struct Restore {
+    /// The backup file
     file: PathBuf,
-    /// Which of the new members it is
+    /// Name of this member in --initial-cluster
     #[arg(long, default_value = "default")]
     name: String,
-    /// All new members, and where they will listen for each other [default: this one alone]
+    /// Names and peer addresses of all members of the new cluster [default: only this member]
     #[arg(long, value_name = "NAME=ADDRESS,…", value_delimiter = ',')]
     initial_cluster: Vec<String>,
-    /// Another one than that of the cluster that the file is of
+    /// Token of the new cluster; must differ from the token of the backed-up cluster
     #[arg(long, value_name = "TOKEN")]
     initial_cluster_token: String,
     /// The data directory, which must be empty or not exist [default: NAME.dkv]

@@ -30,10 +30,12 @@ use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Example: dkv txn if 'version(lock) = 0' then 'put lock me' else 'get lock'\n
-Conditions:  value(KEY) = TEXT; version, create or mod(KEY) and a number; with =, !=, < or >
-Operations:  get KEY [END], put KEY VALUE, del KEY [END]; get and del with --prefix")]
+Conditions:  value(KEY) OP TEXT, version(KEY) OP NUMBER, create(KEY) OP NUMBER, mod(KEY) OP NUMBER
+             OP is =, !=, < or >
+Operations:  get KEY [END], put KEY VALUE, del KEY [END]
+             get and del accept --prefix instead of END")]
 pub(super) struct Arguments {
-    /// `if` conditions, `then` operations, `else` operations; from standard input if there are none
+    /// Conditions after `if`, operations after `then` and `else`, one per argument [default: standard input]
     #[arg(value_name = "LINE")]
     lines: Vec<String>,
     /// Print one JSON object; keys and values that are not UTF-8 become byte arrays

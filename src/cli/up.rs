@@ -18,7 +18,8 @@ pub(super) struct Arguments {
     /// The first member's client port; ports in use are skipped [default: 2379, then the ports of the previous run]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=60_000))]
     ports: Option<u16>,
-    /// Use TLS for members and clients from now on, with certificates in the data directory
+    /// Use TLS for peers and clients in this and all later runs; certificates are created in the data
+    /// directory
     #[arg(long)]
     tls: bool,
     /// Record each member's consensus inputs in this directory, for `dkv replay`

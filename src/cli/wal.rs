@@ -30,17 +30,17 @@ pub(super) struct Arguments {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Say whether a member's directory is sound: 0 if it is, 1 if not
+    /// Check a data directory for corruption; exits with 1 if it is corrupt
     Verify(Place),
-    /// Print the log, batch by batch
+    /// Print the write-ahead log, batch by batch
     Dump(Place),
-    /// Cut off a batch that a crash interrupted; everything else stays, whatever it looks like
+    /// Truncate a final batch that a crash left incomplete; other corruption is not repaired
     Repair(Repair),
 }
 
 #[derive(clap::Args, Debug)]
 struct Place {
-    /// The member's directory
+    /// The member's data directory
     directory: PathBuf,
     /// Print JSON
     #[arg(long)]
@@ -51,7 +51,7 @@ struct Place {
 struct Repair {
     #[command(flatten)]
     place: Place,
-    /// Say what would be done, and do nothing
+    /// Print what would be truncated, and change nothing
     #[arg(long)]
     dry_run: bool,
 }

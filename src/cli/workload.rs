@@ -9,16 +9,17 @@ use crate::cluster::workload::{Scenario, Workload, WorkloadError};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// First state of the generator
+    /// Seed of the operation generator
     #[arg(long)]
     seed: u64,
     /// Number of operations, at most 4294967295; each takes about 0.7 KB of memory
     #[arg(long)]
     ops: u64,
-    /// Number of different keys, at least 1
+    /// Number of distinct keys, at least 1
     #[arg(long)]
     keys: u64,
-    /// default, partition, normal or fault
+    /// default (5 replicas), partition (5, two cut off for a time), normal (3) or fault (3, one down for a
+    /// time)
     #[arg(long, value_parser = Scenario::from_name)]
     scenario: Scenario,
     /// Also write the snapshot bytes to this file

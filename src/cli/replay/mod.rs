@@ -22,19 +22,20 @@ use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// What `dkv serve --record` wrote; of several members, to judge them together
+    /// Recordings; one is compared with its recorded outputs, and several are checked together against the
+    /// cluster's invariants
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
-    /// Print every step, and the replica after it
+    /// Print every step and the replica's state after it
     #[arg(long, conflicts_with = "json")]
     trace: bool,
-    /// Print the steps from this one on
+    /// First step to print; implies --trace
     #[arg(long, value_name = "STEP", conflicts_with = "json")]
     from: Option<u64>,
-    /// Print the steps up to this one
+    /// Last step to print; implies --trace
     #[arg(long, value_name = "STEP", conflicts_with = "json")]
     to: Option<u64>,
 }
