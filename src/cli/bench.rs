@@ -187,7 +187,7 @@ async fn run_compare(
     }
     Ok(format!(
         "{text}\n{MEMBERS} members each on this machine, {seconds} s for each load, values of {value_bytes} bytes; \
-         a sync takes {sync_ms:.2} ms\n"
+         median fsync {sync_ms:.2} ms\n"
     ))
 }
 
@@ -211,8 +211,9 @@ async fn run_catch_up(arguments: &CatchUpArguments) -> Result<String, Error> {
     }
     let CatchUp { before_per_second, without_per_second, during_per_second, catch_up_s, loss } = result;
     Ok(format!(
-        "{before_per_second:.0} puts per second with all members, {without_per_second:.0} while one was down and missed \
-         {misses}\n{during_per_second:.0} during its catch-up of {catch_up_s:.1} s: {:.0} % less than with all members\n",
+        "{before_per_second:.0} puts per second with all members, {without_per_second:.0} while a follower \
+         was down and missed {misses} puts\n{during_per_second:.0} puts per second during its catch-up of \
+         {catch_up_s:.1} s: {:.0} % less than with all members\n",
         100.0 * loss,
     ))
 }

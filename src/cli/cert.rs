@@ -26,11 +26,14 @@ pub(super) struct Arguments {
 enum ArgumentError {
     #[error("{0:?} is not NAME=HOST,…")]
     Syntax(String),
-    #[error("{0:?} cannot be a member's name here, since files are named after it")]
+    #[error(
+        "invalid member name {0:?}: it is used as a file name, so it must not be empty, start with a \
+             dot, contain a slash, or be {AUTHORITY} or {CLIENTS}"
+    )]
     InvalidName(String),
     #[error("{0:?} has an empty host")]
     EmptyHost(String),
-    #[error("{0:?} is not a host: certificates name hosts without ports")]
+    #[error("{0:?} is not a host: pass a host name or an IP address, without a port")]
     HostWithPort(String),
 }
 
@@ -59,15 +62,19 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     };
     let mut names = BTreeSet::new();
     if let Some((name, _)) = members.iter().find(|(name, _)| !names.insert(name)) {
-        return fail(USAGE, &format!("{name} can have one certificate: name all of its hosts together"));
+        return fail(
+            USAGE,
+            &format!("{name} is listed twice: put all its hosts in one argument, as in {name}=HOST,HOST"),
+        );
     }
     if let Err(error) = make(&arguments.directory, &members, arguments.days) {
         return fail(FAILED, &error);
     }
     let (directory, first) = (&arguments.directory, &members[0].0);
     let text = format!(
-        "Keep {} where no member is: whoever has it can make others. A member needs {AUTHORITY}.crt and its own two files:\n\n  \
-         dkv serve --name {first} … {}\n\nClients:\n\n  dkv status --endpoints … {}\n",
+        "Keep {} off the members' machines: it can issue certificates that the cluster trusts.\nEach \
+         member needs {AUTHORITY}.crt and its own certificate and key:\n\n  \
+         dkv serve --name {first} … {}\n\nClients connect with:\n\n  dkv status --endpoints … {}\n",
         file(directory, AUTHORITY, "key").display(),
         settings(directory, first).join(" "),
         of_clients(directory),

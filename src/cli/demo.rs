@@ -1,5 +1,7 @@
-//! `dkv demo`: five replicas in a table, for a person to watch. What is shown is the code that ships;
-//! every claim that a caption makes is checked, and the command fails if one does not hold.
+//! `dkv demo`: shows five simulated replicas in a table while they go through partitions and an election.
+//!
+//! The replicas run the production code. The command checks the claim of each caption, and fails if one is
+//! false.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write as _};
@@ -45,8 +47,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // Whoever read the output has seen enough.
         Err(Stop::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
-        Err(Stop::Output(error)) => fail(FAILED, &format_args!("cannot write to the terminal: {error}")),
-        Err(Stop::Broken(claim)) => fail(FAILED, &format_args!("this did not hold: {claim}")),
+        Err(Stop::Output(error)) => fail(FAILED, &format_args!("cannot write the output: {error}")),
+        Err(Stop::Broken(claim)) => fail(FAILED, &format_args!("demo check failed: {claim}")),
     }
 }
 
@@ -71,36 +73,39 @@ struct Demo {
 
 impl Demo {
     fn play(&mut self) -> Result<(), Stop> {
-        self.say("Five replicas. n0 leads term 1. Operations flow: each is replicated, committed, applied.")?;
+        self.say(
+            "Five replicas; n0 is the leader in term 1. Each write is replicated, committed and \
+                  applied.",
+        )?;
         self.flow(6)?;
-        self.check("all five hold the same bytes", self.live_hashes() == 1)?;
+        self.check("all five stores are identical", self.live_hashes() == 1)?;
 
         self.cluster.partition([NodeId(3), NodeId(4)]);
-        self.say("n3 and n4 are cut off. Three of five are a majority: operations go on.")?;
+        self.say("n3 and n4 are partitioned away. The other three are a quorum, so writes still commit.")?;
         self.flow(4)?;
         let starved = self.cluster.submit(NodeId(3), put("minority", "1"));
         self.cluster.deliver();
         self.say(
-            "A client of n3 asks too. n3 cannot reach the leader: nothing happens, nothing is promised.",
+            "A client sends a write to n3. n3 cannot reach the leader, so the write is not acknowledged.",
         )?;
         self.check("the minority commits nothing", self.cluster.outcome(starved).is_none())?;
 
         self.cluster.heal();
-        self.say("Healed: n3 and n4 catch up from the leader's log.")?;
-        self.check("all five hold the same bytes again", self.live_hashes() == 1)?;
+        self.say("The partition heals. n3 and n4 catch up from the leader's log.")?;
+        self.check("all five stores are identical again", self.live_hashes() == 1)?;
 
         self.cluster.partition([NodeId(0), NodeId(1)]);
         let lost = self.cluster.submit(NodeId(0), put("doomed", "1"));
         self.cluster.deliver();
-        self.say("The leader is cut off with n1. It appends an operation, but two of five commit nothing.")?;
-        self.check("the cut-off leader commits nothing", self.cluster.outcome(lost).is_none())?;
+        self.say("The leader and n1 are partitioned away. The leader appends a write but cannot commit it.")?;
+        self.check("the partitioned leader commits nothing", self.cluster.outcome(lost).is_none())?;
 
         self.cluster.elapse(3000);
         self.show()?;
         let elected = self.cluster.await_leader(20);
-        self.say("Time passes. n0 hears no quorum and steps down; the other three elect a leader.")?;
+        self.say("n0 cannot reach a quorum and steps down. n2, n3 and n4 elect a new leader.")?;
         self.check(
-            "the majority elected one of its own in a later term",
+            "n2, n3 or n4 is the leader in a later term",
             elected.is_some_and(|leader| leader.0 >= 2 && self.term_of(leader) > 1),
         )?;
         let old = self.cluster.replica(NodeId(0));
@@ -110,12 +115,14 @@ impl Demo {
         self.cluster.heal();
         self.cluster.elapse(2000);
         self.cluster.stabilize();
-        self.say("Healed. What n0 had appended alone is overwritten; its client learns that it is lost.")?;
-        self.check("the lost operation is in no store", self.holders("doomed") == 0)?;
+        self.say(
+            "The partition heals. n0's uncommitted write is overwritten, and its client gets an error.",
+        )?;
+        self.check("no store contains the overwritten write", self.holders("doomed") == 0)?;
         let is_lost = self.cluster.outcome(lost) == Some(&Outcome::Failed(Failure::Lost));
-        self.check("its client learned that it is lost", is_lost)?;
+        self.check("the client of the overwritten write got an error", is_lost)?;
         let kept = (1..=self.operations).all(|number| self.holders(&format!("op-{number}")) == 5);
-        self.check("every operation that was answered is in all five stores", kept)?;
+        self.check("every acknowledged write is in all five stores", kept)?;
         self.check("the replicas converge", self.cluster.check_convergence().is_ok())?;
         self.check("all hashes are equal", self.live_hashes() == 1)?;
         self.say("All five are byte-identical.")
@@ -127,7 +134,7 @@ impl Demo {
             self.operations += 1;
             let number = self.operations;
             let request = self.cluster.propose(put(&format!("op-{number}"), &number.to_string()));
-            self.check(&format!("operation {number} commits"), self.is_applied(request))?;
+            self.check(&format!("write {number} commits"), self.is_applied(request))?;
             self.show()?;
             self.pause(FRAME);
         }
@@ -283,7 +290,7 @@ fn reach(id: NodeId, cluster: &Cluster<Store>) -> String {
     let names: Vec<String> = reached.iter().map(ToString::to_string).collect();
     match (cut.is_empty(), reached.is_empty()) {
         (true, _) => String::new(),
-        (false, true) => "reaches nobody".into(),
+        (false, true) => "isolated".into(),
         (false, false) => format!("reaches {}", names.join(" ")),
     }
 }

@@ -1,4 +1,4 @@
-//! `dkv doctor`: prints what is wrong with members, and what to do.
+//! `dkv doctor`: prints the problems that the doctor finds, each with a remedy.
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -40,17 +40,18 @@ fn to_text(diagnosis: &Diagnosis) -> String {
     for Finding { place, problem, reason, remedy } in findings {
         let harmless = if problem.is_harmless() { " (harmless)" } else { "" };
         writeln!(text, "{place}: {problem}{harmless}\n  {reason}\n  What to do: {remedy}")
-            .expect("memory takes it");
+            .expect("writing to a string cannot fail");
     }
     for directory in directories {
-        writeln!(text, "{directory}").expect("memory takes it");
+        writeln!(text, "{directory}").expect("writing to a string cannot fail");
     }
     if let Some(place) = furthest {
-        let advice = "of these, the log that reaches furthest. Should the others be lost, `dkv recover` is for this one";
-        writeln!(text, "{place}: {advice}").expect("memory takes it");
+        let advice = "has the most up-to-date log. If quorum is permanently lost, run `dkv recover` on \
+                      this directory";
+        writeln!(text, "{place}: {advice}").expect("writing to a string cannot fail");
     }
     if diagnosis.is_healthy() {
-        text.push_str("Nothing is wrong.\n");
+        text.push_str("No action is needed.\n");
     }
     text
 }

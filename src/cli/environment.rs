@@ -17,7 +17,7 @@ const UNSUPPORTED: &[(&[&str], &[&str], &str)] = &[
     (
         &["AUTO_TLS", "PEER_AUTO_TLS"],
         FALSE,
-        "dkv generates no certificates at startup; `dkv cert` makes them",
+        "dkv generates no certificates at startup; create them with `dkv cert`",
     ),
     (&["CIPHER_SUITES"], &[], "dkv has a fixed list of cipher suites, all with forward secrecy and AEAD"),
     (&["TLS_MIN_VERSION"], &["TLS1.2"], "dkv always accepts TLS 1.2 and TLS 1.3"),
@@ -94,7 +94,7 @@ impl Environment {
                     return Err(UnsupportedVariable { variable, advice });
                 }
             } else {
-                environment.warnings.push(format!("ignores {variable}: dkv has no such setting"));
+                environment.warnings.push(format!("ignoring {variable}: dkv has no such setting"));
             }
         }
         Ok(environment)

@@ -20,7 +20,7 @@ pub(super) enum InitialClusterError {
     SeveralAddresses(String),
     #[error("{0:?} is not NAME=ADDRESS")]
     InvalidEntry(String),
-    #[error("{0:?} is not a valid member name: use letters, digits and - _ .")]
+    #[error("{0:?} is not a valid member name: use only letters, digits, '-', '_' and '.'")]
     InvalidName(String),
     #[error("{0:?} has no name, and each member of a new cluster needs one")]
     MissingName(String),

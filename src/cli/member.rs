@@ -1,6 +1,6 @@
-//! `dkv member` and `dkv move-leader`: who takes part in a running cluster, of dkv or of etcd, and who leads it.
+//! `dkv member` and `dkv move-leader`: manage the membership and leadership of a running dkv or etcd cluster.
 //!
-//! A member is named by its name or by its id, in hexadecimal digits as `etcdctl` has it.
+//! A member is identified by its name or, as in `etcdctl`, by its hexadecimal id.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -119,7 +119,7 @@ enum MemberCommandError {
     NameTaken(String),
     #[error("the cluster's response does not name the added member")]
     IncompleteResponse,
-    #[error("the leader cannot be reached")]
+    #[error("cannot find a leader at any endpoint or advertised client address: check `dkv status`")]
     LeaderUnreachable,
 }
 
@@ -251,7 +251,7 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
         member if member.is_learner => "learner",
         _ => "voter",
     };
-    let mut table = format!("{:<16} {:<10} {:<8} {:<24} clients\n", "id", "name", "role", "members");
+    let mut table = format!("{:<16} {:<10} {:<8} {:<24} clients\n", "id", "name", "role", "peers");
     for member in &members {
         let unstarted = if member.name.is_empty() { "unstarted" } else { &member.name };
         let (id, role) = (hex_id(member), role(member));
@@ -261,7 +261,7 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     }
     if let Some(member) = seen_by {
         table.push_str(&format!(
-            "\nNobody confirms this: it is what member {member:x} knows, and others may know more"
+            "\nNot confirmed by a quorum: this is the local view of member {member:x} and may be stale"
         ));
     }
     let objects: Vec<_> = members
@@ -296,9 +296,12 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
         "dkv serve --name {name} --data-dir {name}.dkv --initial-cluster-state existing --initial-cluster {places} \
          --listen-client-urls {clients}{for_clients}{for_members}"
     );
-    let then =
-        if *learner { "`dkv member promote` has it vote" } else { "it votes as soon as it has caught up" };
-    let sentence = format!("{name} is added as member {:x}. Start it; {then}:\n\n  {start}", member.id);
+    let then = if *learner {
+        "It stays a learner until you run `dkv member promote`"
+    } else {
+        "It becomes a voter once it has caught up"
+    };
+    let sentence = format!("Added {name} as member {:x}. {then}. Start it with:\n\n  {start}", member.id);
     Ok(cluster.output(&OutputJson::Add { member: describe(&member), start }, &sentence))
 }
 
@@ -320,7 +323,10 @@ async fn promote(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommand
     let request = MemberRequest { id: found.id };
     let _: MemberListResponse =
         submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberPromote", request).await?;
-    Ok(cluster.output(&OutputJson::Promote { promoted: hex_id(&found) }, &format!("{} votes", name(&found))))
+    Ok(cluster.output(
+        &OutputJson::Promote { promoted: hex_id(&found) },
+        &format!("{} is now a voter", name(&found)),
+    ))
 }
 
 async fn remove(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommandError> {
@@ -328,8 +334,10 @@ async fn remove(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommandE
     let request = MemberRequest { id: found.id };
     let _: MemberListResponse =
         submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberRemove", request).await?;
-    Ok(cluster
-        .output(&OutputJson::Remove { removed: hex_id(&found) }, &format!("{} is removed", name(&found))))
+    Ok(cluster.output(
+        &OutputJson::Remove { removed: hex_id(&found) },
+        &format!("{} was removed from the cluster", name(&found)),
+    ))
 }
 
 async fn update(Update { member, address, cluster }: &Update) -> Result<Vec<u8>, MemberCommandError> {
@@ -338,7 +346,7 @@ async fn update(Update { member, address, cluster }: &Update) -> Result<Vec<u8>,
     let request = MemberUpdateRequest { id: found.id, peer_urls: vec![peer_url.clone()] };
     let _: MemberListResponse =
         submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberUpdate", request).await?;
-    let sentence = format!("the others look for {} at {address}", name(&found));
+    let sentence = format!("the peer address of {} is now {address}", name(&found));
     Ok(cluster.output(&OutputJson::Update { updated: hex_id(&found), peer_url }, &sentence))
 }
 
@@ -357,8 +365,10 @@ async fn transfer_leadership(
             let request = MoveLeaderRequest { target_id: to.id };
             let _: MoveLeaderResponse =
                 submit(&endpoint, "/etcdserverpb.Maintenance/MoveLeader", request).await?;
-            return Ok(cluster
-                .output(&OutputJson::MoveLeader { leader: hex_id(&to) }, &format!("{} leads", name(&to))));
+            return Ok(cluster.output(
+                &OutputJson::MoveLeader { leader: hex_id(&to) },
+                &format!("{} is now the leader", name(&to)),
+            ));
         }
     }
     Err(MemberCommandError::LeaderUnreachable)

@@ -1,6 +1,7 @@
-//! The `dkv` command: arguments in, exit status out.
+//! The `dkv` command: parses the arguments, runs a subcommand and returns its exit status.
 //!
-//! Status 0 is success, 1 a promise that did not hold, 2 arguments that make no sense, 130 an interrupt.
+//! The status is 0 for success, 1 for a failed operation or check, 2 for invalid arguments and 130 for an
+//! interrupt. `dkv torture` returns 3 if its harness fails.
 
 mod bench;
 mod cert;

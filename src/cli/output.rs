@@ -1,4 +1,4 @@
-//! Writes log lines on a thread of its own, so that a full pipe or a stuck file never blocks the server.
+//! Writes log lines on a dedicated thread, so that a full pipe or a stuck file never blocks the server.
 //!
 //! Lines wait in a bounded buffer. Lines that do not fit, or that cannot be written, are dropped and counted.
 

@@ -1,4 +1,4 @@
-//! `dkv recover`: when most members are gone for good, a new cluster begins with one that is left.
+//! `dkv recover`: turns one surviving member into a new single-member cluster after quorum is lost.
 
 use std::io;
 use std::path::PathBuf;
@@ -51,13 +51,13 @@ enum RecoverError {
     Bump(#[from] BumpError),
     #[error(transparent)]
     NoDirectory(io::Error),
-    #[error("it is not a data directory: it contains {0}")]
+    #[error("not a dkv data directory: it contains {0}")]
     ForeignFile(String),
     #[error("the new cluster would have the id of the old one: choose another --initial-cluster-token")]
     SameClusterId,
-    #[error("nothing was changed")]
+    #[error("not confirmed; nothing was changed")]
     Declined,
-    #[error("cannot create {} for the old files: {source}. Move away what an earlier recovery left", path.display())]
+    #[error("cannot create {} for the old files: {source}. If an earlier recovery created it, move it away", path.display())]
     Archive { path: PathBuf, source: io::Error },
     #[error("{} is corrupt at byte {}: {}. Nothing was changed. Use the directory of another member, or a backup \
              with `dkv snapshot restore`", .0.file, .0.offset_bytes, .0.reason)]
@@ -110,7 +110,7 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     }
     print(&warning(path.display(), &remains))?;
     if !yes {
-        print("\nType yes to go on: ")?;
+        print("\nType yes to continue: ")?;
         let mut answer = String::new();
         io::stdin().read_line(&mut answer)?;
         if answer.trim() != "yes" {
@@ -129,8 +129,8 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     replace(&disk, &founding)?;
     let (place, kept) = (path.display(), kept.display());
     print(&format!(
-        "\nDone. What was there is in {kept}, a directory as it was. The new cluster starts with\n  dkv serve --name {name} \
-         --data-dir {place} --initial-cluster {name}=ADDRESS --initial-cluster-token {token}\n"
+        "\nDone. The old data directory is preserved in {kept}. Start the new cluster with:\n  dkv serve \
+         --name {name} --data-dir {place} --initial-cluster {name}=ADDRESS --initial-cluster-token {token}\n"
     ))?;
     Ok(())
 }
@@ -149,37 +149,40 @@ fn unusable(error: io::Error) -> RecoverError {
 fn warning(place: impl std::fmt::Display, remains: &Survivor) -> String {
     let Survivor { identity, configuration, committed, last, lost, .. } = remains;
     let mut text = format!(
-        "{place} is that of member {:x} of cluster {:016x}, in which {configuration} took part.\n\n\
-         LOST is whatever only the others have: every write after entry {last}, also those that clients were told are done. If \
-         there are several directories left, `dkv doctor DIRECTORY…` says whose log reaches furthest.\n",
+        "{place} belongs to member {:x} of cluster {:016x} (members {configuration}).\n\n\
+         Warning: every write after entry {last} will be lost, even if it was acknowledged. If several \
+         data directories survive, `dkv doctor DIRECTORY…` shows which has the most up-to-date log.\n",
         identity.member, identity.cluster
     );
     let id = &identity.member;
     if !configuration.contains(*id) {
         text.push_str(
-            "REMOVED is this member from its cluster, as it knows itself, and nothing reached it after that. Take any other \
-             directory that is left.\n",
+            "Warning: this member was removed from the cluster and received no writes after that. Use \
+             another member's directory if one survives.\n",
         );
     } else if !configuration.is_voter(*id) {
         text.push_str(
-            "A LEARNER is this member: writes were done without it, and it may lack many. A voter's directory is better.\n",
+            "Warning: this member is a learner and may be missing many committed writes. Use a voter's \
+             directory if one survives.\n",
         );
     }
     if let Some(lost) = lost {
         text.push_str(&format!(
-            "LOST too is the end of its own log: it had applied up to entry {lost}, and the file with that is gone or damaged.\n"
+            "Warning: the end of this member's log is lost. The member had applied entry {lost}, but the \
+             file with that entry is missing or corrupt.\n"
         ));
     }
     if last.index > committed.index {
         let (first, count) = (committed.index.next(), last.index.0 - committed.index.0);
         text.push_str(&format!(
-            "NOT KNOWN to have been committed are the last {count} entries of its own log, from {first} on. All are kept: a \
-             write may appear whose client was told that it failed. `dkv wal dump {place}` shows them.\n"
+            "Warning: the last {count} log entries, starting at index {first}, may be uncommitted. \
+             Recovery applies them, so a write that returned an error may take effect. `dkv wal dump \
+             {place}` lists them.\n"
         ));
     }
     text.push_str(
-        "The others must never run again with what they have: together they could go on as the old cluster, beside the new \
-         one. Remove their directories.\n",
+        "Delete the other members' data directories. If those members restart with their old data, they \
+         can form a quorum and run the old cluster alongside the new one.\n",
     );
     text
 }

@@ -1,4 +1,4 @@
-//! What the commands that send one request share: their arguments, their runtime and their output.
+//! The arguments, runtime and output that the single-request commands share.
 
 use std::fmt::Display;
 use std::io::{self, Write};

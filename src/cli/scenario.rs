@@ -1,4 +1,4 @@
-//! `dkv scenario`: stories of what can happen to a cluster, and whether they end as they say.
+//! `dkv scenario`: runs scenario files on a simulated cluster and checks their expectations.
 
 use std::fs;
 use std::io::{self, Read};

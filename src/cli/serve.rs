@@ -1,4 +1,4 @@
-//! `dkv serve`: one member of a cluster.
+//! `dkv serve`: validates the configuration of one member and runs it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -146,13 +146,14 @@ enum ServeError {
     Listen { address: String, source: io::Error },
     #[error("{}: {source}", directory.display())]
     Open { directory: PathBuf, source: io::Error },
-    #[error("{} holds {file:?} and no member: name a directory that is empty or not there yet", directory.display())]
+    #[error("{} is not a dkv data directory (it contains {file:?}): set --data-dir to an empty or new \
+             directory", directory.display())]
     ForeignDirectory { directory: PathBuf, file: String },
-    #[error("{}: it holds a member of a larger cluster: pass --initial-cluster, as at the first start", .0.display())]
+    #[error("{} belongs to a cluster with several members: pass --initial-cluster, as at the first start", .0.display())]
     MissingInitialCluster(PathBuf),
-    #[error("{}: no member of --initial-cluster lets {name} join: {reasons}", directory.display())]
+    #[error("{}: {name} cannot join through any member in --initial-cluster: {reasons}", directory.display())]
     Join { directory: PathBuf, name: String, reasons: JoinError },
-    #[error("stops: {0}")]
+    #[error("stopping: {0}")]
     Stopped(ServerError),
 }
 
@@ -279,7 +280,8 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
     let nowhere = told.iter().filter(|url| url.parsed().is_wildcard());
     let nowhere = nowhere.map(|url| {
         format!(
-            "clients are told that {name} is at {url}, where they do not find it: name --advertise-client-urls"
+            "{name} advertises the wildcard address {url}, which clients on other machines cannot use: set \
+             --advertise-client-urls"
         )
     });
     let certificates =
@@ -441,7 +443,7 @@ where
     let clients = clients.iter().map(|url| if url.uses_tls { url.to_string() } else { url.address.clone() });
     let (clients, process) = (clients.collect::<Vec<_>>().join(","), std::process::id());
     signals.set_serving();
-    let begins = format!("serves clients on {clients}, keeps everything in {place}, is process {process}");
+    let begins = format!("serves clients on {clients}, data directory {place}, pid {process}");
     let is_json = plan.log.is_json();
     if is_json {
         tracing::info!("{begins}");
@@ -456,7 +458,7 @@ where
     let client = server.client.clone();
     let stops = async {
         if signals.received().await == Stop::Graceful {
-            tracing::info!("is told to stop");
+            tracing::info!("received SIGTERM; shutting down");
             client.hand_over(TRANSFER_ELECTIONS * settings.pace.election).await;
             drop(timeout(settings.pace.election, api.close()).await);
         }

@@ -1,6 +1,6 @@
-//! How `dkv serve` talks to a service manager: it reports readiness, and it stops when it is told to.
+//! Service manager integration for `dkv serve`: readiness notification and shutdown on a signal.
 //!
-//! A thread of its own receives the signals. If the server does not stop in time, for example because a disk hangs,
+//! A dedicated thread receives the signals. If the server does not stop in time, for example because a disk hangs,
 //! that thread ends the process. This is as safe as a crash.
 
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -59,7 +59,10 @@ impl Signals {
             let has_grace = stop == Stop::Graceful && is_serving.load(Ordering::Relaxed);
             let limit = STOP_TIMEOUT + if has_grace { grace } else { Duration::ZERO };
             if tokio::time::timeout(limit, sender.closed()).await.is_err() {
-                tracing::error!("did not stop within {limit:?} and exits now: check whether a disk hangs");
+                tracing::error!(
+                    "shutdown did not finish within {limit:?}; exiting now. Check for a \
+                                 stalled disk"
+                );
                 logger.flush_within(LAST_LINE_TIMEOUT);
                 process::exit(FAILED.into());
             }

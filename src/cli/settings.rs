@@ -1,4 +1,4 @@
-//! Where a command takes its settings from: its flags, then the environment, then a file.
+//! Merges a command's settings. Flags override the environment, which overrides the configuration file.
 //!
 //! `--heartbeat-interval` is `DKV_HEARTBEAT_INTERVAL` or `ETCD_HEARTBEAT_INTERVAL` in the environment, and
 //! `heartbeat-interval` in the TOML file. Values from there are appended to the command line, so the flag alone defines
@@ -35,7 +35,7 @@ pub(super) enum SettingsError {
     Syntax { place: String, source: Box<toml::de::Error> },
     #[error("{place}: there is no such setting")]
     UnknownSetting { place: String },
-    #[error("{place}: a value is text, a whole number, true or false, or a list of these")]
+    #[error("{place}: the value must be a string, an integer, a boolean or an array of these")]
     UnsupportedType { place: String },
 }
 
@@ -192,7 +192,7 @@ mod tests {
         refused("\nmilk-litres = \"much\"", "milk-litres: invalid value 'much' for '--milk-litres");
         refused("\nmilk = 3", "milk: there is no such setting");
         refused("\nsecret = 3", "secret: there is no such setting");
-        refused("\nname = 1.5", "name: a value is text");
+        refused("\nname = 1.5", "name: the value must be a string");
         refused("\nname = ", "");
         fs::remove_file(&path).expect("it is there");
         assert!(with_missing(place).starts_with(place));

@@ -1,4 +1,4 @@
-//! `dkv snapshot`: all keys of a cluster in a file, and a new cluster that begins with them.
+//! `dkv snapshot`: saves a backup, verifies it, and restores a new cluster from it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -100,11 +100,11 @@ enum SnapshotError {
     #[error("the member sent nothing for {} seconds", SILENCE_MAX.as_secs())]
     Stalled,
     #[error(
-        "the backup is of a cluster with the same members and token, so the two clusters could mix: choose \
-             another --initial-cluster-token"
+        "the backed-up cluster has the same member names and token, so the two clusters could be confused: \
+         choose another --initial-cluster-token"
     )]
     SameClusterId,
-    #[error("{} has something in it already ({found}): move it away, or name another one", path.display())]
+    #[error("{} is not empty (it contains {found}): move it away, or choose another --data-dir", path.display())]
     DirectoryNotEmpty { path: PathBuf, found: String },
 }
 
@@ -182,9 +182,9 @@ async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError
         let alone = if status.is_ok_and(|status| status.leader != 0) {
             ""
         } else {
-            ". The member that sent it sees no leader: others may have later ones"
+            ". Warning: the member that sent it has no leader, so other members may have later revisions"
         };
-        Ok(format!("{place} holds revision {}{alone}\n", saved.state.position().revision.0).into_bytes())
+        Ok(format!("saved {place} at revision {}{alone}\n", saved.state.position().revision.0).into_bytes())
     };
     let outcome: Result<_, SnapshotError> = outcome.await;
     if outcome.is_err() {
@@ -243,8 +243,8 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
         })
     } else {
         format!(
-            "{place} is whole\n  revision {}, {keys} keys, hash {hash}\n  of cluster {cluster:016x} with members \
-             {configuration}, up to entry {}\n",
+            "{place} is valid\n  revision {}, {keys} keys, hash {hash}\n  from cluster {cluster:016x} with \
+             members {configuration}, up to entry {}\n",
             position.revision.0, position.applied
         )
     };
@@ -286,8 +286,9 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     create_member(&directory, &founding)?;
     let revision = state.position().revision.0;
     Ok(format!(
-        "{place} is that of member {name} of a new cluster, at revision {revision}. When every member has its own:\n  dkv serve \
-         --name {name} --data-dir {place} --initial-cluster {} --initial-cluster-token {token}\n",
+        "Restored member {name} of a new cluster into {place}, at revision {revision}.\nRestore the other \
+         members, if any, then start this one with:\n  dkv serve --name {name} --data-dir {place} \
+         --initial-cluster {} --initial-cluster-token {token}\n",
         initial_cluster.join(",")
     ))
 }
@@ -298,7 +299,7 @@ fn create_member(path: &Path, member: &NewMember<'_>) -> Result<(), SnapshotErro
     let require_empty = |disk: &Directory| {
         let found = match layout::contents(disk).map_err(failed)? {
             Contents::Empty => return Ok(()),
-            Contents::Member => "the data of a member".to_owned(),
+            Contents::Member => "a member's data".to_owned(),
             Contents::Foreign(name) => format!("{name:?}"),
         };
         Err(SnapshotError::DirectoryNotEmpty { path: path.to_owned(), found })

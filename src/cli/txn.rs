@@ -1,18 +1,18 @@
-//! `dkv txn`: what is done if conditions hold, and what otherwise, all at once.
+//! `dkv txn`: runs an atomic if/then/else transaction.
 //!
 //! ```text
 //! dkv txn if 'version(lock) = 0' then 'put lock me' else 'get lock'
 //! ```
 //!
-//! Arguments are lines, and without arguments the lines of standard input are read. A line may begin with the part that
-//! it belongs to. An empty one goes on to the next part, so that what was written for `etcdctl txn` means the same.
+//! Each argument is one line. Without arguments, the lines come from standard input. A line may start with `if`,
+//! `then` or `else` to select its section. An empty line starts the next section, as in `etcdctl txn`.
 //!
 //! ```text
 //! condition   value(KEY) = TEXT, version(KEY) > 3, create(KEY) < 9, mod(KEY) != 7
-//! operation   get KEY [END], put KEY VALUE, del KEY [END]; --prefix for an END after all keys that begin with KEY
+//! operation   get KEY [END], put KEY VALUE, del KEY [END]; --prefix instead of END matches a prefix
 //! ```
 //!
-//! Words may be in single quotes, or in double ones with `\n`, `\t`, `\r`, `\\`, `\"` and `\xff`.
+//! A word may be quoted. Double quotes allow the escapes `\n`, `\t`, `\r`, `\\`, `\"` and `\xff`.
 
 use std::io::{IsTerminal, Read};
 use std::process::ExitCode;
@@ -50,13 +50,16 @@ pub(super) fn txn(arguments: &Arguments) -> ExitCode {
     let mut input = String::new();
     if arguments.lines.is_empty() {
         if std::io::stdin().is_terminal() {
-            eprintln!("if, then and else, a line each; Ctrl-D ends. --help has an example.");
+            eprintln!(
+                "Enter one condition or operation per line, after if, then and else. End with \
+                       Ctrl-D. See --help for an example."
+            );
         }
         if let Err(error) = std::io::stdin().read_to_string(&mut input) {
             return fail(USAGE, &format_args!("cannot read standard input: {error}"));
         }
         if input.is_empty() {
-            return fail(USAGE, &"standard input holds no transaction");
+            return fail(USAGE, &"standard input is empty: pass the transaction there or as arguments");
         }
     }
     let request = if arguments.lines.is_empty() {
@@ -83,7 +86,7 @@ pub(super) fn txn(arguments: &Arguments) -> ExitCode {
 /// Why a line of a transaction cannot be parsed. Each variant holds the offending text.
 #[derive(Debug, thiserror::Error)]
 enum SyntaxError {
-    #[error("\\x takes two digits in {0}")]
+    #[error("\\x needs two hexadecimal digits in {0}")]
     HexEscape(String),
     #[error("unknown escape sequence in {0}")]
     UnknownEscape(String),
@@ -91,9 +94,9 @@ enum SyntaxError {
     UnclosedQuote(String),
     #[error("{0:?} is not a condition such as version(KEY) = 0")]
     Condition(String),
-    #[error("{0:?} needs a number")]
+    #[error("{0:?} needs a number after the operator")]
     Number(String),
-    #[error("{0:?} is none of get KEY, put KEY VALUE, del KEY")]
+    #[error("{0:?} is not an operation: use get KEY, put KEY VALUE or del KEY")]
     Operation(String),
 }
 
@@ -345,12 +348,12 @@ mod tests {
             ("version(a", "not a condition"),
             ("value(a) = 1 2", "not a condition"),
             ("size(a) = 1", "not a condition"),
-            ("then put a", "none of"),
-            ("then move a b", "none of"),
-            ("then get", "none of"),
+            ("then put a", "not an operation"),
+            ("then move a b", "not an operation"),
+            ("then get", "not an operation"),
             ("then put a \"b", "not closed"),
             ("then put a \"\\q\"", "unknown escape"),
-            ("then put a \"\\x1\"", "two digits"),
+            ("then put a \"\\x1\"", "two hexadecimal digits"),
         ] {
             let error = parse(text.lines()).expect_err(text).to_string();
             assert!(error.contains(expected), "{text}: {error}");

@@ -83,7 +83,7 @@ fn instructions(Ready { data, nodes, endpoints, page, certificates }: &Ready<'_>
     let credentials = certificates.map(|directory| format!(" {}", certificates::of_clients(directory)));
     let flags = format!("--endpoints {}{}", endpoints.join(","), credentials.unwrap_or_default());
     format!(
-        "{members}, everything in {}\n\n  {page}\n  etcdctl {flags} put hello world\n  dkv get hello {flags}\n\n\
+        "{members}, data in {}\n\n  {page}\n  etcdctl {flags} put hello world\n  dkv get hello {flags}\n\n\
          Ctrl-C stops the cluster. The same command restarts it with its data.\n",
         data.display()
     )

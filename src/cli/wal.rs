@@ -1,7 +1,8 @@
-//! `dkv wal`: what a member keeps in its directory, for whoever looks after it.
+//! `dkv wal`: verifies, prints and repairs a member's write-ahead log.
 //!
-//! `verify` and `dump` never write and may be used beside a member that runs. What it writes meanwhile can look like
-//! damage, since a file is not read in one instant; but damage stays where it is, so only what is found twice is believed.
+//! `verify` and `dump` never write, so they are safe while the member runs. A concurrent write can look like
+//! corruption, because a file is not read atomically. Real corruption does not move, so an error is reported
+//! only if two consecutive reads find it.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -246,7 +247,7 @@ impl Content {
 
     fn to_text(&self, path: &Path) -> String {
         let Content { member, log, durable, committed } = self;
-        let mut text = format!("{} is sound\n", path.display());
+        let mut text = format!("{} is valid\n", path.display());
         let mut line = |name: &str, value: String| text.push_str(&format!("  {name:<9} {value}\n"));
         if let Some(Record { identity, start, .. }) = member {
             let Identity { member, cluster } = identity;
@@ -255,19 +256,19 @@ impl Content {
                 format!("{member:x} of cluster {cluster:016x}, started {} times", start.generation),
             );
         }
-        line("log", format!("{} segments, {} batches so far", log.segment_count(), log.next_batch - 1));
-        let vote = durable.hard_state.voted_for.map_or(String::new(), |vote| format!(", vote for {vote:x}"));
+        line("log", format!("{} segments, {} batches written", log.segment_count(), log.next_batch - 1));
+        let vote = durable.hard_state.voted_for.map_or(String::new(), |vote| format!(", voted for {vote:x}"));
         line("term", format!("{}{vote}", durable.hard_state.term));
         if durable.snapshot.last.index > Index::ZERO {
             line("snapshot", format!("{}, {} bytes", durable.snapshot.last, durable.snapshot.size_bytes));
         }
         line("entries", self.entries().map_or("none".to_owned(), |(a, b)| format!("{} to {}", a.id, b.id)));
-        line("committed", format!("up to {committed}, as far as it is known here"));
+        line("committed", format!("at least up to {committed}"));
         if log.is_torn {
             let batch = log.next_batch;
             line(
                 "torn",
-                format!("batch {batch}: interrupted by a crash, or being written now; of no effect"),
+                format!("batch {batch} is incomplete (after a crash, or still being written) and is ignored"),
             );
         }
         text
@@ -300,7 +301,7 @@ fn dump(Place { directory: path, json }: &Place) -> Result<(), Ended> {
 
 /// What a batch without writes is for.
 fn purpose(batch: &Batch<'_>) -> &'static str {
-    if batch.begins_segment { "begins a segment" } else { "shows that all before it was durable" }
+    if batch.begins_segment { "begins a segment" } else { "marks all earlier batches as durable" }
 }
 
 fn batch_text(batch: &Batch<'_>) -> String {
@@ -311,11 +312,16 @@ fn batch_text(batch: &Batch<'_>) -> String {
         text.push_str(purpose(batch));
     }
     text.push('\n');
-    let mut line = |what: std::fmt::Arguments<'_>| writeln!(text, "    {what}").expect("memory takes it");
+    let mut line = |what: std::fmt::Arguments<'_>| {
+        writeln!(text, "    {what}").expect(
+            "writing to a \
+        string cannot fail",
+        )
+    };
     for Write { hard_state, snapshot, purge, entries } in *writes {
         if let Some(state) = hard_state {
             match state.voted_for {
-                Some(vote) => line(format_args!("term {}, vote for {vote:x}", state.term)),
+                Some(vote) => line(format_args!("term {}, voted for {vote:x}", state.term)),
                 None => line(format_args!("term {}", state.term)),
             }
         }
@@ -323,7 +329,7 @@ fn batch_text(batch: &Batch<'_>) -> String {
             line(format_args!("snapshot {}, {} bytes", snapshot.last, snapshot.size_bytes));
         }
         if let Some(purge) = purge {
-            let rest = if purge.keep_suffix { "" } else { " and all after it" };
+            let rest = if purge.keep_suffix { "" } else { " and discard all later entries" };
             line(format_args!("purge up to {}{rest}", purge.to));
         }
         entries.iter().for_each(|entry| line(format_args!("{} {}", entry.id, describe(&entry.payload))));
@@ -359,27 +365,27 @@ fn describe(payload: &Payload<Bytes>) -> String {
         Payload::Configuration(members) => format!("members {members}"),
         Payload::Command(command) => match from_bytes::<kv::Command>(command) {
             Ok(command) => describe_op(&command.op),
-            Err(error) => format!("{} bytes that are no command: {error}", command.len()),
+            Err(error) => format!("invalid command of {} bytes: {error}", command.len()),
         },
     }
 }
 
 fn describe_op(op: &Op) -> String {
     match op {
-        Op::NoOp => "nothing".to_owned(),
+        Op::NoOp => "empty command".to_owned(),
         Op::Put(put) => format!("put {:?}, {} bytes", put.key, put.value.len()),
         Op::Del(delete) => match &delete.keys {
             KeyRange::One(key) => format!("delete {key:?}"),
             KeyRange::Between(from, until) => format!("delete {from:?} to {until:?}"),
-            KeyRange::From(from) => format!("delete {from:?} and all after it"),
+            KeyRange::From(from) => format!("delete {from:?} and all later keys"),
         },
         Op::Txn(txn) => {
             let (compares, then, otherwise) = (txn.compares.len(), txn.then.len(), txn.otherwise.len());
-            format!("transaction: {compares} compares, {then} steps, {otherwise} otherwise")
+            format!("transaction: {compares} conditions, {then} then operations, {otherwise} else operations")
         }
         Op::OpenSession => "open a session".to_owned(),
         Op::CloseSession { client } => format!("close session {}", client.0),
-        Op::Note(note) => format!("note of member {:x}", note.member),
+        Op::Note(note) => format!("metadata of member {:x}", note.member),
     }
 }
 
@@ -390,15 +396,14 @@ fn repair(Repair { place: Place { directory: path, json }, dry_run }: &Repair) -
     let Content { log, .. } = retry_until_stable(|| read(&disk))?;
     let (file, at, batch) = (log.last_file(), log.end_bytes, log.next_batch);
     let cut = log.is_torn.then(|| CutJson { file: &file, offset_bytes: at, batch });
-    let what =
-        format!("batch {batch} at byte {at} of {file}, which a crash interrupted: nobody was told of it");
+    let what = format!("the incomplete batch {batch} at byte {at} of {file}, which was never acknowledged");
     let place = path.display();
     let says = |text: String| if *json { Ok(()) } else { print(&text) };
     match (log.is_torn, *dry_run) {
         (false, _) => says(format!("{place}: there is nothing to repair\n"))?,
-        (true, true) => says(format!("{place}: would cut off {what}\n"))?,
+        (true, true) => says(format!("{place}: would truncate {what}\n"))?,
         (true, false) => {
-            says(format!("{place}: cuts off {what}\n"))?;
+            says(format!("{place}: truncating {what}\n"))?;
             wal::cut_torn(&disk, &log)?;
             says(format!("{place}: done\n"))?;
         }

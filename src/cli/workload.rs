@@ -1,4 +1,6 @@
-//! `dkv workload`: the frozen exams, and any other workload of their kind.
+//! `dkv workload`: runs a deterministic workload and prints the SHA-256 of the resulting snapshot.
+//!
+//! The exams, which are the frozen cross-language test vectors, are workloads with fixed parameters.
 
 use std::fs;
 use std::path::PathBuf;

@@ -78,7 +78,11 @@ fn describe_all(failures: &[(String, Unreachable)]) -> String {
 }
 
 fn certificate_hint(may_need_certificate: bool) -> &'static str {
-    if may_need_certificate { "; it may require a client certificate: --cert and --key" } else { "" }
+    if may_need_certificate {
+        "; the server may require a client certificate: pass --cert and --key"
+    } else {
+        ""
+    }
 }
 
 fn root_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a dyn Error {

@@ -1,4 +1,4 @@
-//! One member's recording, compared step by step.
+//! Replays one member's recording, and compares each step's outputs with the recorded ones.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ use crate::recording::replay::{Difference, Replay, Story, describe};
 enum Stopped {
     #[error(transparent)]
     Differs(Box<Difference>),
-    #[error("step {0} makes the replica panic: {1}")]
+    #[error("the replica panicked at step {0}: {1}")]
     Panicked(u64, #[source] Panic),
     #[error(transparent)]
     Unreadable(Unreadable),
@@ -91,7 +91,7 @@ fn replay(
         outcome.last_us = step.time_us;
         let stepped = guarded(|| replay.step(step));
         if let Some((time, event)) = line {
-            let node = if stepped.is_ok() { replay.replica().node().to_string() } else { "panics".into() };
+            let node = if stepped.is_ok() { replay.replica().node().to_string() } else { "panicked".into() };
             if let Err(error) = writeln!(out, "{number:>8} {time} {event:<28} {node}") {
                 break Err(Stopped::Output(error));
             }
@@ -114,20 +114,22 @@ impl Outcome {
         let Outcome { start, story, steps, last_us, end } = self;
         let seconds = last_us.saturating_sub(start.started_us) as f64 / 1e6;
         let mut text = format!(
-            "member {:x}, recorded by dkv {} from {} on, for {seconds:.1} s\n",
+            "member {:x}, recorded by dkv {} for {seconds:.1} s, starting at {}\n",
             start.member,
             start.program,
             clock(start.started_us)
         );
         if let Some(story) = story {
             text.push_str(&format!(
-                "terms {} to {}: campaigned {} times, won {} elections; committed up to {}\n",
+                "terms {} to {}: {} elections started, {} won; committed up to {}\n",
                 story.first_term, story.last_term, story.campaigns, story.elections_won, story.commit
             ));
         }
         text.push_str(&match end {
-            Ok(end) => format!("{steps} steps, and every output is as it was recorded\n{end}\n"),
-            Err(stopped) => format!("{steps} steps are as they were recorded, and then:\n{stopped}\n"),
+            Ok(end) => format!("{steps} steps replayed; every output matches the recording\n{end}\n"),
+            Err(stopped) => {
+                format!("{steps} steps match the recording, then the replay failed:\n{stopped}\n")
+            }
         });
         text
     }

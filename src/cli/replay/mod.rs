@@ -1,7 +1,7 @@
-//! `dkv replay`: what members recorded with `dkv serve --record`, done again by this very program.
+//! `dkv replay`: runs the inputs recorded by `dkv serve --record` through this binary's consensus code.
 //!
-//! One recording is compared step by step with what comes out now (`alone`). Several are run as the cluster that they were,
-//! and judged (`together`).
+//! With one recording, it compares the outputs step by step (`alone`). With several, it runs them as one
+//! cluster and checks the invariants (`together`).
 
 mod alone;
 mod together;

@@ -1,4 +1,4 @@
-//! The recordings of several members, run as the cluster that they were and judged after every step.
+//! Replays the recordings of several members as one cluster, and checks the invariants after every step.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -71,7 +71,13 @@ pub(super) fn run(arguments: &Arguments, files: &[PathBuf]) -> ExitCode {
         Ok(Ok(plan)) => plan,
         Ok(Err(error)) => return broken(error),
         Err(panic) => {
-            return fail(FAILED, &format_args!("a replica panics: {panic}. Replay each file by itself"));
+            return fail(
+                FAILED,
+                &format_args!(
+                    "a replica panicked: {panic}. Replay each file separately to \
+                find the step"
+                ),
+            );
         }
     };
     match replay(arguments, &plan, Reels::new(&plan, open)) {
@@ -101,14 +107,14 @@ where
         let verdict = guarded(|| together.happen(id, happening));
         if let Some(event) = line {
             let (number, time) = (outcome.happened, clock(outcome.last_us));
-            let node = together.node(id).map_or_else(|| format!("{id} gone"), ToString::to_string);
+            let node = together.node(id).map_or_else(|| format!("{id} down"), ToString::to_string);
             // Whoever closed the output has seen enough.
             drop(writeln!(out, "{number:>8} {time} {event:<28} {node}"));
         }
         let wrong = match verdict {
             Ok(Ok(())) => None,
             Ok(Err(violation)) => Some(violation.to_string()),
-            Err(panic) => Some(format!("{id} panics: {panic}")),
+            Err(panic) => Some(format!("{id} panicked: {panic}")),
         };
         if let Some(wrong) = wrong {
             outcome.wrong = Some(format!("step {}: {wrong}", outcome.happened));
@@ -131,43 +137,44 @@ impl Outcome {
     fn text(&self) -> String {
         let first_us = self.first_us.unwrap_or_default();
         let seconds = self.last_us.saturating_sub(first_us) as f64 / 1e6;
-        let mut text = format!("{} steps from {} on, for {seconds:.1} s\n", self.happened, clock(first_us));
+        let mut text =
+            format!("{} steps over {seconds:.1} s, starting at {}\n", self.happened, clock(first_us));
         let mut line = |what: String| text.push_str(&format!("{what}\n"));
         if !self.leaders.is_empty() {
             let leaders = self.leaders.iter().map(|(term, id)| format!("{id} in term {term}"));
             line(format!(
-                "led by {}; committed up to {}",
+                "leaders: {}; committed up to {}",
                 leaders.collect::<Vec<_>>().join(", "),
                 self.commit
             ));
             if self.together_until < self.happened {
                 line(format!(
-                    "that is known up to step {}: then somebody takes part of whom there is no recording",
+                    "cluster-wide checks end at step {}: after it, the cluster has a member without a \
+                     recording",
                     self.together_until
                 ));
             }
         }
         if self.restarts > 0 {
-            line(format!("members came back {} times", self.restarts));
+            line(format!("{} member restarts", self.restarts));
         }
         if self.unseen > 0 {
-            line(format!("{} messages are in no recording", self.unseen));
+            line(format!("{} received messages are missing from their senders' recordings", self.unseen));
         }
         if self.wrong.is_none() {
             for (id, count) in &self.left {
                 line(format!(
-                    "the last {count} steps of {id} depend on what is in no recording, and are left out"
+                    "the last {count} steps of {id} are skipped because they depend on unrecorded messages"
                 ));
             }
         }
         match &self.wrong {
             Some(wrong) => line(wrong.clone()),
             None if self.judged_together == 0 => line(
-                "every invariant of a member by itself holds; there are no recordings of all who take part"
-                    .into(),
+                "all per-member invariants hold; cluster-wide checks need a recording of every member".into(),
             ),
             None => line(format!(
-                "every invariant holds, in {} steps of all together and in {} of each by itself",
+                "all invariants hold: checked {} steps cluster-wide and {} more per member only",
                 self.judged_together,
                 self.happened - self.judged_together
             )),

@@ -67,7 +67,7 @@ pub(crate) struct Measurement {
 
 /// Requests failed, so the measurement is not valid.
 #[derive(Debug, thiserror::Error)]
-#[error("{count} requests failed, one with: {}", example.message())]
+#[error("{count} requests failed, for example with: {}", example.message())]
 pub(crate) struct Failures {
     count: usize,
     #[source]
@@ -246,7 +246,7 @@ pub(crate) async fn measure(
             _ = tokio::signal::ctrl_c() => break,
         }
         if shows_progress {
-            eprint!("\r{} answered ", clients.completed());
+            eprint!("\r{} requests completed ", clients.completed());
         }
     }
     let measurement = clients.stop().await;

@@ -19,7 +19,7 @@ const SOON_DAYS: i64 = 30;
 
 /// The remedy for an expired certificate.
 pub(super) const RENEW: &str =
-    "Put a new certificate in place of the old file: members read it within a minute. `dkv cert` makes one";
+    "Replace the certificate file; members reload it within a minute. `dkv cert` can issue a new certificate";
 
 /// # Errors
 /// The file cannot be read.
@@ -31,14 +31,13 @@ pub(super) fn examine(path: &Path) -> io::Result<Vec<Finding>> {
         findings.push(Finding::new(place.to_string(), problem, reason, remedy));
     };
     for pem in Pem::iter_from_buffer(&bytes) {
-        let unreadable =
-            |error: &dyn std::fmt::Display| format!("it holds something that cannot be read: {error}");
+        let unreadable = |error: &dyn std::fmt::Display| format!("cannot parse the file: {error}");
         let pem = match pem {
             Ok(pem) if pem.label == "CERTIFICATE" => pem,
             // Keys are often in the same file.
             Ok(_) => continue,
             Err(error) => {
-                find(Problem::UnusableCertificate, unreadable(&error), "Put back a whole file");
+                find(Problem::UnusableCertificate, unreadable(&error), "Replace it with a valid PEM file");
                 break;
             }
         };
@@ -46,31 +45,35 @@ pub(super) fn examine(path: &Path) -> io::Result<Vec<Finding>> {
         let certificate = match pem.parse_x509() {
             Ok(certificate) => certificate,
             Err(error) => {
-                find(Problem::UnusableCertificate, unreadable(&error), "Put back a whole file");
+                find(Problem::UnusableCertificate, unreadable(&error), "Replace it with a valid PEM file");
                 continue;
             }
         };
         let (subject, validity, now) = (certificate.subject(), certificate.validity(), ASN1Time::now());
         let days_left = (validity.not_after.timestamp() - now.timestamp()) / DAY_SECONDS;
         if validity.not_after < now {
-            let reason = format!("{subject} was valid until {}, {} days ago", validity.not_after, -days_left);
+            let reason = format!("{subject} expired on {}, {} days ago", validity.not_after, -days_left);
             find(Problem::ExpiredCertificate, reason, RENEW);
         } else if validity.not_before > now {
-            let reason = format!("{subject} is valid only from {} on", validity.not_before);
+            let reason = format!("{subject} is not valid before {}", validity.not_before);
             find(
                 Problem::UnusableCertificate,
                 reason,
                 "Wait, or correct the clock of this machine if it is behind",
             );
         } else if days_left < SOON_DAYS {
-            let reason =
-                format!("{subject} is valid until {}, for {days_left} days more", validity.not_after);
-            find(Problem::ExpiringCertificate, reason, "Renew it in time");
+            let reason = format!("{subject} expires on {}, in {days_left} days", validity.not_after);
+            find(Problem::ExpiringCertificate, reason, "Renew the certificate before it expires");
         }
     }
     if count == 0 && findings.is_empty() {
-        let reason = "there is no certificate in it";
-        findings.push(Finding::new(place, Problem::UnusableCertificate, reason, "Name a file in PEM"));
+        let reason = "the file contains no certificate";
+        findings.push(Finding::new(
+            place,
+            Problem::UnusableCertificate,
+            reason,
+            "Pass a certificate in PEM format",
+        ));
     }
     Ok(findings)
 }

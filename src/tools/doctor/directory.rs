@@ -68,7 +68,7 @@ impl fmt::Display for DataDirectory {
         let Identity { cluster, member } = self.record.identity;
         write!(f, "{}: member {member:x} of cluster {cluster:016x}", self.place)?;
         self.ends.map_or(Ok(()), |(last, committed)| {
-            write!(f, ", whose log ends with {last} and is known to be committed up to {committed}")
+            write!(f, ", last entry {last}, committed at least up to {committed}")
         })
     }
 }
@@ -100,7 +100,7 @@ fn common_cluster(all: &[DataDirectory]) -> Option<u64> {
 /// It cannot be read.
 pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Option<DataDirectory>> {
     if is_etcd_directory(Path::new(place)) {
-        let reason = format!("there is nothing of a member of dkv in it: {ETCD_DIRECTORY}");
+        let reason = format!("not a dkv data directory: {ETCD_DIRECTORY}");
         findings.push(Finding::new(place, Problem::ForeignDirectory, reason, ETCD_REMEDY));
         return Ok(None);
     }
@@ -111,10 +111,10 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
     };
     // Check twice, because the member may be writing the file.
     if Record::may_be_older(&disk) && Record::may_be_older(&disk) {
-        let reason = "one of the two places of the file `member` is not intact, and the other one may say how it was before: a power \
-                      failure interrupted the last change, or a byte is not what was written";
-        let remedy = "Start the member, which writes it anew. If others remember more than it does, they refuse it, and it has to be \
-                      replaced";
+        let reason = "one of the two slots in the file `member` is corrupt, from a power failure during a \
+                      write or from disk corruption; the other slot may be out of date";
+        let remedy = "Start the member; it rewrites the file. If its peers reject it as stale, replace the \
+                      member";
         find(Problem::DamagedBytes, reason.to_owned(), remedy);
     }
     let (mut snapshot_bytes, mut found) = (0, None);
@@ -127,11 +127,12 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
             }
             if log.is_torn {
                 let reason = format!(
-                    "a crash interrupted batch {} in {}, or it is being written now: nobody was told of it",
+                    "batch {} in {} is incomplete (after a crash, or still being written) and was never \
+                     acknowledged",
                     log.next_batch,
                     log.last_file()
                 );
-                find(Problem::TornTail, reason, "Nothing. The member passes over it when it starts");
+                find(Problem::TornTail, reason, "Nothing. The member ignores the batch at startup");
             }
         }
         Err(OpenError::Damaged(Damage { kind, file, offset_bytes, reason, remedy })) => {
@@ -144,15 +145,15 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
             find(problem, format!("{file}, byte {offset_bytes}: {reason}"), remedy);
         }
         Err(OpenError::Disk(error)) => {
-            let reason = format!("a file cannot be read: {error}");
-            find(Problem::DamagedBytes, reason, "Look at the disk, and at whom its files belong to");
+            let reason = format!("cannot read a file: {error}");
+            find(Problem::DamagedBytes, reason, "Check the disk, and the owner and permissions of the files");
         }
         Err(OpenError::Missing) => {
             if let Ok(Some(_)) = record {
-                find(Problem::MissingSegment, "its log is gone".to_owned(), REPLACE);
+                find(Problem::MissingSegment, "the write-ahead log is missing".to_owned(), REPLACE);
             } else {
-                let reason = "there is nothing of a member of dkv in it".to_owned();
-                find(Problem::ForeignDirectory, reason, "Name the directory that --data-dir names");
+                let reason = "not a dkv data directory".to_owned();
+                find(Problem::ForeignDirectory, reason, "Pass the member's --data-dir");
             }
             return Ok(summarize(place, &disk, record, None));
         }
@@ -162,18 +163,20 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
     let needed = snapshot_bytes.max(SEGMENT_BYTES as u64);
     if available < needed {
         let reason = format!(
-            "{} MiB are free, and the member needs {} MiB for the next part of its log or its next snapshot; without, it will \
-             refuse writes",
+            "{} MiB are free, but the next log segment or snapshot needs {} MiB; the member will reject writes",
             available >> 20,
             needed.div_ceil(1 << 20)
         );
-        let remedy = "Make room on the disk. The member takes writes again by itself";
+        let remedy = "Free space on the disk. The member then accepts writes again without a restart";
         find(Problem::FullDisk, reason, remedy);
     }
     if let Some((name, ahead)) = written_ahead(Path::new(place), &names) {
-        let reason = format!("{name} was written {} seconds ahead of this machine's clock", ahead.as_secs());
-        let remedy = "Correct the clock, and have it follow a time server. No data is in danger: members order nothing by \
-                      clocks; but certificates depend on them";
+        let reason = format!(
+            "the modification time of {name} is {} seconds ahead of this machine's clock",
+            ahead.as_secs()
+        );
+        let remedy = "Synchronize the clock with a time server. Data is not at risk, because dkv does not \
+                      order writes by time, but certificate checks need a correct clock";
         find(Problem::ClockStep, reason, remedy);
     }
     Ok(summarize(place, &disk, record, found))
@@ -255,18 +258,21 @@ pub(super) fn compare(all: &[DataDirectory], running: Option<&RunningCluster>, f
         let Identity { cluster: own, member } = record.identity;
         if Some(own) != expected {
             let reason = format!(
-                "it is that of member {member:x} of cluster {own:016x}, and the others are of {:016x}",
+                "the directory belongs to member {member:x} of cluster {own:016x}, but the other members \
+                 are in cluster {:016x}",
                 expected.unwrap_or_default()
             );
-            let remedy = "Start the member with its own directory. If the cluster began anew, by a recovery or from a backup, \
-                          what was before is of no use: remove it";
+            let remedy = "Start the member with its own data directory. If this one predates a recovery or \
+                          a restore from backup, it is obsolete: delete it";
             findings.push(Finding::new(place, Problem::ForeignDirectory, reason, remedy));
             continue;
         }
         let is_out = |running: &RunningCluster| !running.members.contains(&member.0);
         if running.map_or_else(|| directory.was_removed(all), is_out) {
-            let reason = format!("it is that of member {member:x}, which was removed from the cluster");
-            let remedy = "Remove it. To have a member here again, add one with `dkv member add`, which begins with nothing";
+            let reason =
+                format!("the directory belongs to member {member:x}, which was removed from the cluster");
+            let remedy = "Delete the directory. To run a member here again, use `dkv member add` and start \
+                          it with an empty directory";
             findings.push(Finding::new(place, Problem::ForeignDirectory, reason, remedy));
             continue;
         }
@@ -284,7 +290,7 @@ pub(super) fn compare(all: &[DataDirectory], running: Option<&RunningCluster>, f
             findings.push(Finding::new(
                 place,
                 Problem::StaleMember,
-                format!("{reason}, in {other}"),
+                format!("{reason} (according to {other})"),
                 REPLACE,
             ));
         }

@@ -34,8 +34,8 @@ const CLOCKS_APART_MAX: Duration = Duration::from_secs(1);
 const DATE_RANGE: Duration = Duration::from_secs(2);
 
 /// The remedy for members of different clusters.
-const CHOOSE: &str = "See with which cluster clients are to work, and stop the members of the others: what is written there is \
-                      not here";
+const CHOOSE: &str = "Decide which cluster clients should use, and stop the members of the other clusters. \
+                      Writes to one cluster do not reach the others";
 
 /// The answers of one member.
 #[derive(Clone, Debug)]
@@ -86,10 +86,10 @@ impl SilentMember<'_> {
 impl fmt::Display for SilentMember<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.attempts.is_empty() {
-            return f.write_str("no member that answers has heard of it since it started");
+            return f.write_str("no reachable member knows its client address");
         }
         let attempts: Vec<_> = self.attempts.iter().map(|(url, cause)| describe(url, *cause)).collect();
-        write!(f, "it does not answer at {}", attempts.join(", "))
+        write!(f, "no answer at {}", attempts.join(", "))
     }
 }
 
@@ -221,14 +221,17 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
         refused.extend(problems.refused_peers.iter().map(|peer| (peer.member_id, peer)));
         if problems.is_store_full {
             let (size, quota) = (status.db_size_in_use, status.db_size_quota);
-            let reason =
-                format!("it refuses puts: keys and values take {size} bytes, and the quota is {quota}");
-            let remedy = "Delete keys. Or, if the members have the memory, restart them one at a time with a \
-                          larger --quota-backend-bytes";
+            let reason = format!(
+                "the member rejects puts: keys and values use {size} bytes, and the quota is \
+                         {quota} bytes"
+            );
+            let remedy = "Delete keys. Or, if the machines have enough memory, restart the members one at \
+                          a time with a larger --quota-backend-bytes";
             findings.push(Finding::new(address, Problem::FullStore, reason, remedy));
         }
         if problems.is_disk_full {
-            let reason = "its disk is full: it does not lead, or refuses writes, and serves reads";
+            let reason =
+                "the disk is full: the member serves reads, but gives up leadership or rejects writes";
             let remedy = "Free space on this member's disk. The member resumes by itself";
             findings.push(Finding::new(address, Problem::FullDisk, reason, remedy));
         }
@@ -244,9 +247,10 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
         }
         if let Some((gap, is_ahead)) = clock {
             let (seconds, way) = (gap.as_secs(), if *is_ahead { "ahead of" } else { "behind" });
-            let reason = format!("its clock is at least {seconds} seconds {way} this machine's");
-            let remedy = "See which of the two is wrong, and have both follow a time server. No data is in danger: members \
-                          order nothing by clocks; but certificates depend on them";
+            let reason =
+                format!("the member's clock is at least {seconds} seconds {way} this machine's clock");
+            let remedy = "Synchronize both clocks with a time server. Data is not at risk, because dkv \
+                          does not order writes by time, but certificate checks need a correct clock";
             findings.push(Finding::new(address, Problem::ClockStep, reason, remedy));
         }
         let (applied, lacks_leader) = (status.raft_applied_index, status.leader == 0);
@@ -255,10 +259,11 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
             answered.iter().any(|(_, other)| other.status.leader != 0 && other.cluster() == answer.cluster());
         if has_leader && (applied < reached || lacks_leader) {
             is_transient = true;
-            let sees = if lacks_leader { ", and sees no leader" } else { "" };
-            let reason = format!("it has applied entry {applied}, and another member {reached}{sees}");
-            let remedy = "See whether the others reach it, at its address in their --initial-cluster, and it them; else give \
-                          it time";
+            let sees = if lacks_leader { "; this member has no leader" } else { "" };
+            let reason =
+                format!("the applied index is {applied}, and the cluster has reached {reached}{sees}");
+            let remedy = "Check that this member and its peers can reach each other's peer addresses (see \
+                          `dkv member list`). If they can, wait for it to catch up";
             findings.push(Finding::new(address, Problem::StaleMember, reason, remedy));
         }
     }
@@ -290,10 +295,11 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
             } else if reason.failed_with(is_timeout) {
                 (
                     Problem::SilentMember,
-                    "It runs, or seems to. See what it waits for, or stop it and start it again",
+                    "The request timed out. Check whether the member is paused, overloaded or behind a \
+                     firewall, or restart it",
                 )
             } else {
-                (Problem::SilentMember, "Start it, or see whether this machine reaches it")
+                (Problem::SilentMember, "Start the member, or check that this machine can reach it")
             };
             findings.push(Finding::new(
                 format_args!("member {member:x}"),
@@ -352,7 +358,7 @@ fn unknown_addresses<'a>(
             "no member answers at {}, and no member advertises this address",
             describe(address, answer.as_ref().err())
         );
-        Finding::new(address, Problem::SilentMember, reason, "See whether the address is right")
+        Finding::new(address, Problem::SilentMember, reason, "Check the address")
     })
 }
 
@@ -371,11 +377,12 @@ fn no_answers(answers: &Answers) -> Finding {
     let (problem, remedy) = if causes.clone().any(is_expired) {
         (Problem::ExpiredCertificate, RENEW)
     } else if causes.all(|cause| matches!(cause, Unreachable::Connect(_) | Unreachable::Timeout)) {
-        let remedy = "See whether these addresses are right, and name other members if there are any. If none runs, start them";
+        let remedy = "Check these addresses, or pass the address of another member. If no member is \
+                      running, start them";
         (Problem::SilentMember, remedy)
     } else {
-        let remedy =
-            "Give the --cacert, --cert and --key that clients need there, or none if no TLS is spoken";
+        let remedy = "Pass the --cacert, --cert and --key that the cluster's clients use, or omit them if it does \
+             not use TLS";
         (Problem::NoAccess, remedy)
     };
     Finding::new("the cluster", problem, format!("no member answers at {}", places.join(", ")), remedy)
@@ -387,13 +394,14 @@ fn without_leader(answering: usize, voters: usize, silent: &BTreeMap<u64, Silent
         silent.iter().map(|(member, reason)| format!("; member {member:x}: {reason}")).collect();
     let others = others.concat();
     let (reason, remedy) = if answering <= voters / 2 {
-        let remedy = "Start the others. If they are gone for good, stop this one and begin a new cluster with it: `dkv recover \
-                      --force-new-cluster DIRECTORY` says what that costs";
+        let remedy = "Start the missing members. If they are permanently lost, stop a surviving member and \
+                      run `dkv recover --force-new-cluster DIRECTORY`, which explains the possible data \
+                      loss before it changes anything";
         let must = voters / 2 + 1;
-        (format!("nobody leads: of {voters} members {answering} answer, and {must} must{others}"), remedy)
+        (format!("no leader: {answering} of {voters} voters reachable, quorum is {must}{others}"), remedy)
     } else {
-        let remedy = "See whether they reach each other, at the addresses in their --initial-cluster";
-        (format!("nobody leads, although {answering} of {voters} members answer{others}"), remedy)
+        let remedy = "Check that the members can reach each other's peer addresses (see `dkv member list`)";
+        (format!("no leader, although {answering} of {voters} voters are reachable{others}"), remedy)
     };
     Finding::new("the cluster", Problem::LostQuorum, reason, remedy)
 }
@@ -404,14 +412,15 @@ fn clusters(answered: &[(&String, &Answer)]) -> Option<Finding> {
     answered.iter().for_each(|(address, answer)| clusters.entry(answer.cluster()).or_default().push(address));
     let list: Vec<_> =
         clusters.iter().map(|(cluster, places)| format!("{cluster:016x} at {}", places.join(", "))).collect();
-    let reason = format!("these are members of different clusters: {}", list.join("; "));
+    let reason = format!("the members belong to different clusters: {}", list.join("; "));
     (list.len() > 1).then(|| Finding::new("the cluster", Problem::SeveralClusters, reason, CHOOSE))
 }
 
 /// Whether two members of a cluster hold something else at the same entry, or at the same revision.
 fn differences(answered: &[(&String, &Answer)]) -> Option<Finding> {
-    let remedy = "Stop writing. Save what each of them has with `dkv snapshot save`, see which is right, and begin a new cluster \
-                  with that. This must never happen: please tell the developers";
+    let remedy = "Stop all writes. Back up each member with `dkv snapshot save`, decide which backup is \
+                  correct, and restore a new cluster from it. This should be impossible: please report it \
+                  as a bug";
     answered.iter().enumerate().find_map(|(at, (one, first))| {
         let others = answered[at + 1..].iter().filter(|(_, second)| first.cluster() == second.cluster());
         others.clone().find_map(|(other, second)| {
@@ -420,7 +429,8 @@ fn differences(answered: &[(&String, &Answer)]) -> Option<Finding> {
             let same_entry = applied == second.status.raft_applied_index && revisions[0] != revisions[1];
             let same_revision =
                 first.hash.zip(second.hash).is_some_and(|((a, at), (b, then))| at == then && a != b);
-            let reason = format!("{one} and {other} hold different keys, and neither is behind the other");
+            let reason =
+                format!("{one} and {other} have different data at the same applied index or revision");
             (same_entry || same_revision)
                 .then(|| Finding::new("the cluster", Problem::ReplicasDiffer, reason, remedy))
         })
@@ -432,8 +442,8 @@ fn versions(answered: &[(&String, &Answer)]) -> Option<Finding> {
     let versions: BTreeSet<&str> =
         answered.iter().map(|(_, answer)| answer.status.version.as_str()).collect();
     let list: Vec<_> = versions.into_iter().collect();
-    let reason = format!("members speak the API of versions {}", list.join(" and "));
-    let remedy = "End the upgrade: one member after the other, all to the same version";
+    let reason = format!("the members report different API versions: {}", list.join(" and "));
+    let remedy = "Finish the upgrade: bring all members to the same version, one at a time";
     (list.len() > 1).then(|| Finding::new("the cluster", Problem::VersionMismatch, reason, remedy))
 }
 

@@ -1,8 +1,9 @@
-// Buttons that break the cluster. What is broken is a list for each kind of fault, and the server makes it so.
+// The fault injection buttons of `dkv up --demo`. The page sends a list of members for each kind of fault, and
+// the server applies the lists.
 
 import { element, leader, listeners, members } from '/page.js';
 
-/** So often a member is asked to write while "Keep writing" is on. */
+/** The time between two writes while "Keep writing" is on. */
 const PERIOD_MS = 400;
 
 /** A member on which so many writes wait is not asked for more. */
@@ -68,13 +69,13 @@ function partition() {
   const names = [...members.keys()].sort((a, b) => (b === lead) - (a === lead));
   const apart = names.slice(0, Math.max(1, Math.floor((names.length - 1) / 2)));
   want({ apart });
-  tell(`${apart.join(' and ')} can commit nothing without a majority. The others elect a leader and go on.`);
+  tell(`${apart.join(' and ')} cannot commit without a quorum. The other members elect a leader and keep accepting writes.`);
 }
 
 function heal() {
   writes.forEach((count) => { count.failed = 0; });
   want({ apart: [], down: [], slow: [] });
-  tell('All reach each other. What was not committed gives way, and all become equal.');
+  tell('All faults are removed. Conflicting uncommitted entries are overwritten, and the members converge.');
 }
 
 let timer = null;
@@ -101,7 +102,7 @@ const stage = element('section', '', element('div', '', once, steady, button('Pa
 stage.id = 'stage';
 stage.ariaLabel = 'Break the cluster';
 document.querySelector('main').before(stage);
-tell('Real processes: let them write, then cut them off or kill them.');
+tell('Each member is a real process. Start writing, then partition or kill members.');
 
 function equip(member) {
   const { name } = member;
@@ -118,7 +119,7 @@ function equip(member) {
   member.row.append(tools);
 }
 
-const cut = element('li', '', 'no way through');
+const cut = element('li', '', 'network partition');
 cut.id = 'cut';
 
 /** Has the members change places before everybody's eyes. */
@@ -146,7 +147,7 @@ function draw() {
     for (const kind of ['apart', 'slow']) member.tools[kind].ariaPressed = String(faults[kind].includes(name));
     member.tools.down.textContent = faults.down.includes(name) ? 'Restart' : 'Kill';
     const { waiting, failed } = writesOf(name);
-    const troubles = [waiting > 1 && `${waiting} writes wait`, failed > 0 && `${failed} gave up`];
+    const troubles = [waiting > 1 && `${waiting} writes pending`, failed > 0 && `${failed} failed`];
     member.writes.textContent = troubles.filter(Boolean).join(', ');
   }
 }
