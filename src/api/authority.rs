@@ -1,13 +1,11 @@
-//! What clients write as `:authority`, made legal before HTTP/2 is spoken.
+//! Replaces the `:authority` header of incoming HTTP/2 requests with a valid one.
 //!
-//! etcd's client up to 3.4 puts an endpoint there as somebody typed it. `http://10.0.0.1:2379` is no authority, and the HTTP
-//! library ends the request for it. Nobody here asks for the authority. So whatever is written there becomes as many letters,
-//! in place, while the bytes arrive.
+//! etcd clients up to 3.4 send the endpoint as typed, such as `http://10.0.0.1:2379`, and the HTTP library
+//! rejects that. dkv never reads the authority, so this module overwrites it in place with filler of the same
+//! length. It follows frames (RFC 9113 §4.1, §6.2, §6.10) and header fields (RFC 7541 §5, §6.1 to §6.3), and
+//! leaves validation to the library.
 //!
-//! Frames are those of RFC 9113 (§4.1, §6.2, §6.10), fields those of RFC 7541 (§5, §6.1 to §6.3). Both are followed and not
-//! judged: that is the library's part, which sees the same bytes after this.
-//!
-//! Left out: an authority whose name is spelled out, which no client does, since it has a number.
+//! Left out: an `:authority` with a literal name. Clients use its index in the static table.
 
 use std::io;
 use std::pin::Pin;

@@ -1,6 +1,6 @@
-//! Requests about members, which every member takes: who takes part, who joins and leaves, and who leads.
+//! etcd's `Cluster` service and `MoveLeader`. Every member accepts membership changes.
 //!
-//! One that is added to vote is a learner until it has caught up, and listed as one.
+//! A member that is added as a voter is a learner, and is listed as one, until it has caught up.
 
 use http::Uri;
 use tonic::Status;

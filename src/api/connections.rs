@@ -1,11 +1,10 @@
-//! Who is connected, and how much that may cost.
+//! Accepts client connections and limits their resources.
 //!
-//! A connection on which nothing is said is closed, and so is one whose other end is gone. There are at most so many that the
-//! server always has descriptors left for its disk and for the other members.
+//! Connections that never send a request or stop answering pings are closed. The connection limit leaves file
+//! descriptors for the disk and the peers. A TLS port answers plain-text clients only with an error in their
+//! own protocol.
 //!
-//! A port that speaks TLS tells those who do not, in their own protocol, and does nothing else for them.
-//!
-//! Left out: limits for each address. Whoever reaches the port can use all of it up, for as long as he goes on.
+//! Left out: limits per client address. One client can hold all connections.
 
 use std::convert::Infallible;
 use std::io;
@@ -62,12 +61,12 @@ pub(super) fn room() -> u32 {
     u32::try_from(room.min(CONNECTIONS_MAX)).expect("it is small")
 }
 
-/// What is spoken on a port, and what about.
+/// The settings of a listening port.
 #[derive(Clone, Default)]
 pub struct Port {
-    /// Connections are encrypted, with these.
+    /// The TLS credentials. `None` means plain text.
     pub credentials: Option<Arc<Credentials>>,
-    /// Nobody finds the store here, but only how the member is.
+    /// Whether the port serves only metrics, health checks and the status page.
     pub is_for_watching: bool,
 }
 
@@ -80,7 +79,7 @@ enum Service {
     Nothing,
 }
 
-/// Serves whoever connects, until the API [closes](Api::close) or the task is dropped.
+/// Serves connections until the API [closes](Api::close) or the task is dropped.
 pub async fn serve(listener: TcpListener, port: Port, api: Arc<Api>) {
     let mut server = auto::Builder::new(TokioExecutor::new());
     server

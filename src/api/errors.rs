@@ -1,4 +1,5 @@
-//! What a client is told when a request is not carried out. Clients of etcd compare the texts, so they are etcd's.
+//! The gRPC errors of the API. etcd's clients compare error strings, so errors that etcd also has use etcd's
+//! exact text.
 
 use ::http::{Request, Response, StatusCode};
 use tonic::body::Body;
@@ -40,7 +41,7 @@ pub(super) fn code_name(code: Code) -> &'static str {
 /// To whoever comes with plain text to a port that speaks TLS. Of a call this makes an error of the client's, which he does not
 /// repeat.
 pub(super) fn speaks_tls<B>(request: &Request<B>) -> Response<Body> {
-    let text = "this port speaks TLS: use https://, and say whose certificates you believe";
+    let text = "this port requires TLS: use an https:// endpoint and pass the CA with --cacert";
     if is_grpc(request) {
         return Status::failed_precondition(text).into_http();
     }
@@ -117,7 +118,9 @@ pub(super) fn compacted() -> Status {
 
 /// A read was to see what this member does not have in time. Another one may have it.
 pub(super) fn behind(latest: u64, least: u64) -> Status {
-    Status::unavailable(format!("this member is at revision {latest}, and did not come to {least} in time"))
+    Status::unavailable(format!(
+        "timed out waiting for revision {least}: this member is at revision {latest}"
+    ))
 }
 
 impl From<EngineError> for Status {
@@ -128,7 +131,7 @@ impl From<EngineError> for Status {
 
 /// A transaction in a transaction in a transaction.
 pub(super) fn nested_too_deep() -> Status {
-    Status::unimplemented("a transaction within a transaction holds no further ones")
+    Status::unimplemented("transactions can be nested only one level deep")
 }
 
 /// URLs of a member that are none.

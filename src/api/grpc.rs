@@ -132,7 +132,7 @@ impl Intake {
         &self,
         body: Incoming,
     ) -> Result<(I, OwnedSemaphorePermit), Status> {
-        let late = |_| Err(Status::deadline_exceeded("the request does not arrive"));
+        let late = |_| Err(Status::deadline_exceeded("timed out receiving the request"));
         timeout(REQUEST_TIMEOUT, self.read(body)).await.unwrap_or_else(late)
     }
 
@@ -179,14 +179,14 @@ fn refused(call: Call, status: Status) -> Response<Body> {
 }
 
 fn message<I: Message + Default>(bytes: &[u8]) -> Result<I, Status> {
-    let wrong = |reason: &str| Status::internal(format!("this is no unary call: {reason}"));
-    let (prefix, message) = bytes.split_first_chunk().ok_or_else(|| wrong("it has no message"))?;
+    let wrong = |reason: &str| Status::internal(format!("malformed unary call: {reason}"));
+    let (prefix, message) = bytes.split_first_chunk().ok_or_else(|| wrong("the request has no message"))?;
     let [is_compressed, length @ ..]: [u8; PREFIX_BYTES] = *prefix;
     if is_compressed != 0 {
         return Err(Status::unimplemented("messages must not be compressed"));
     }
     if u32::from_be_bytes(length) as usize != message.len() {
-        return Err(wrong("the message has another length"));
+        return Err(wrong("the message length does not match its prefix"));
     }
     I::decode(message).map_err(|error| wrong(&error.to_string()))
 }

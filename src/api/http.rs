@@ -1,18 +1,16 @@
-//! Plain HTTP beside gRPC: whether a member is well, for whoever looks after it and for his programs.
+//! The HTTP endpoints for probes and monitoring. The [status page](super::page) serves all other paths.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/livez` | 200 if the member works, whoever leads; else it should be started again |
-//! | `/readyz` | 200 if it can serve clients: it votes, and what is committed can be read within a second |
-//! | `/health` | 200 if there is room on the disk and a linearizable read succeeds within a second, in JSON |
-//! | `/metrics` | what it counts, for Prometheus ([`metrics`](super::metrics)) |
-//! | `/version` | the version of etcd whose API this is |
+//! | `/livez` | 200 if the member works, with or without a leader; otherwise restart it |
+//! | `/readyz` | 200 if the member is a voter and a linearizable read succeeds within a second |
+//! | `/health` | JSON; 200 if there is no alarm or stall and a linearizable read succeeds within a second |
+//! | `/metrics` | Prometheus [metrics](super::metrics) |
+//! | `/version` | the etcd API version |
 //!
-//! Everything else is for browsers ([`page`](super::page)).
-//!
-//! `/livez` and `/readyz` consist of checks, as in etcd 3.6: `?verbose` names all of them, `?exclude=NAME` leaves one out,
-//! and `/readyz/NAME` asks for one alone. Those that fail are always named. `/health?exclude=NOSPACE` passes over a full disk.
-//! `/health?serializable=true` reads locally, and so needs no leader.
+//! As in etcd 3.6, `/livez` and `/readyz` run named checks and list those that fail. `?verbose` lists all
+//! checks, `?exclude=NAME` skips one, and `/readyz/NAME` runs only one. `/health?exclude=NOSPACE` ignores a
+//! full disk or quota. `/health?serializable=true` reads locally and needs no leader.
 
 use std::time::Duration;
 
@@ -79,7 +77,7 @@ enum CheckError {
     Read(Failure),
     #[error("no quorum confirmed the read within {READ_TIMEOUT:?}")]
     Timeout,
-    #[error("the member has no vote")]
+    #[error("this member is a learner")]
     Learner,
     #[error(transparent)]
     Stalled(Stall),
@@ -121,13 +119,12 @@ impl Api {
     /// Answers what is no call of gRPC.
     pub(super) async fn page<B>(&self, request: &Request<B>) -> Response<Body> {
         if request.uri().path().starts_with("/v3") {
-            let reason =
-                "dkv does not serve requests in JSON: use etcdctl, dkv, or another client that speaks gRPC\n";
+            let reason = "dkv has no JSON gateway: use etcdctl, dkv or another gRPC client\n";
             return text(StatusCode::NOT_IMPLEMENTED, TEXT, reason);
         }
         if request.method() != Method::GET && request.method() != Method::HEAD {
             let mut refused =
-                text(StatusCode::METHOD_NOT_ALLOWED, TEXT, "there is only something to read here\n");
+                text(StatusCode::METHOD_NOT_ALLOWED, TEXT, "method not allowed: use GET or HEAD\n");
             refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             return refused;
         }

@@ -1,9 +1,10 @@
-//! etcd's requests about keys, as what the [store](crate::kv) understands, and its answers back.
+//! Translates etcd's KV requests into operations of the [store](crate::kv), and their outcomes into
+//! responses.
 //!
-//! The store reads in the order of keys and knows no filters. What a client wants beyond that is done here, on all keys
-//! of the range: filters, then the order, then the limit. The count is always that of the whole range.
+//! The store reads in key order and has no filters. This module filters, sorts and limits a range, in that
+//! order. The count always covers the whole range.
 //!
-//! Left out: reads of earlier revisions, which the store does not keep.
+//! Left out: reads at earlier revisions, which the store does not keep.
 
 use tonic::Status;
 
@@ -273,7 +274,7 @@ fn compares(compares: Vec<messages::Compare>) -> Result<Vec<Compare>, Status> {
 }
 
 fn compare(compare: messages::Compare) -> Result<Compare, Status> {
-    let unknown = |_| Status::invalid_argument("a compare of an unknown kind");
+    let unknown = |_| Status::invalid_argument("unknown compare result or target");
     let relation = match CompareResult::try_from(compare.result).map_err(unknown)? {
         CompareResult::Equal => Relation::Equal,
         CompareResult::Greater => Relation::Greater,

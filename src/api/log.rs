@@ -1,9 +1,10 @@
-//! A line for each request, at the level `debug`: its id, what was asked for, what came of it, and how long that took.
+//! Logs each request at level `debug`, with its id, method, outcome and duration. At other levels it does
+//! nothing.
 //!
-//! Whoever asks may name a request in `x-request-id`, and finds the name in the answer: so it can be followed through the logs
-//! of several programs. Without a name one is drawn. While the level is off nothing of this is done.
+//! A client can set the id in `x-request-id` to trace a request across programs. Otherwise the id is random.
+//! The response carries it too.
 //!
-//! Left out: requests that are given up before they are answered.
+//! Left out: requests that are cancelled before the response.
 
 use std::time::Instant;
 

@@ -1,11 +1,10 @@
-//! What an operator asks of one member: whether it holds what the others hold, whether its disk is full, a backup.
+//! etcd's `Maintenance` service: hashes, alarms, defragmentation and backups.
 //!
-//! A member answers for itself, so all of this works without a majority too. Alarms are not replicated, so a list of
-//! them asks every member. It leaves out members that are down, and fails if a running one cannot be asked.
+//! A member answers from its own state, so these calls need no quorum. Alarms are not replicated, so listing
+//! them queries every member. The list skips members that are down, and fails if a running member cannot be
+//! queried. To defragment, a member takes a snapshot and purges its log.
 //!
-//! To defragment, a member takes a snapshot and purges its log.
-//!
-//! Left out: alarms that somebody raises by hand.
+//! Left out: activating an alarm manually.
 
 use prost::Message;
 use serde::Deserialize;
@@ -114,9 +113,13 @@ impl Api {
             Ok(AlarmAction::Deactivate) => Vec::new(),
             Ok(AlarmAction::Activate) if is_any => Vec::new(),
             Ok(AlarmAction::Activate) => {
-                return Err(Status::unimplemented("an alarm is raised by what is the case, and not by hand"));
+                return Err(Status::unimplemented(
+                    "alarms cannot be activated manually: they follow disk and quota usage",
+                ));
             }
-            Err(_) => return Err(Status::invalid_argument("an unknown action")),
+            Err(_) => {
+                return Err(Status::invalid_argument(format!("unknown alarm action {}", request.action)));
+            }
         };
         let alarms = alarms.into_iter().filter(|alarm| is_any || alarm.alarm == request.alarm).collect();
         let header = self.header(self.client.view().position().revision);

@@ -1,7 +1,7 @@
-//! The messages of etcd's v3 API that are served, with its names and field numbers, and of gRPC's health service.
+//! The protobuf messages of etcd's v3 API that dkv serves, and those of gRPC's health service.
 //!
-//! They are written here as Rust, with the numbers beside the fields, so that nothing is generated when the crate is
-//! built. Fields and messages that are left out are unknown ones, which protobuf skips.
+//! They are declared in Rust with etcd's names and field numbers, so the build needs no code generator.
+//! Protobuf skips the fields that are not declared here.
 #![allow(missing_docs, reason = "etcd's documentation says what each field means")]
 
 use prost::{Enumeration, Message, Oneof};

@@ -209,11 +209,15 @@ impl MemberMetrics {
         let (id, leader) = (status.id, status.leader);
         out.info("etcd_server_id", "The id of this member.", member_label("server_id", id))?;
         let version = vec![("server_version", ETCD_VERSION.into())];
-        out.info("etcd_server_version", "The version of etcd whose API is served.", version)?;
+        out.info("etcd_server_version", "The etcd API version that this member serves.", version)?;
         let version = vec![("version", env!("CARGO_PKG_VERSION").into())];
         out.info("dkv_build_info", "The version of dkv.", version)?;
         out.gauge("etcd_server_has_leader", "Whether a leader is known.", u64::from(leader.is_some()))?;
-        out.gauge("etcd_server_is_leader", "Whether this member leads.", u64::from(leader == Some(id)))?;
+        out.gauge(
+            "etcd_server_is_leader",
+            "Whether this member is the leader.",
+            u64::from(leader == Some(id)),
+        )?;
         let is_learner = !status.configuration.is_voter(id);
         out.gauge("etcd_server_is_learner", "Whether this member is a learner.", u64::from(is_learner))?;
         let changes = metrics.leader_changes.get();
@@ -242,7 +246,7 @@ impl MemberMetrics {
         out.gauge("etcd_server_quota_backend_bytes", "The quota for keys and values.", client.quota_bytes())?;
         out.gauge(
             "dkv_disk_has_room",
-            "Whether the disk has space for writes.",
+            "Whether the disk has free space for writes.",
             u64::from(client.has_room()),
         )?;
         let failures = client.metrics().snapshot_faults.counts();
@@ -254,7 +258,7 @@ impl MemberMetrics {
         )?;
         out.histograms(
             "etcd_disk_wal_fsync_duration_seconds",
-            "The time to sync one batch of the log.",
+            "The latency of one fsync of the write-ahead log.",
             vec![(Labels::new(), &client.metrics().log_syncs)],
         )
     }
@@ -286,13 +290,13 @@ impl MemberMetrics {
             out.family(
                 MetricType::Gauge,
                 "dkv_peer_answers",
-                "Whether a peer answers this leader.",
+                "Whether a peer is responding. Only the leader reports this.",
                 peers.map(|id| (member_label("To", id), u64::from(!is_silent(id)))).collect(),
             )?;
         }
         out.histograms(
             "etcd_network_peer_round_trip_time_seconds",
-            "Heartbeat round-trip times while this member leads.",
+            "Heartbeat round-trip times, measured by the leader.",
             traffic.iter().map(|(id, peer)| (member_label("To", *id), &peer.round_trips)).collect(),
         )
     }
@@ -329,7 +333,11 @@ impl MemberMetrics {
 /// Exports the standard process metrics, except those that the operating system does not provide.
 fn process(out: &mut Exporter<'_>, start: SystemTime) -> fmt::Result {
     let dropped = DROPPED_LOG_LINES.load(Ordering::Relaxed);
-    out.counter("dkv_log_lines_dropped_total", "Log lines that standard error did not accept.", dropped)?;
+    out.counter(
+        "dkv_log_lines_dropped_total",
+        "Log lines dropped because standard error did not accept them.",
+        dropped,
+    )?;
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
         let micros = usage.user_time().num_microseconds() + usage.system_time().num_microseconds();
         let seconds = Duration::from_micros(micros.unsigned_abs()).as_secs_f64();
@@ -349,7 +357,7 @@ fn process(out: &mut Exporter<'_>, start: SystemTime) -> fmt::Result {
     if let Ok(start) = start.duration_since(SystemTime::UNIX_EPOCH) {
         out.gauge(
             "process_start_time_seconds",
-            "The start time, since the Unix epoch.",
+            "The start time in seconds since the Unix epoch.",
             start.as_secs_f64(),
         )?;
     }

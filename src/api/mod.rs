@@ -1,22 +1,21 @@
-//! The API of etcd v3, so that its clients can use a cluster of dkv as they are.
+//! The etcd v3 API, for unmodified etcd clients. gRPC and HTTP share a port.
 //!
-//! gRPC and plain HTTP share a port. What is served so far: the services `KV` (but `Compact`), `Cluster` and `Maintenance`, and
-//! gRPC's `health` service. Everything else answers Unimplemented. Every member takes every request; what needs the leader finds
-//! it. What there is for browsers, probes and Prometheus is in `http`.
+//! It serves `KV` (except `Compact`), `Cluster`, `Maintenance` and gRPC's health service. Other methods
+//! return `Unimplemented`. A follower forwards what needs the leader. The store keeps only the latest
+//! revision, so it behaves like an etcd that is compacted after every write. `docs/limits.md` lists the
+//! limits.
 //!
-//! `connections` takes whoever comes, `authority` mends what old clients send, `grpc` reads requests and writes answers.
-//! `kv` says what requests about keys mean, `txn` how a transaction is run, `reads` what a read sees, `cluster` what is asked about members, `maintenance` what
-//! operators ask for, `errors` what is answered when they are not carried out, [`messages`] what is on the wire. `log` and `metrics`
-//! tell an operator of it, and [`page`] shows it to a browser. `diagnostics` is dkv's own service, which reports a
-//! member's problems to `dkv doctor`.
+//! | modules | job |
+//! |---|---|
+//! | `connections`, `authority` | accept connections; repair the headers of old clients |
+//! | `grpc`, `call`, [`messages`], `errors` | decode requests, enforce deadlines, map errors |
+//! | `kv`, `txn`, `reads` | key-value requests, transactions and read consistency |
+//! | `cluster`, `maintenance`, `health` | membership, operator calls and health checks |
+//! | `reply`, `sender`, `budget`, `estimate` | encode and send replies within a memory budget |
+//! | `http`, `metrics`, `log`, [`page`] | probes, Prometheus, the request log and the status page |
+//! | `diagnostics` | dkv's own service, which reports problems to `dkv doctor` |
 //!
-//! `call` tracks the deadline and the outcome of a call. `reply` encodes a reply piece by piece, `sender` sends the pieces,
-//! `budget` limits their memory, and `estimate` refuses a write whose reply would be too large. docs/limits.md lists the limits.
-//!
-//! A store of etcd keeps its history until it is compacted. This one keeps the latest revision alone, which is to
-//! clients as if it were compacted at once, always.
-//!
-//! Left out, so far: watches, leases, compaction, authentication, JSON.
+//! Left out: watches, leases, compaction, authentication and the JSON gateway.
 
 mod authority;
 mod budget;
@@ -68,7 +67,7 @@ use crate::tls::Credentials;
 /// The version of etcd whose API this is, as clients ask for it before they use what came later.
 const ETCD_VERSION: &str = "3.5.13";
 
-/// What is served.
+/// The etcd API of one member.
 pub struct Api {
     client: Client,
     cluster: u64,
@@ -109,15 +108,14 @@ impl Api {
         }
     }
 
-    /// Serves nobody else who connects, and waits until all who have asked something are answered. Other members serve the next
-    /// request of a client.
+    /// Stops accepting connections and waits for the requests in progress. Clients then use other members.
     pub async fn close(&self) {
         self.closing.send_replace(true);
         // Each connection holds a place.
         drop(self.room.acquire_many(self.connections_max).await);
     }
 
-    /// With these it asks other members that speak TLS with their clients.
+    /// Sets the credentials for querying other members whose client ports use TLS.
     #[must_use]
     pub fn with_credentials(self, credentials: Option<Arc<Credentials>>) -> Api {
         Api { credentials, ..self }
@@ -188,7 +186,7 @@ impl Api {
                 intake.unary(request, |()| async { Err::<(), _>(errors::auth_not_enabled()) }).await
             }
             diagnostics::METHOD => intake.unary(request, |()| async { Ok(self.problems()) }).await,
-            path => Status::unimplemented(format!("dkv does not serve {path} yet")).into_http(),
+            path => Status::unimplemented(format!("dkv does not implement {path}")).into_http(),
         }
     }
 
@@ -225,7 +223,7 @@ impl Api {
             (header, Outcome::Put(outcome), _) => {
                 Ok(kv::put_response(header, outcome.prev_kv).with_reservation(reservation))
             }
-            (_, other, _) => unreachable!("a put is answered with {other:?}"),
+            (_, other, _) => unreachable!("unexpected outcome of a put: {other:?}"),
         }
     }
 
@@ -238,7 +236,7 @@ impl Api {
                 let reply = share.compute(size_bytes <= reads::SHORT_BYTES, reply).await?;
                 Ok(reply.with_reservation(reservation))
             }
-            (_, other, _) => unreachable!("a delete is answered with {other:?}"),
+            (_, other, _) => unreachable!("unexpected outcome of a delete: {other:?}"),
         }
     }
 

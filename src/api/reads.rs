@@ -1,16 +1,14 @@
-//! What a read sees: how far the store that answers it has come.
+//! Chooses the view of the store that a read sees, and builds the reply to a range request.
 //!
-//! | a read that is | sees | costs |
+//! | read | sees | costs |
 //! |---|---|---|
-//! | linearizable, unless it says otherwise | everything that was answered before it began | a round trip of the leader to a majority |
-//! | `serializable` | what this member has, which may be behind | nothing |
-//! | with a [revision](LEAST_REVISION) | that revision at least, beside what it sees anyway | the time until this member has it |
+//! | linearizable (default) | every write acknowledged before it began | a round trip from the leader to a quorum |
+//! | `serializable` | this member's state, which may be stale | no round trip |
+//! | with a [minimum revision](LEAST_REVISION) | also at least that revision | a wait until this member has it |
 //!
-//! So a client that has written reads its own write from the nearest member, if it is serializable and names the revision
-//! that the write was answered with.
+//! A client can read its own write from any member with a serializable read that names the write's revision.
 //!
-//! Left out: reads by a leader's lease. They are right only as long as no clock drifts further than somebody assumed, and
-//! no model of this protocol has clocks that drift.
+//! Left out: lease reads. They are correct only under bounded clock drift, which dkv's models do not cover.
 
 use http::HeaderMap;
 use tonic::Status;
@@ -30,7 +28,9 @@ pub const LEAST_REVISION: &str = "dkv-min-revision";
 pub(super) fn least_revision(headers: &HeaderMap) -> Result<Revision, Status> {
     let Some(value) = headers.get(LEAST_REVISION) else { return Ok(Revision::FIRST) };
     let number = value.to_str().ok().and_then(|digits| digits.parse().ok());
-    let wrong = || Status::invalid_argument(format!("{LEAST_REVISION} is no revision: {value:?}"));
+    let wrong = || {
+        Status::invalid_argument(format!("invalid {LEAST_REVISION} {value:?}: expected a decimal revision"))
+    };
     number.map(Revision).ok_or_else(wrong)
 }
 

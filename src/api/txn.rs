@@ -64,7 +64,7 @@ impl Api {
     async fn propose_txn(&self, txn: Txn) -> Result<(ResponseHeader, TxnOutcome, u64), Status> {
         match self.propose(Op::Txn(txn)).await? {
             (header, Outcome::Txn(outcome), size_bytes) => Ok((header, outcome, size_bytes)),
-            (_, other, _) => unreachable!("a transaction is answered with {other:?}"),
+            (_, other, _) => unreachable!("unexpected outcome of a transaction: {other:?}"),
         }
     }
 

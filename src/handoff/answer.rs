@@ -1,4 +1,4 @@
-//! One answer to one who waits for it.
+//! A one-shot channel for the response to a request.
 
 use alloc::sync::Arc;
 use core::pin::Pin;
@@ -20,7 +20,7 @@ pub struct Responder<T, R: Rules = Strict> {
 }
 
 /// The answer, to be awaited.
-#[must_use = "somebody will answer"]
+#[must_use = "the answer is lost unless it is awaited"]
 pub struct Pending<T, R: Rules = Strict> {
     shared: Arc<Shared<State<T>, R>>,
 }

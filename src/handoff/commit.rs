@@ -1,4 +1,4 @@
-//! Group commit: one sync for all that waits, and then the word that it is done.
+//! Group commit: one sync for all waiting writes, acknowledged only after the sync.
 
 use alloc::vec::Vec;
 

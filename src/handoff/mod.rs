@@ -1,25 +1,25 @@
-//! How the threads and tasks of a server hand things to each other. What else they share is [below](#what-else-is-shared).
+//! The channels between the threads and tasks of a server.
 //!
-//! | what is handed over | by |
+//! | what is passed | channel |
 //! |---|---|
-//! | requests and packets to the consensus task, writes to the log's thread, entries to the store's thread | [`queue()`] |
-//! | back from those threads, how many writes are durable and what was applied | [`queue()`] |
-//! | how much this member holds, for the others to be told | [`watch()`] of a number, a watermark |
-//! | a view of the store together with the index that it shows | [`watch()`] of a value |
-//! | what became of a request | [`answer()`] |
+//! | requests and packets to the event loop, writes to the log thread, entries to the apply thread | [`queue()`] |
+//! | reports of durable writes and applied entries back to the event loop | [`queue()`] |
+//! | the member's durable log position, for its peers | [`watch()`] of a version alone (a watermark) |
+//! | a view of the store with its applied index | [`watch()`] of a value |
+//! | the outcome of a request | [`answer()`] |
 //!
-//! Whoever waits can be a task of any executor, since waiting is a future, or a thread, through [`block_on`].
+//! Every wait is a future, so it works on any executor. A thread waits with [`block_on`].
 //!
-//! **Batches.** A consumer takes everything that waits at once. So one sync serves all writes that came during the
-//! previous one ([`commit_in_groups`]), and only the first of them wakes anybody. Reads share a confirmation too
+//! **Batching.** A consumer takes all waiting values at once, and only the first of them wakes it. One sync
+//! serves all writes that arrived during the previous sync ([`commit_in_groups`]). Reads share a ReadIndex
 //! ([`Rounds`]).
 //!
-//! **Too much.** A full queue gives the value back at once. Nobody waits for room, so a client can be told.
+//! **Overload.** A full queue returns the value at once, so the server can refuse the request.
 //!
-//! **Shutdown.** Whoever is gone has dropped his end, after a panic too, and dropping an end answers everybody at the
-//! other one: a consumer gets what still waits and then [`Closed`], a producer gets his value back, who waits for an
-//! answer or a version gets [`Closed`]. What a queue holds when its consumer goes is dropped, and with it the
-//! [`Responder`]s in it, which answer in turn.
+//! **Shutdown.** Dropping one end, even in a panic, notifies the other. A consumer gets the remaining values
+//! and then [`Closed`]. A producer gets its value back. A task that waits for an answer or a version gets
+//! [`Closed`]. Dropping a consumer drops the queued values, so the [`Responder`]s among them notify their
+//! callers too.
 //!
 //! ```
 //! use dkv::handoff::{answer, block_on, queue, watch};
@@ -35,32 +35,33 @@
 //!     }
 //! });
 //! let (responder, outcome) = answer();
-//! writes.push("a write").expect("there is room");
-//! responder.answer(block_on(durable.reached(1)).expect("the log goes on").version);
+//! writes.push("a write").expect("the queue is not full");
+//! responder.answer(block_on(durable.reached(1)).expect("the log thread runs").version);
 //! assert_eq!(block_on(outcome), Ok(1));
 //! drop(writes);
-//! log.join().expect("it ends when nobody can write any more");
+//! log.join().expect("the thread ends when the last sender is dropped");
 //! ```
 //!
-//! Every operation is a short section under one lock and costs the same whatever waits, except that somebody who waits
-//! for a version finds his place among the others. A lock is held for no call into other code but clones and
-//! comparisons of what is handed over. There is no atomic here whose ordering could be wrong.
-//! `cargo test -p dkv-proofs interleavings` tries the interleavings.
+//! Each operation is a short critical section under one lock. It takes constant time, except that a watch
+//! keeps its waiters in a sorted map. Under a lock, the only foreign code that runs is `Clone` and `Ord`.
+//! There are no atomics. `cargo test -p dkv-proofs interleavings` explores the interleavings.
 //!
-//! # What else is shared
+//! # Other shared state
 //!
-//! `grep -rnE 'Mutex|Semaphore|Atomic|mpsc' src/node src/api` finds it. But for the last one, nobody sleeps until another
-//! thread changes any of it, so there is no wake-up to be missed, and no order of events to be explored:
+//! That exploration does not cover the following. `grep -rnE 'Mutex|Semaphore|Atomic|mpsc' src/node src/api
+//! src/tls` finds it.
 //!
-//! - `src/api` counts connections and the bytes of requests by a semaphore each. Room is tried for and never waited for,
-//!   and whoever finds none is refused.
-//! - In `src/node/transport` members of one process find each other in a map under a mutex, and a test says in another what
-//!   goes wrong between them. Each is held to look something up, or to push what is found. Processes have neither.
-//! - Metrics are counters, and maps under a mutex that is held to find one. What they say together need not agree.
-//! - What nobody changes is behind an `Arc`, such as the directory. Tasks are tokio's.
-//! - `src/api/page` sends what viewers are shown through tokio's channel, which is trusted as its tasks are.
+//! - Tokio's semaphores limit connections, request bytes, reply memory and TLS handshakes. A connection or
+//!   request that gets no permit is refused. Replies, handshakes and `Api::close` wait for permits.
+//! - The API uses Tokio's channels for response bodies, the status page and its shutdown signal, and Tokio's
+//!   mutex for scrapes. These are trusted, like Tokio's tasks.
+//! - Short mutex sections guard the metrics maps, the tracked files, the loaded certificates, the limiter of
+//!   TLS warnings, and the in-process transport, its faults and the simulated disk. A standard channel stops
+//!   the certificate thread.
+//! - Counters and thread heartbeats are relaxed atomics, so two of them need not agree. An atomic flag marks
+//!   a withdrawn start.
 //!
-//! Left out: time-outs, which are for whoever has a clock; waiting for room; several consumers of one queue.
+//! Left out: timeouts, which the caller adds; waiting for queue capacity; several consumers of one queue.
 
 mod answer;
 mod commit;
@@ -86,7 +87,7 @@ pub struct Closed;
 
 impl core::fmt::Display for Closed {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("the other end is gone")
+        f.write_str("the other end of the channel was dropped")
     }
 }
 

@@ -1,4 +1,4 @@
-//! A bounded queue: many producers, and one consumer who takes everything that waits at once.
+//! A bounded queue with many producers and one consumer, which takes all waiting values at once.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -50,7 +50,7 @@ pub fn queue<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
 /// As [`queue`], under other rules.
 #[must_use]
 pub fn queue_under<T, R: Rules>(capacity: usize) -> (Sender<T, R>, Receiver<T, R>) {
-    assert!(capacity > 0, "a queue without room passes nothing on");
+    assert!(capacity > 0, "a queue needs a capacity of at least 1");
     let state = State { waiting: Vec::new(), capacity, senders: 1, open: true, sleeper: None };
     let shared = Arc::new(Shared::new(state));
     (Sender { shared: Arc::clone(&shared) }, Receiver { shared })
@@ -111,7 +111,7 @@ impl<T, R: Rules> Receiver<T, R> {
 
     /// As [`Receiver::take`], for a consumer who waits for several things.
     pub fn poll_take(&mut self, context: &mut Context<'_>, batch: &mut Vec<T>) -> Poll<Result<(), Closed>> {
-        assert!(batch.is_empty(), "a batch is done before the next one is taken");
+        assert!(batch.is_empty(), "the previous batch must be drained first");
         let find = |state: &mut State<T>| {
             if R::is_over(state.waiting.len(), state.senders == 0) {
                 return Some(Err(Closed));

@@ -1,4 +1,4 @@
-//! Reads that share a confirmation, under the [`Rules`] that loom replaces. The logic is the host's.
+//! The host's batching of reads per ReadIndex, under [`Rules`] that the loom tests can replace.
 
 use alloc::vec::Vec;
 use core::marker::PhantomData;

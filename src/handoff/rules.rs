@@ -1,7 +1,7 @@
-//! What every hand-over depends on, each a small function.
+//! The decisions that the channels depend on, each as a small function.
 //!
-//! The default bodies are right; [`Strict`] takes them all. A checker overrides one at a time by type to show that
-//! its removal is caught, as it does with the [rules of consensus](crate::raft::rules).
+//! [`Strict`] uses the default bodies, which are correct. A checker overrides one at a time to show that it
+//! detects the bug, as with the [Raft rules](crate::raft::rules).
 
 use alloc::vec::Vec;
 use core::mem;

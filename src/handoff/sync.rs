@@ -1,7 +1,7 @@
-//! Locks: the standard library's, or those of a checker that decides who runs next.
+//! Locks: the standard library's, or those of loom or shuttle, which control the schedule.
 //!
-//! The one file here that names loom and shuttle. They come with `--cfg loom` and `--cfg shuttle` and not with a
-//! feature, since features add up: no build that somebody uses can have them by accident.
+//! No other file here names these checkers. `--cfg loom` and `--cfg shuttle` select them. Cargo features are
+//! additive, so a feature could end up in a production build by accident.
 
 use core::marker::PhantomData;
 
@@ -39,14 +39,14 @@ pub(super) struct Signal {
 
 impl Signal {
     pub(super) fn raise(&self) {
-        *self.raised.lock().expect("nobody panics with it") = true;
+        *self.raised.lock().expect("the lock is not poisoned") = true;
         self.changed.notify_one();
     }
 
     pub(super) fn wait(&self) {
-        let mut raised = self.raised.lock().expect("nobody panics with it");
+        let mut raised = self.raised.lock().expect("the lock is not poisoned");
         while !core::mem::take(&mut *raised) {
-            raised = self.changed.wait(raised).expect("nobody panics with it");
+            raised = self.changed.wait(raised).expect("the lock is not poisoned");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A thread that waits as a task does.
+//! Lets a plain thread block on a future.
 
 use alloc::sync::Arc;
 use alloc::task::Wake;

@@ -1,4 +1,4 @@
-//! The latest of something that only advances, for many to look at and to wait for: a watermark, or a view with its
+//! A watch channel: one publisher advances a versioned value, and any number of readers read it or wait for a
 //! version.
 
 use alloc::collections::BTreeMap;

@@ -4,7 +4,7 @@
 //! cluster. It cannot notice the loss itself, because an empty directory and an old copy both look valid. So its peers
 //! remember for it. A member that connects presents its [`Incarnation`] and the [`LogPosition`] that it started with:
 //!
-//! | its directory is | which shows in |
+//! | its directory is | detected by |
 //! |---|---|
 //! | empty, or another member's | the directory's id |
 //! | a copy from before its latest start | the generation, or the token of the start |
@@ -39,7 +39,7 @@ use crate::raft::{self, Bytes, Configuration, Durable, Envelope, Index, Message,
 /// How many peers a member remembers. The record must fit into one block on disk.
 pub const PEERS_MAX: usize = 125;
 
-/// A member of a cluster.
+/// The ids of a member and its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
     /// The cluster's id. Members of different clusters refuse each other.
@@ -51,11 +51,11 @@ pub struct Identity {
 /// One run of a member, from a start to the next stop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Incarnation {
-    /// The id of the data directory, drawn when it was created.
+    /// The random id of the data directory, chosen when it was created.
     pub directory: u64,
     /// Rises with each start from that directory, and when a running member needs more request ids.
     pub generation: u64,
-    /// Drawn at the start. It tells a start from the directory apart from a start from a copy.
+    /// A random number chosen at the start. It distinguishes starts from two copies of one directory.
     pub token: u64,
 }
 

@@ -18,7 +18,7 @@ pub enum MembershipError {
     NotFound,
     /// Another member has one of these peer URLs.
     UrlExists,
-    /// The member is a voter already.
+    /// The member is already a voter.
     NotLearner,
     /// The learner has not caught up with the leader.
     NotInSync,

@@ -1,4 +1,4 @@
-//! The snapshots that the replica's policy does not ask for, and the retries of those that cannot be written.
+//! Takes snapshots outside the replica's snapshot policy, and retries failed snapshot writes.
 //!
 //! A compaction begins when an operator defragments, when the store has shrunk, or when the snapshot file is damaged.
 //!

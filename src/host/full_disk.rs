@@ -1,4 +1,4 @@
-//! What a member refuses while disks are full.
+//! Refuses proposals and leadership while disks are full.
 //!
 //! The log keeps one preallocated segment, so writes under way can finish. A leader refuses new proposals and
 //! resigns. A follower keeps appending what the leader sends, but ignores a request to take over.

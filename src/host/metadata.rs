@@ -21,22 +21,22 @@ const VERSION: u8 = 1;
 /// The metadata of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Metadata {
-    /// Its name. Empty until it has started.
+    /// The member's name. Empty until the member has started.
     pub name: String,
-    /// The URLs at which peers reach it.
+    /// The URLs for peers.
     pub peer_urls: Vec<String>,
-    /// The URLs at which clients reach it.
+    /// The URLs for clients.
     pub client_urls: Vec<String>,
-    /// The peer URL that it advertised at its last start. `member update` overrides it until the flag changes.
+    /// The peer URL advertised at the last start. `member update` overrides it until the flag changes.
     pub told: String,
-    /// It was added as a voter, and asks for its promotion once it has caught up.
+    /// The member was added as a voter, and requests its promotion once it has caught up.
     pub is_to_vote: bool,
-    /// It was removed. Its id is never used again.
+    /// The member was removed. Its id is never used again.
     pub is_removed: bool,
 }
 
 impl Metadata {
-    /// Encodes it for the log.
+    /// Encodes the metadata for the log.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let Metadata { name, peer_urls, client_urls, told, is_to_vote, is_removed } = self;
@@ -62,10 +62,10 @@ impl Metadata {
         Metadata { name, client_urls, told, peer_urls, ..self }
     }
 
-    /// Decodes it.
+    /// Decodes metadata.
     ///
     /// # Errors
-    /// The bytes are malformed or of another version.
+    /// The bytes are malformed or have an unknown version.
     pub fn of(bytes: &[u8]) -> Result<Metadata, DecodeError> {
         let mut reader = Reader::new(bytes);
         if reader.u8()? != VERSION {
@@ -103,9 +103,9 @@ pub struct Roster {
 pub struct Listed {
     /// The member's id.
     pub id: NodeId,
-    /// Its metadata.
+    /// The member's name and URLs.
     pub note: Metadata,
-    /// It receives the log and does not vote.
+    /// Whether the member is a learner, which receives the log but does not vote.
     pub is_learner: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What a server decides beyond its [`Replica`], as a pure value.
+//! The server's decision logic around a [`Replica`], as a pure state machine without I/O.
 //!
 //! A replica knows no clock and no client connection. [`Host`] adds the decisions that need them. The server
 //! (`node::group`), the [simulation](crate::sim::servers) and the stateright model (`models/src/host`) all run

@@ -1,4 +1,4 @@
-//! Makes snapshot transfers end: it paces the ones that fail, and keeps the log for the ones that advance.
+//! Helps snapshot transfers finish: backs off after a failure, and keeps the log while a follower catches up.
 //!
 //! The replica repeats a chunk at every heartbeat and restarts a rejected transfer at once. The host drops such chunks,
 //! as a network might, until a pause has passed.

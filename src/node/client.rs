@@ -25,7 +25,7 @@ use crate::replica::Failure;
 /// How many members a cluster can have, learners included.
 pub(crate) const MEMBERS_MAX: usize = PEERS_MAX + 1;
 
-/// The outcome of a proposal: its entry and the store's response, or the failure.
+/// The outcome of a proposal: the id of its log entry and the store's response, or the failure.
 pub type Proposed = Result<(EntryId, Response), Failure>;
 
 /// A summary of a member's Raft state.
@@ -33,21 +33,22 @@ pub type Proposed = Result<(EntryId, Response), Failure>;
 pub struct RaftStatus {
     /// The member's id.
     pub id: NodeId,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// The leader, which may be this member.
+    /// The known leader, which may be this member.
     pub leader: Option<NodeId>,
-    /// The last index in its log.
+    /// The index of the last log entry.
     pub last: Index,
-    /// Its commit index.
+    /// The commit index.
     pub commit: Index,
-    /// The latest configuration in its log.
+    /// The latest configuration in the log, which may be uncommitted.
     pub configuration: Configuration,
 }
 
 pub use self::RaftStatus as Standing;
 
-/// A handle to a server. Clones lead to the same server.
+/// A handle for sending requests to a running [`Server`](super::server::Server). Clones refer to the same
+/// server.
 #[derive(Clone)]
 pub struct Client {
     pub(super) roster: Watch<Index, Roster>,
@@ -65,10 +66,11 @@ pub struct Client {
 }
 
 impl Client {
-    /// Proposes a command and waits until it is applied on this member. A follower forwards it to the leader.
+    /// Proposes a command and waits for its result. A follower forwards the command to the leader.
     ///
     /// # Errors
-    /// The failure says whether the command may still take effect. It is unknown if the server stops meanwhile.
+    /// After [`Failure::Unknown`] the command may still take effect. That includes a server that stops
+    /// meanwhile. After any other failure it has no effect.
     pub async fn propose(&self, command: &Command) -> Proposed {
         let mut proposal = self.metrics.begin_proposal();
         let outcome = if command.op.may_put() && self.filling() == Filling::Full {
@@ -79,14 +81,14 @@ impl Client {
         proposal.has_succeeded = outcome.is_ok();
         outcome.map(|reply| match reply {
             Reply::Applied(id, response) => (id, response),
-            other => unreachable!("a proposal is answered with {other:?}"),
+            other => unreachable!("unexpected reply to a proposal: {other:?}"),
         })
     }
 
-    /// A linearizable read: a view with everything that was committed before the call.
+    /// Performs a linearizable read. Returns a view that contains every write committed before the call.
     ///
     /// # Errors
-    /// No leader confirmed the commit index in time.
+    /// No leader confirmed the read within the request timeout, or the server is overloaded or stopping.
     pub async fn read(&self) -> Result<SharedEngine, Failure> {
         self.request(Request::Read).await?;
         Ok(self.view())
@@ -107,13 +109,14 @@ impl Client {
         outcome.await.unwrap_or(Err(Failure::Unknown))
     }
 
-    /// A view of this member's store, which may be behind the cluster.
+    /// Returns a view of this member's store without contacting the leader. The view may be stale.
     #[must_use]
     pub fn view(&self) -> SharedEngine {
         self.view.latest().value
     }
 
-    /// A view of this member's store once it has reached a revision. Returns nothing after the request timeout.
+    /// Waits until this member's store has reached revision `least`, and returns a view of it. Returns `None`
+    /// after the request timeout, or if the server stops.
     pub async fn view_after(&self, least: Revision) -> Option<SharedEngine> {
         let end = Instant::now() + self.request_timeout;
         let mut seen = self.view.latest();
@@ -123,7 +126,7 @@ impl Client {
         Some(seen.value)
     }
 
-    /// Whether this member's disk has space for new writes. A leader without space resigns.
+    /// Whether this member's disk has free space for writes. A leader with a full disk transfers leadership.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.has_space.latest().value
@@ -135,13 +138,13 @@ impl Client {
         Filling::of(self.view().size_bytes(), self.quota_bytes)
     }
 
-    /// How much memory this member's keys and values may take.
+    /// The quota for this member's keys and values, in bytes.
     #[must_use]
     pub fn quota_bytes(&self) -> u64 {
         self.quota_bytes
     }
 
-    /// The replica's state in detail. Returns nothing if the server is stopping or overloaded.
+    /// Returns the detailed Raft status. Returns `None` if the server is stopping or overloaded.
     pub async fn status(&self) -> Option<Status> {
         let (responder, status) = answer();
         self.calls.push(Call::Status(responder)).ok()?;
@@ -155,14 +158,14 @@ impl Client {
         refusals
     }
 
-    /// The peers that this member refused at their last attempt, or at whose address it found another cluster, each
-    /// with an explanation.
+    /// The peers that this member does not accept, each with the reason. Either the peer's latest handshake
+    /// was refused, or a member of another cluster runs at its address.
     #[must_use]
     pub fn refused(&self) -> BTreeMap<NodeId, String> {
         self.refusals().into_iter().map(|(member, refusal)| (member, refusal.to_string())).collect()
     }
 
-    /// The server's counters.
+    /// The server's metrics.
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
         &self.metrics

@@ -5,10 +5,10 @@ use std::io;
 use crate::codec::kv::ApplyError;
 use crate::raft::{EntryId, NodeId};
 
-const REJOIN: &str = "Its data directory is of no further use. To bring the machine back, add it as a new member and \
-                      start it with an empty directory";
+const REJOIN: &str = "This data directory can no longer be used. To rejoin, run `dkv member add` and start the new member \
+     with an empty data directory";
 
-/// Why a server does not start, or stops by itself.
+/// The reason why a server failed to start or stopped by itself.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
@@ -16,11 +16,11 @@ pub enum ServerError {
     #[error(transparent)]
     Storage(#[from] io::Error),
     /// A snapshot cannot be loaded.
-    #[error("snapshot {last}: {source}")]
+    #[error("cannot load snapshot {last}: {source}")]
     Snapshot {
         /// The last entry in the snapshot.
         last: EntryId,
-        /// What went wrong.
+        /// The cause.
         source: io::Error,
     },
     /// A committed entry cannot be applied.
@@ -28,9 +28,9 @@ pub enum ServerError {
     Apply(#[from] ApplyError),
     /// A peer refuses this member's data directory as stale.
     #[error(
-        "member {peer:x} does not let it take part: {reason}. It may have promised something that it does not remember. \
-         Put back the directory that it last ran with; if that is gone, remove the member from the cluster and let a new \
-         one join in its place, with an empty directory"
+        "member {peer:x} refused this member: {reason}. This member may have lost votes or acknowledged \
+         entries. Restore the data directory that it last ran with. If that directory is gone, remove the \
+         member from the cluster and add a new one with an empty data directory"
     )]
     Refused {
         /// The peer.
@@ -39,23 +39,23 @@ pub enum ServerError {
         reason: String,
     },
     /// This member has applied its own removal.
-    #[error("it was removed from the cluster. {REJOIN}")]
+    #[error("this member was removed from the cluster. {REJOIN}")]
     Removed,
-    /// This peer has applied this member's removal.
-    #[error("member {0:x} says that it was removed from the cluster. {REJOIN}")]
+    /// The peer with this id reports that this member was removed.
+    #[error("member {0:x} reports that this member was removed from the cluster. {REJOIN}")]
     RemovedAtPeer(NodeId),
-    /// This member would bootstrap a cluster, but another cluster answers at the address of an initial member.
+    /// This member was about to bootstrap a cluster, but a member of another cluster runs at this address.
     #[error(
-        "it would found a cluster, and at {0} runs a member of another one. To join that, `dkv member add` comes first, \
-         and --initial-cluster-state existing; to found one beside it, choose other addresses, or stop all members of \
-         that one first"
+        "cannot bootstrap a cluster: a member of another cluster is running at {0}. To join that cluster, \
+         run `dkv member add` and start with --initial-cluster-state existing. To bootstrap a separate \
+         cluster, use other addresses or first stop all members of the running one"
     )]
     ClusterExists(String),
     /// A [`Transport`](super::transport::Transport) from outside this crate did not connect.
     #[error("{0}")]
     Transport(String),
-    /// A worker thread ended without an error.
-    #[error("a thread of the server ended")]
+    /// A worker thread stopped without reporting an error.
+    #[error("a worker thread of the server stopped unexpectedly")]
     WorkerEnded,
 }
 

@@ -9,8 +9,9 @@
 //! | [`membership`] | membership calls and the admission of peers |
 //! | `monitor` | metrics, status, log events and the quota |
 //!
-//! Threads and tasks exchange everything through [`handoff`](crate::handoff). `docs/architecture.md` lists the few
-//! decisions that are made here and not in the host. `docs/storage.md` describes the data directory.
+//! The host decides about requests, timers, membership and snapshots. This module carries out its effects, and itself
+//! decides only local matters such as the quota, queue limits, reconnects and when the server stops. Threads and tasks
+//! exchange work through [`handoff`](crate::handoff). `docs/storage.md` describes the data directory.
 //!
 //! # Invariants
 //!
@@ -32,7 +33,7 @@ pub mod server;
 pub(crate) mod storage;
 pub mod transport;
 
-/// The metadata of members.
+/// Member metadata: names and URLs, which etcd calls attributes.
 pub mod notes {
     pub use crate::host::metadata::{Listed, Metadata, Metadata as Note, Roster};
 }

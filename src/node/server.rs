@@ -1,4 +1,4 @@
-//! A server from start to stop: it opens the data directory, gets admitted by its peers, and runs its Raft group.
+//! Runs a durable member: opens the data directory, gets admitted by the peers, and runs the Raft group.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -41,13 +41,15 @@ const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 pub struct Settings {
     /// The ids of the cluster and the member.
     pub identity: Identity,
-    /// The members, this one included: the initial ones, or those that the cluster listed when this member joined.
+    /// All members, including this one: the initial members, or the list that this member received when it
+    /// joined.
     pub members: BTreeMap<NodeId, Metadata>,
-    /// Whether `members` bootstrap the cluster. A new directory then starts with them as voters.
+    /// Whether to bootstrap a new cluster with `members` as its voters. If false, a new member joins a
+    /// running cluster.
     pub is_founder: bool,
     /// The name and URLs that this member publishes.
     pub note: Metadata,
-    /// Further peer addresses to try, by member name.
+    /// Additional peer addresses to try, by member name.
     pub addresses: BTreeMap<String, String>,
     /// The data directory.
     pub directory: PathBuf,
@@ -55,15 +57,15 @@ pub struct Settings {
     pub pace: Timeouts,
     /// When to take snapshots.
     pub snapshots: SnapshotPolicy,
-    /// The size of a log segment.
+    /// The size of a write-ahead log segment.
     pub segment_bytes: usize,
-    /// How much memory the keys and values may take.
+    /// The quota for the memory of keys and values. The member refuses puts once it is reached.
     pub quota_bytes: u64,
-    /// Where to record the replica's inputs, if anywhere.
+    /// Where to record the replica's inputs for `dkv replay`. `None` disables recording.
     pub recording: Option<recorder::Settings>,
 }
 
-/// A started server. `R` is replaced only to inject a bug.
+/// A member that has started and is ready to [`run`](Server::run). Tests replace `R` to inject a bug.
 pub struct Server<R = Raft> {
     /// The handle for requests to this server.
     pub client: Client,
@@ -77,22 +79,22 @@ pub struct Server<R = Raft> {
 }
 
 impl Server {
-    /// Opens or creates the data directory, asks the peers for admission, and starts the worker threads.
-    /// [`run`](Server::run) then serves requests.
+    /// Opens or creates the data directory, starts the worker threads, and asks the peers for admission. Call
+    /// [`run`](Server::run) next to serve requests.
     ///
     /// # Errors
-    /// The directory is in use, corrupt or another member's, or a peer refuses it as stale. Unless the disk caused
-    /// it, the error wraps a [`ServerError`].
+    /// The directory is locked, corrupt or belongs to another member, or a peer refuses this member. Errors
+    /// other than storage errors wrap a [`ServerError`].
     pub async fn start(settings: &Settings, transport: impl Transport) -> io::Result<Server> {
         Server::start_on(Directory::take(&settings.directory)?, settings, transport).await
     }
 }
 
 impl<R: Rules> Server<R> {
-    /// As [`start`](Server::start), but on `disk` instead of the directory in the settings.
+    /// Like [`start`](Server::start), but stores the files on `disk` and ignores [`Settings::directory`].
     ///
     /// # Errors
-    /// As for [`start`](Server::start).
+    /// See [`start`](Server::start).
     pub async fn start_on<D>(disk: D, settings: &Settings, transport: impl Transport) -> io::Result<Server<R>>
     where
         D: Disk<File: Send> + Send + Sync + 'static,
@@ -142,7 +144,8 @@ impl<R: Rules> Server<R> {
         Ok(Server { client, group, events, admission, guard, withdrawals, linger: settings.pace.election })
     }
 
-    /// As [`try_run`](Server::try_run), with the error as a message.
+    /// Like [`try_run`](Server::try_run), but returns the error as a message, or `None` after a requested
+    /// stop.
     pub async fn run(
         self,
         tell: impl Fn(Level, &str),
@@ -151,10 +154,10 @@ impl<R: Rules> Server<R> {
         self.try_run(tell, is_to_stop).await.err().map(|error| error.to_string())
     }
 
-    /// Serves until `shutdown` completes. Messages for the operator go to `log`.
+    /// Serves requests until `shutdown` completes. Passes log messages to `log`.
     ///
     /// # Errors
-    /// The server had to stop by itself.
+    /// The server stopped by itself, for example because the disk failed or the member was removed.
     pub async fn try_run(
         self,
         log: impl Fn(Level, &str),
@@ -235,9 +238,10 @@ async fn log_disk_space<N>(has_space: &Watch<u64, bool>, log: &impl Fn(Level, &s
     while let Ok(now) = has_space.reached(seen + 1).await {
         seen = now.version;
         let line = if now.value {
-            "there is room on the disk again"
+            "the disk has free space again"
         } else {
-            "the disk is full: another member is to lead, and takes writes; if there is none, they are refused until there is room"
+            "the disk is full: this member leaves leadership to a voter with free space. If there is \
+             none, writes are refused until space is freed"
         };
         log(Level::WARN, line);
     }
@@ -263,8 +267,11 @@ fn peer_addresses(
     known.configuration = node.configuration().clone();
     let logged_name = known.note(id).map(|own| own.name);
     if let Some(name) = logged_name.filter(|name| !name.is_empty() && *name != settings.note.name) {
-        let reason =
-            format!("the directory is that of member {id:x}, {name}, and not of {}", settings.note.name);
+        let reason = format!(
+            "the data directory belongs to member {name} ({id:x}), not to {}: check --name and \
+                 --data-dir",
+            settings.note.name
+        );
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     let listed = known.list(&settings.members).into_iter().map(|member| (member.id, member.note));

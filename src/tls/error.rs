@@ -19,10 +19,10 @@ pub enum CredentialsError {
         source: io::Error,
     },
     /// The file holds no certificate, or a malformed one.
-    #[error("{} holds no certificate in PEM", .0.display())]
+    #[error("{} contains no valid PEM certificate", .0.display())]
     NoCertificate(PathBuf),
     /// The file holds no private key.
-    #[error("{} holds no key in PEM", .0.display())]
+    #[error("{} contains no PEM private key", .0.display())]
     NoKey(PathBuf),
     /// The certificates in a file cannot be used as certificate authorities.
     #[error("{}: {source}", path.display())]
@@ -33,7 +33,7 @@ pub enum CredentialsError {
         source: Box<dyn Error + Send + Sync>,
     },
     /// The key does not match the certificate, or one of them is not supported.
-    #[error("{} with {}: {source}{}", certificate.display(), key.display(), advice(.source))]
+    #[error("cannot use certificate {} with key {}: {source}{}", certificate.display(), key.display(), advice(.source))]
     InvalidKeyPair {
         /// The certificate file.
         certificate: PathBuf,
@@ -54,17 +54,17 @@ fn advice(error: &rustls::Error) -> String {
 
 /// The messages of [`HandshakeError::PeerCertificateExpired`] and [`HandshakeError::OwnCertificateExpired`].
 pub const EXPIRED: [&str; 2] =
-    ["its certificate has expired", "the certificate that it was shown has expired"];
+    ["the remote certificate has expired", "the remote end rejected the local certificate as expired"];
 
-/// Why a TLS handshake failed. The messages describe the peer.
+/// Why a TLS handshake failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandshakeError {
     /// The peer does not use TLS.
-    #[error("it uses plain text, not TLS")]
+    #[error("the remote end uses plain text, not TLS")]
     PlainText,
     /// The peer requires a client certificate and got none.
-    #[error("it requires a client certificate")]
+    #[error("the remote end requires a client certificate")]
     CertificateRequired,
     /// The peer's certificate has expired.
     #[error("{}", EXPIRED[0])]
@@ -110,7 +110,7 @@ impl HandshakeError {
     }
 }
 
-/// [`HandshakeError::find`], as a message.
+/// Like [`HandshakeError::find`], but returns the error as a message.
 #[must_use]
 pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     HandshakeError::find(error).map(|error| error.to_string())

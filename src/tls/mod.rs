@@ -42,29 +42,30 @@ const HANDSHAKE: u8 = 22;
 /// A connection, encrypted or not.
 pub type Stream = Box<dyn Connection>;
 
-/// What can be said of every connection.
+/// A bidirectional byte stream.
 pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Connection for S {}
 
-/// Whether whoever has connected speaks TLS. Waits until he says something, and takes nothing of it.
+/// Whether an incoming connection starts with a TLS handshake. Waits for the first byte without consuming it.
 ///
 /// # Errors
-/// He has gone without a word.
+/// The connection failed or closed before its first byte.
 pub async fn is_spoken(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     let count = stream.peek(&mut first).await?;
     if count == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(first[0] == HANDSHAKE) }
 }
 
-/// Where a certificate and what belongs to it are.
+/// The paths of a certificate, its key and the trusted CAs. All are PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
-    /// What is shown to the other end: a certificate, and those between it and its authority.
+    /// The certificate to present, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// The key of that.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// Whose certificates the other end may have. Without them a server takes whoever comes.
+    /// The CAs to trust. If set, incoming connections must present a certificate. If `None`, they need none,
+    /// and outgoing connections trust no server.
     pub authorities: Option<PathBuf>,
 }
 
@@ -75,7 +76,8 @@ struct Configs {
     client: Arc<ClientConfig>,
 }
 
-/// This end's certificate and the CAs that it trusts.
+/// A certificate with its key, and the trusted CAs. The files are reloaded every minute. If a reload fails,
+/// the previous contents stay in use.
 pub struct Credentials {
     certificate: PathBuf,
     turns: Turns,
@@ -86,10 +88,10 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// [`Credentials::load`], with the error as a message.
+    /// Like [`Credentials::load`], but returns the error as a message.
     ///
     /// # Errors
-    /// As for [`Credentials::load`].
+    /// See [`Credentials::load`].
     pub fn read(files: Files, protocols: &'static [&'static [u8]]) -> Result<Credentials, String> {
         Credentials::load(files, protocols).map_err(|error| error.to_string())
     }
@@ -135,16 +137,18 @@ impl Credentials {
         if loaded.1.elapsed() > 2 * RELOAD_INTERVAL {
             loaded.1 = Instant::now();
             let path = self.certificate.display();
-            tracing::warn!("reloading {path}, its key or its CA hangs; the previous files stay in use");
+            tracing::warn!(
+                "reloading {path}, its key or its CA file is stuck; the previous files stay in use"
+            );
         }
         loaded.0.clone()
     }
 
-    /// Completes the handshake of an incoming connection. Also returns the other end's certificate, if one is required.
-    /// A refusal is logged.
+    /// Performs the server side of a TLS handshake. Returns the stream, and the client's certificate if one
+    /// is required. Logs a rejected handshake.
     ///
     /// # Errors
-    /// One end does not trust the other's certificate, or the connection ended.
+    /// One end does not trust the other's certificate, or the connection closed.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<(Stream, Option<CertificateDer<'static>>)> {
         let ends = Ends::of(&stream);
         let accepted = self.turns.take(TlsAcceptor::from(self.configs().server).accept(stream)).await;
@@ -158,11 +162,12 @@ impl Credentials {
         Ok((Box::new(stream), shown))
     }
 
-    /// Encrypts a connection that this end has made to `address`, a host and a port, which the certificate there must name.
+    /// Performs the client side of a TLS handshake. `address` is `host:port`, and the server's certificate
+    /// must name that host.
     ///
     /// # Errors
-    /// There is no certificate that is believed here, or something else than TLS is spoken. That this one's is not believed may
-    /// be found out only when something is read.
+    /// The server's certificate is not trusted, or the server does not use TLS. If the server rejects the
+    /// client certificate, the error may appear only at the first read.
     pub async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<Stream> {
         let host = host(address).ok_or(io::ErrorKind::InvalidInput)?;
         Ok(Box::new(TlsConnector::from(self.configs().client).connect(host, stream).await?))
@@ -177,7 +182,7 @@ fn host(address: &str) -> Option<ServerName<'static>> {
 }
 
 /// How it is encrypted.
-#[expect(deprecated, reason = "what replaces it needs more than a compiler to be built")]
+#[expect(deprecated, reason = "the replacement needs build tools beyond a compiler")]
 fn provider() -> CryptoProvider {
     ring::default_provider()
 }
@@ -241,7 +246,8 @@ impl Files {
     }
 }
 
-/// Whether a certificate may be that of a server (RFC 5280 §4.2.1.12), and not of clients alone.
+/// Whether a certificate's extended key usage allows server authentication (RFC 5280 §4.2.1.12). A
+/// certificate without that extension allows it.
 #[must_use]
 pub fn is_for_servers(certificate: &CertificateDer<'_>) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
@@ -251,7 +257,7 @@ pub fn is_for_servers(certificate: &CertificateDer<'_>) -> bool {
         .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.any || usage.value.server_auth))
 }
 
-/// Whether two certificates in PEM are of the same authority: one name, and one key.
+/// Whether two PEM certificates describe the same CA, with the same subject and public key.
 #[must_use]
 pub fn is_same_authority(one: &str, other: &str) -> bool {
     let authority = |text: &str| {
@@ -350,7 +356,7 @@ mod tests {
         await_reload(&server);
         talk(&server, &new).await.expect("the last one that made sense is used");
         let error = Credentials::read(files.clone(), &[]).err().expect("there is no key");
-        assert!(error.ends_with("holds no key in PEM"), "{error}");
+        assert!(error.ends_with("contains no PEM private key"), "{error}");
         let error = Credentials::load(files.clone(), &[]).err();
         assert!(matches!(error, Some(CredentialsError::NoKey(path)) if path == files.key));
         fs::remove_dir_all(directory).expect("it is there");

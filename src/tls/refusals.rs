@@ -62,7 +62,7 @@ pub(crate) fn log(ends: Option<Ends>, cause: &dyn std::fmt::Display, remedy: &'s
 pub(crate) fn log_plain_text(stream: &TcpStream) {
     log(
         Ends::of(stream),
-        &"it uses plain text, not TLS",
+        &"the remote end uses plain text, not TLS",
         "Configure the other end for TLS, with an https:// address",
     );
 }
@@ -112,7 +112,8 @@ fn remedy(error: &Error) -> &'static str {
     };
     unsupported(error).unwrap_or(match error {
         Error::NoCertificatesPresented => {
-            "Give the other end a certificate from the trusted CA; one from another CA or with a P-521 key is often not sent"
+            "Give the other end a certificate from the trusted CA. Clients often withhold a certificate \
+             from another CA or with a P-521 key"
         }
         Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
             "Issue the certificate from the trusted CA, or add its CA to the trusted CA file"

@@ -1,8 +1,8 @@
-//! Handshakes take turns. Each is a millisecond of arithmetic on the thread that runs everything else of a server, and after a
-//! restart thousands of clients come back at once: then heartbeats would be late, and the leader with them.
+//! Interleaves TLS handshakes with the server's other tasks.
 //!
-//! Between two steps of handshakes every other task that is ready runs once. Whoever says nothing holds up nobody, since waiting for him is
-//! no step.
+//! A handshake takes about a millisecond of CPU on the event loop's thread. Thousands of clients that
+//! reconnect at once would delay heartbeats and cause an election. So every other ready task runs once
+//! between two handshake steps. A handshake that waits for its client holds no turn.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

@@ -1,14 +1,13 @@
-//! How all members are, as server-sent events.
+//! Streams the status of all members as server-sent events.
 //!
-//! Each member is asked by a task of its own, again and again, and whoever listens is told when its answer changes. One that
-//! does not answer in time is said to be unreachable. The tasks end with the response that they write for.
-//!
-//! A member is asked at its client port or at its peer port, whichever works. The client port may refuse this member's
-//! certificate, and the peer port of release 0.1.0 does not know the request.
+//! One task per member polls its status and sends an event when it changes. A member that does not respond in
+//! time is reported as a fault. The tasks end with their response. They use the client port or the peer port,
+//! whichever works: the client port may reject this member's certificate, and the peer port of release 0.1.0
+//! lacks the request.
 //!
 //! ```text
-//! event: members    data: ["n1", "n2", "n3"]                       first, and once
-//! event: member     data: {"name": "n1", "status": {…}}            as `/status` has it
+//! event: members    data: ["n1", "n2", "n3"]                       once, at the start
+//! event: member     data: {"name": "n1", "status": {…}}            the body of `/status`
 //! event: member     data: {"name": "n2", "fault": "…"}
 //! ```
 
@@ -118,7 +117,11 @@ impl Viewers {
 
     pub(super) fn follow(&self, members: Vec<Contact>) -> Response<Body> {
         let Ok(seat) = Arc::clone(&self.0).try_acquire_owned() else {
-            return text(StatusCode::SERVICE_UNAVAILABLE, TEXT, "too many look already\n");
+            return text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                TEXT,
+                "too many status pages are open: close one and retry\n",
+            );
         };
         let (events, waiting) = mpsc::channel(WAITING_EVENTS_MAX);
         let names: Vec<_> = members.iter().map(|member| member.place.name.as_str()).collect();
@@ -175,7 +178,7 @@ pub(in crate::api) enum StatusError {
     Overloaded,
     #[error("cannot be reached: {}", describe(.0))]
     Unreachable(#[source] io::Error),
-    #[error("does not answer")]
+    #[error("is not responding")]
     Timeout,
 }
 
@@ -267,7 +270,9 @@ async fn connect(urls: &[String], credentials: Option<&Credentials>) -> io::Resu
             Some(("https", host)) if credentials.is_some() => {
                 open(host, credentials).await.map(|stream| (stream, host))
             }
-            _ => Err(io::Error::other(format!("nobody here knows how to reach {url}"))),
+            _ => Err(io::Error::other(format!(
+                "cannot connect to {url}: unknown scheme, or this member has no TLS certificate"
+            ))),
         };
         match opened {
             Ok((stream, host)) => {
@@ -297,7 +302,7 @@ async fn ask(
     sender.ready().await.map_err(io::Error::other)?;
     let answer = sender.send_request(request).await.map_err(io::Error::other)?;
     if answer.status() != StatusCode::OK {
-        return Err(io::Error::other(format!("answers {}", answer.status())));
+        return Err(io::Error::other(format!("GET /status returned {}", answer.status())));
     }
     let body =
         Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?;

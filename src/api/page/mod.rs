@@ -1,15 +1,16 @@
-//! The status page: every member shows the whole cluster to a browser, on the port that it has for clients.
+//! The status page. Every member serves a view of the whole cluster on its client port.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/` | the page; `/page.css`, `/page.js` and `/icon.svg` belong to it |
-//! | `/events` | server-sent events: how each member is, whenever that changes |
-//! | `/status` | how this member is, in JSON |
+//! | `/` | the page, which loads `/page.css`, `/page.js` and `/icon.svg` |
+//! | `/events` | server-sent events with each member's status |
+//! | `/status` | this member's status in JSON |
 //!
-//! Browsers ask one member alone, and that one asks the others ([`events`]): so the page works through a tunnel to one port,
-//! and a member that is slow or dead delays nobody. The page holds no keys and no values, and changes nothing.
+//! The browser connects to one member, which polls the others ([`events`]). The page therefore works through
+//! a tunnel to one port, and a slow member does not delay the rest. It is read-only and shows no keys or
+//! values.
 //!
-//! Left out: members that join while somebody looks. They appear when the page is loaded again.
+//! Left out: members that join while the page is open. They appear after a reload.
 
 pub mod events;
 
@@ -62,15 +63,13 @@ impl Api {
         match path {
             "/status" => match self.reporter.report().await {
                 Some(status) => file("application/json", status.to_string()),
-                None => text(StatusCode::SERVICE_UNAVAILABLE, TEXT, "too much to do\n"),
+                None => text(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the member is overloaded or stopping\n"),
             },
             "/events" => {
                 let members = self.client.members().into_iter();
                 self.viewers.follow(members.map(|member| self.contact(member)).collect())
             }
-            path => {
-                files(path).unwrap_or_else(|| text(StatusCode::NOT_FOUND, TEXT, "there is nothing here\n"))
-            }
+            path => files(path).unwrap_or_else(|| text(StatusCode::NOT_FOUND, TEXT, "not found\n")),
         }
     }
 

@@ -1,4 +1,4 @@
-// Draws what /events says of the members. Nothing here changes the cluster.
+// Renders the members' status from /events. The page never changes the cluster.
 
 /** Of each member its name, what was last heard of it, and the elements that show it. */
 export const members = new Map();
@@ -41,7 +41,7 @@ function show(name) {
   const member = {
     name,
     status: null,
-    fault: 'is being asked',
+    fault: 'is connecting',
     hashes: new Map(),
     heard: performance.now(),
     cells: new Map(),
@@ -98,14 +98,14 @@ function lag(member, lead) {
   if (!seen || lead === member) return '';
   const now = performance.now();
   if (seen.heard) member.heard = now;
-  if (seen.takes_snapshot) return 'takes a snapshot';
-  if (now - member.heard > SILENCE_MS) return 'not heard';
+  if (seen.takes_snapshot) return 'receiving snapshot';
+  if (now - member.heard > SILENCE_MS) return 'not responding';
   // A new leader knows nothing of a member until it answers.
   const behind = seen.matched > 0 ? lead.status.last - seen.matched : 0;
   return behind > 0 ? `${behind.toLocaleString('en')} behind` : '';
 }
 
-const ROLES = { leader: 'leads', follower: 'follows', candidate: 'wants votes', 'pre-candidate': 'no leader' };
+const ROLES = { leader: 'leader', follower: 'follower', candidate: 'candidate', 'pre-candidate': 'pre-candidate' };
 
 function drawMember(member, lead) {
   const { status, fault } = member;
@@ -114,7 +114,7 @@ function drawMember(member, lead) {
   member.row.classList.toggle('fault', Boolean(fault));
   say(member.lag, lag(member, lead));
   if (!status) return say(member.role, fault ? 'unreachable' : '');
-  const role = status.votes ? ROLES[status.role] : 'learns';
+  const role = status.votes ? ROLES[status.role] : 'learner';
   say(member.role, fault ? 'unreachable' : `${role}, term ${status.term}`);
   for (const [field, value] of [['last', status.last], ['committed', status.commit], ['applied', status.applied]]) {
     say(member[field], value.toLocaleString('en'));
@@ -125,8 +125,8 @@ function drawMember(member, lead) {
   member.state.classList.toggle('different', different);
   const hash = (compared?.hash ?? status.hash?.keys)?.toString(16).padStart(8, '0') ?? '';
   const verdict = !compared ? 'not compared yet'
-    : different ? `differs from others at ${compared.position}!`
-      : `same as ${compared.same === 1 ? 'another' : `${compared.same} others`} at ${compared.position}`;
+    : different ? `hash mismatch at index ${compared.position}`
+      : `matches ${compared.same} ${compared.same === 1 ? 'peer' : 'peers'} at ${compared.position}`;
   say(member.state, `${hash} ${verdict}`.trim());
 }
 
@@ -194,10 +194,10 @@ function drawEntries(member, lead, slide) {
 function drawSummary(lead) {
   const all = [...members.values()];
   const reached = all.filter((member) => !member.fault);
-  const faults = all.filter((member) => member.fault && member.fault !== 'is being asked').map((member) => `${member.name} ${member.fault}`);
-  reached.filter((member) => member.status.is_store_full).forEach((member) => faults.push(`${member.name} holds as many keys as it may and refuses more`));
+  const faults = all.filter((member) => member.fault && member.fault !== 'is connecting').map((member) => `${member.name} ${member.fault}`);
+  reached.filter((member) => member.status.is_store_full).forEach((member) => faults.push(`${member.name} has reached its quota and refuses puts`));
   reached.filter((member) => !member.status.has_room).forEach((member) => faults.push(`${member.name} has a full disk`));
-  if (!lead && reached.length > 0) faults.unshift('nobody leads: writes wait');
+  if (!lead && reached.length > 0) faults.unshift('no leader: writes are blocked');
   const list = find('faults');
   if (list.textContent !== faults.join('')) list.replaceChildren(...faults.map((fault) => element('li', '', fault)));
 
@@ -205,8 +205,8 @@ function drawSummary(lead) {
   const hashes = new Set(all.map((member) => (member.fault ? '' : member.hashes.get(applied) ?? '')));
   const equal = hashes.size === 1 && !hashes.has('') && reached.every((member) => member.status.applied === applied);
   const together = reached.filter((member) => lead && member.status.leader === lead.status.id).length;
-  const agreement = equal ? `All ${all.length} members hold the same state.` : `${together} of ${all.length} members take part.`;
-  say(find('summary'), lead ? `${lead.name} leads in term ${lead.status.term}. ${agreement}` : agreement);
+  const agreement = equal ? `All ${all.length} members have the same state.` : `${together} of ${all.length} members agree on a leader.`;
+  say(find('summary'), lead ? `${lead.name} is the leader in term ${lead.status.term}. ${agreement}` : agreement);
 }
 
 let drawing = false;
@@ -241,7 +241,7 @@ events.addEventListener('member', ({ data }) => {
 });
 events.addEventListener('error', () => {
   document.body.classList.add('alone');
-  say(find('summary'), 'Whoever serves this page does not answer. Trying again…');
+  say(find('summary'), 'Lost the connection to the server. Reconnecting…');
 });
 addEventListener('resize', draw);
 // Silence is no event.

@@ -51,7 +51,7 @@ pub(super) fn run<D: Disk>(
     };
     // The push fails only when the server is stopping.
     let announce = |count| {
-        let count = u32::try_from(count).expect("fewer writes are outstanding");
+        let count = u32::try_from(count).expect("a batch has fewer than 2^32 writes");
         drop(reports.push(Input::Report(ReplicaInput::Persisted(count))));
         // No request waits for this. If it fails, the next append reports the error.
         drop(pulse.during(|| wal.borrow_mut().mark_end()));

@@ -104,7 +104,9 @@ pub(crate) fn open_log<D: Disk>(
             let genesis = Durable { snapshot, ..Durable::empty() };
             Ok((Wal::create(Arc::clone(directory), random()?, &genesis, settings.segment_bytes)?, genesis))
         }
-        Err(OpenError::Missing) => Err(io::Error::other(format!("its log is gone. {REPLACE}"))),
+        Err(OpenError::Missing) => {
+            Err(io::Error::other(format!("the write-ahead log is missing. {REPLACE}")))
+        }
         Err(error) => Err(io::Error::other(error)),
     }
 }

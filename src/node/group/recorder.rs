@@ -41,12 +41,13 @@ const WAITING_STEPS_MAX: usize = 1 << 18;
 /// As many earlier recordings are kept beside the new one, as `FILE.1`, `FILE.2`, the latest first.
 const KEPT_MAX: u32 = 3;
 
-/// Where to record, and how much.
+/// The file and the size limit of a recording.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The file. An earlier recording there becomes `FILE.1`. Any other file is left alone, and nothing is recorded.
+    /// The path of the recording. An earlier recording there is renamed to `FILE.1`. If the path holds any
+    /// other file, that file is kept and nothing is recorded.
     pub file: PathBuf,
-    /// The recording ends before the file is longer.
+    /// The size limit. Recording stops before the file would exceed it.
     pub bytes_max: u64,
 }
 
@@ -122,7 +123,7 @@ impl Recorder {
             if let Err(reason) = record(&file, bytes_max, (&start, disk), handed, progress) {
                 let place = file.display();
                 server.report(Event::Warning(format!(
-                    "the recording {place} ends, and all else goes on: {reason}"
+                    "stopped recording to {place}: {reason}. The member keeps running"
                 )));
             }
         })?;
@@ -188,7 +189,7 @@ impl Drop for Recorder {
 /// Why a recording ends before its server does.
 #[derive(Debug, thiserror::Error)]
 enum RecordError {
-    #[error("another member is recording there")]
+    #[error("another member is recording to this file")]
     InUse,
     #[error("{} exists and is not a recording: move it away, or record elsewhere", .0.display())]
     ForeignFile(PathBuf),

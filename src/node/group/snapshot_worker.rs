@@ -104,7 +104,7 @@ impl<D: Disk> Worker<D> {
                     self.files.sync_names()?;
                     Input::Report(ReplicaInput::SnapshotInstalled(snapshot.last))
                 }
-                Ok(false) => self.discard(snapshot.last, io::Error::other("its size or checksum is wrong")),
+                Ok(false) => self.discard(snapshot.last, io::Error::other("size or checksum mismatch")),
                 Err(error) => self.discard(snapshot.last, error),
             }),
             Job::RemoveBefore(last) => {
@@ -126,9 +126,9 @@ impl<D: Disk> Worker<D> {
         }
         match self.files.piece(snapshot.last, offset, length) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(io::Error::other("it is truncated"))
+                Err(io::Error::other("the file is truncated"))
             }
-            chunk => chunk?.ok_or_else(|| io::Error::other("it is missing")),
+            chunk => chunk?.ok_or_else(|| io::Error::other("the file is missing")),
         }
     }
 

@@ -17,7 +17,8 @@ const FILE: &str = "member";
 const MAGIC: &[u8; 8] = b"DKVMEMB2";
 
 /// The message for a directory that has a log but no `member` file.
-pub const GONE: &str = "the file `member` is gone, which says whose directory it is: the others refuse a member that comes without it";
+pub const GONE: &str =
+    "the file `member` is missing: it identifies the data directory, and peers refuse a member without it";
 
 impl Record {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
@@ -35,7 +36,7 @@ impl Record {
     fn of(bytes: &[u8]) -> Result<Record, DecodeError> {
         let mut reader = Reader::new(bytes);
         if reader.take(MAGIC.len())? != MAGIC {
-            return Err(DecodeError::new(0, "this is no file of a member"));
+            return Err(DecodeError::new(0, "not a member file: wrong magic number"));
         }
         let cluster = reader.u64()?;
         let (member, start) = start(&mut reader)?;
@@ -47,7 +48,7 @@ impl Record {
         Ok(Record { identity: Identity { cluster, member }, start, others })
     }
 
-    /// Writes the file, replacing any existing one.
+    /// Durably writes the `member` file, replacing any existing one.
     ///
     /// # Errors
     /// The disk failed or is full.
@@ -55,10 +56,10 @@ impl Record {
         create(disk, self).map(drop)
     }
 
-    /// Reads the file. Returns nothing if the directory has none.
+    /// Reads the `member` file. Returns `None` if the directory has none.
     ///
     /// # Errors
-    /// The file is damaged, or cannot be read.
+    /// The file is corrupt or cannot be read.
     pub fn read(disk: &impl Disk) -> io::Result<Option<Record>> {
         Ok(open(disk)?.map(|(_, record)| record))
     }
@@ -87,7 +88,12 @@ pub(crate) fn open<D: Disk>(disk: &D) -> io::Result<Option<(TwoSlotFile<D::File>
     };
     let Some((register, content)) = TwoSlotFile::open(disk, FILE)? else { return Ok(None) };
     if let Some(version) = other_version(&content, MAGIC) {
-        return Err(damage(Kind::OtherVersion, 0, format!("it is of version {version}"), USE_ITS_VERSION));
+        return Err(damage(
+            Kind::OtherVersion,
+            0,
+            format!("unsupported format version {version}"),
+            USE_ITS_VERSION,
+        ));
     }
     let record = Record::of(&content)
         .map_err(|error| damage(Kind::Altered, error.offset as u64, error.reason.to_owned(), PUT_BACK))?;
@@ -104,9 +110,15 @@ impl Identity {
         let reason = match found {
             _ if found == self => return Ok(()),
             Identity { cluster, member } if cluster == self.cluster => {
-                format!("the directory is that of member {member:x} and not of {:x}", self.member)
+                format!(
+                    "the data directory belongs to member {member:x}, not to member {:x}: check --name \
+                     and --data-dir",
+                    self.member
+                )
             }
-            _ => "the directory is that of a member of another cluster".to_owned(),
+            _ => "the data directory belongs to another cluster: check --data-dir, --initial-cluster and \
+                 --initial-cluster-token"
+                .to_owned(),
         };
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }

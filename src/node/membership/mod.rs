@@ -20,23 +20,23 @@ use crate::raft::{Index, NodeId};
 use crate::replica::Failure;
 
 impl Client {
-    /// The members as of the last entry that this member has applied.
+    /// Lists the members as of the last entry that this member has applied. The list may be stale.
     #[must_use]
     pub fn members(&self) -> Vec<Listed> {
         self.roster.latest().value.list(&self.initial_members)
     }
 
-    /// The members, read linearizably.
+    /// Lists the members with a linearizable read.
     ///
     /// # Errors
-    /// No leader confirmed the commit index in time.
+    /// See [`read`](Client::read).
     pub async fn confirmed_members(&self) -> Result<Vec<Listed>, Failure> {
         self.read().await?;
         Ok(self.members())
     }
 
-    /// Adds a member with these peer URLs and returns its id. It receives the log once it runs. Unless `is_learner`
-    /// is set, it becomes a voter when it has caught up.
+    /// Adds a member with these peer URLs and returns its id. The member starts as a learner. Unless
+    /// `is_learner` is set, it is promoted automatically once it has caught up.
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -47,11 +47,11 @@ impl Client {
     ) -> Result<NodeId, MembershipError> {
         match self.change(Request::AddMember { peer_urls, is_learner }).await? {
             Reply::Added(id) => Ok(id),
-            other => unreachable!("adding a member is answered with {other:?}"),
+            other => unreachable!("unexpected reply to adding a member: {other:?}"),
         }
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -75,16 +75,16 @@ impl Client {
         self.change(Request::UpdateMember(id, peer_urls)).await.map(drop)
     }
 
-    /// Transfers leadership to a voter, and returns when that voter leads.
+    /// Transfers leadership to the voter `to`, and returns once that voter is the leader.
     ///
     /// # Errors
-    /// This member does not lead, the target is not a voter, or it did not take over in time.
+    /// This member is not the leader, the target is not a voter, or the transfer timed out.
     pub async fn move_leader(&self, to: NodeId) -> Result<(), Failure> {
         self.request(Request::Transfer(to)).await.map(drop)
     }
 
-    /// Transfers leadership to any voter that takes it, if this member leads. Call it before a shutdown, so that the
-    /// cluster need not wait for an election timeout. Returns after `within` at the latest.
+    /// Transfers leadership to another voter if this member is the leader. Call it before a shutdown, so that
+    /// the cluster need not wait for an election timeout. Waits for at most `within`.
     pub async fn hand_over(&self, within: Duration) {
         drop(timeout(within, self.request(Request::Resign)).await);
     }

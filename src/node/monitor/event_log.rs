@@ -112,40 +112,44 @@ impl ClusterState {
         let (mut lines, term) = (Vec::new(), self.term);
         match &self.leader {
             Some(_) if (self.leader, term) == (before.leader, before.term) => {}
-            Some(leader) if *leader == self.own => lines.push((Level::INFO, format!("leads in term {term}"))),
-            Some(leader) => lines.push((Level::INFO, format!("follows {} in term {term}", name(leader)))),
+            Some(leader) if *leader == self.own => {
+                lines.push((Level::INFO, format!("became leader in term {term}")))
+            }
+            Some(leader) => {
+                lines.push((Level::INFO, format!("following leader {} in term {term}", name(leader))))
+            }
             None if before.leader.is_some() => {
-                lines.push((Level::INFO, format!("knows no leader in term {term}")));
+                lines.push((Level::INFO, format!("lost the leader in term {term}")));
             }
             None => {}
         }
         if self.lacks_leader && !before.lacks_leader {
-            let line = "nobody leads: writes fail, and so do reads that are not serializable".to_owned();
+            let line = "no leader: writes and linearizable reads fail until one is elected".to_owned();
             lines.push((Level::WARN, line));
         }
         for (id, (_, votes)) in &self.members {
             let change = match before.members.get(id) {
                 // What there is in the beginning is no change.
                 None if before.members.is_empty() => continue,
-                None if *votes => "takes part, and votes",
-                None => "takes part as a learner",
+                None if *votes => "was added as a voter",
+                None => "was added as a learner",
                 Some((_, voted)) if votes == voted => continue,
-                Some(_) if *votes => "votes from now on",
-                Some(_) => "votes no more",
+                Some(_) if *votes => "was promoted to voter",
+                Some(_) => "is no longer a voter",
             };
             lines.push((Level::INFO, format!("{} {change}", name(id))));
         }
         let gone = before.members.keys().filter(|id| !self.members.contains_key(id));
-        lines.extend(gone.map(|id| (Level::INFO, format!("{} takes part no more", name(id)))));
+        lines.extend(gone.map(|id| (Level::INFO, format!("{} was removed", name(id)))));
         for (id, link) in &self.links {
             let (level, change) = match (before.links.get(id).unwrap_or(&Link::Healthy), link) {
                 (before, link) if before == link => continue,
-                (_, Link::Silent) => (Level::WARN, "does not answer"),
+                (_, Link::Silent) => (Level::WARN, "is not responding"),
                 (_, Link::ReceivingSnapshot) => {
-                    (Level::INFO, "needs entries that are gone, and is sent a snapshot")
+                    (Level::INFO, "is behind the start of the log; sending it a snapshot")
                 }
-                (Link::ReceivingSnapshot, Link::Healthy) => (Level::INFO, "has the snapshot"),
-                (_, Link::Healthy) => (Level::WARN, "answers again"),
+                (Link::ReceivingSnapshot, Link::Healthy) => (Level::INFO, "installed the snapshot"),
+                (_, Link::Healthy) => (Level::WARN, "is responding again"),
             };
             lines.push((level, format!("{} {change}", name(id))));
         }
@@ -169,24 +173,24 @@ mod tests {
         let both = [(1, true), (2, true)];
         let story = [
             (state(None, 0, &both), vec![]),
-            (state(Some(2), 1, &both), vec!["follows n2 in term 1"]),
+            (state(Some(2), 1, &both), vec!["following leader n2 in term 1"]),
             (state(Some(2), 1, &both), vec![]),
-            (state(None, 2, &both), vec!["knows no leader in term 2"]),
+            (state(None, 2, &both), vec!["lost the leader in term 2"]),
             (
                 ClusterState { lacks_leader: true, ..state(None, 9, &both) },
-                vec!["nobody leads: writes fail, and so do reads that are not serializable"],
+                vec!["no leader: writes and linearizable reads fail until one is elected"],
             ),
-            (with(state(Some(1), 10, &both), Link::Healthy), vec!["leads in term 10"]),
-            (with(state(Some(1), 10, &both), Link::Silent), vec!["n2 does not answer"]),
+            (with(state(Some(1), 10, &both), Link::Healthy), vec!["became leader in term 10"]),
+            (with(state(Some(1), 10, &both), Link::Silent), vec!["n2 is not responding"]),
             (
                 with(state(Some(1), 10, &[(1, true), (2, true), (3, false)]), Link::ReceivingSnapshot),
-                vec!["n3 takes part as a learner", "n2 needs entries that are gone, and is sent a snapshot"],
+                vec!["n3 was added as a learner", "n2 is behind the start of the log; sending it a snapshot"],
             ),
             (
                 with(state(Some(1), 10, &[(1, true), (3, true)]), Link::Healthy),
-                vec!["n3 votes from now on", "n2 takes part no more", "n2 has the snapshot"],
+                vec!["n3 was promoted to voter", "n2 was removed", "n2 installed the snapshot"],
             ),
-            (state(Some(1), 12, &[(1, true), (3, true)]), vec!["leads in term 12"]),
+            (state(Some(1), 12, &[(1, true), (3, true)]), vec!["became leader in term 12"]),
         ];
         let mut before = ClusterState::default();
         for (now, lines) in story {

@@ -25,11 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How much of its quota a store uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QuotaUsage {
-    /// Less than nine tenths.
+    /// Below 90% of the quota.
     Low,
-    /// At least nine tenths.
+    /// At least 90% of the quota.
     High,
-    /// All: puts are refused.
+    /// The quota is reached, and puts are refused.
     Full,
 }
 
@@ -64,13 +64,16 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
         if filling > logged || filling == QuotaUsage::Low && logged != QuotaUsage::Low {
             let warn = |line| log(Level::WARN, line);
             match (filling, logged) {
-                (QuotaUsage::Low, QuotaUsage::Full) => warn("there is room for more keys again"),
+                (QuotaUsage::Low, QuotaUsage::Full) => {
+                    warn("the store is below --quota-backend-bytes again: puts are accepted")
+                }
                 (QuotaUsage::Low, _) => {}
-                (QuotaUsage::High, _) => warn(
-                    "keys and values take nine tenths of --quota-backend-bytes: beyond that, puts are refused",
-                ),
+                (QuotaUsage::High, _) => {
+                    warn("the store has reached 90% of --quota-backend-bytes: puts will be refused at 100%")
+                }
                 (QuotaUsage::Full, _) => warn(
-                    "keys and values take as much as --quota-backend-bytes lets them: puts are refused, and deletes and reads go on",
+                    "the store has reached --quota-backend-bytes: puts are refused, deletes and reads \
+                     still work. Delete keys or raise the quota",
                 ),
             }
             logged = filling;

@@ -38,7 +38,9 @@ impl SnapshotFaults {
             SnapshotFault::Receive => {
                 ("cannot receive the leader's snapshot", "The transfer restarts after a pause")
             }
-            SnapshotFault::Send => ("a snapshot transfer failed", "That member's log has the cause"),
+            SnapshotFault::Send => {
+                ("a snapshot transfer failed", "See that member's log output for the cause")
+            }
         };
         let mut records = self.records();
         let record = records.entry(fault).or_default();

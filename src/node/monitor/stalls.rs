@@ -1,4 +1,4 @@
-//! Tells the operator about worker threads that have stalled.
+//! Logs worker threads that have stalled.
 
 use std::future::pending;
 
@@ -26,11 +26,11 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
         for stall in now.value.iter().filter(|stall| !known.contains(*stall)) {
             log(
                 Level::WARN,
-                &format!("{stall}. This member does not lead and fails /livez until it recovers"),
+                &format!("{stall}. Until it recovers, this member gives up leadership and fails /livez"),
             );
         }
         for Stall(thread) in known.iter().filter(|stall| !now.value.contains(stall)) {
-            log(Level::INFO, &format!("the {thread} thread makes progress again"));
+            log(Level::INFO, &format!("the {thread} thread is making progress again"));
         }
         (version, known) = (now.version, now.value);
     }

@@ -10,41 +10,41 @@ use crate::raft::{Bytes, Configuration, EntryId, Index, Node, NodeId, Rules, Ter
 /// How many entries at the end of the log are listed.
 const LISTED_ENTRIES_MAX: usize = 32;
 
-/// A replica at one moment.
+/// The detailed Raft status of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Its id.
+    /// The member's id.
     pub id: NodeId,
-    /// Its role, in one word.
+    /// `follower`, `pre-candidate`, `candidate` or `leader`.
     pub role: String,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// The leader that it knows, which may be itself.
+    /// The known leader, which may be this member.
     pub leader: Option<NodeId>,
-    /// The end of its log.
+    /// The last log entry.
     pub last: EntryId,
-    /// The last entries that the log still holds, oldest first.
+    /// Up to 32 entries at the end of the log, oldest first.
     pub listed: Vec<EntryId>,
-    /// What it knows to be committed.
+    /// The commit index.
     pub commit: Index,
-    /// What the store has reported as applied.
+    /// The applied index.
     pub applied: Index,
-    /// What its latest snapshot covers.
+    /// The last index in the latest snapshot.
     pub snapshot: Index,
-    /// The members.
+    /// The latest configuration in the log.
     pub configuration: Configuration,
-    /// The other members, if this one leads.
+    /// The replication progress of each peer. Empty unless this member is the leader.
     pub followers: BTreeMap<NodeId, Follower>,
 }
 
-/// A member as its leader sees it.
+/// The leader's view of one follower or learner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
     /// The follower's log is durable and matches the leader's up to this index.
     pub matched: Index,
     /// The follower has answered since the leader's last quorum check, which happens once per election timeout.
     pub heard: bool,
-    /// It needs entries that the leader no longer has, and is being sent a snapshot.
+    /// The follower is behind the start of the leader's log and is receiving a snapshot.
     pub takes_snapshot: bool,
 }
 

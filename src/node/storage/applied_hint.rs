@@ -82,7 +82,8 @@ pub fn is_reached(
     if durable.covers(committed) {
         return Ok(());
     }
-    let reason = format!("the log ends here with {}, and its member had applied {committed}", durable.last());
+    let reason =
+        format!("the log ends at entry {}, but the member had applied entry {committed}", durable.last());
     let offset_bytes = offset_bytes as u64;
     Err(Corruption { kind: Kind::Missing, file, offset_bytes, reason, remedy: GO_ON_WITHOUT })
 }

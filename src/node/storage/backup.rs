@@ -38,18 +38,18 @@ const BLOCK_BYTES: u64 = 512;
 const ETCD_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 const ETCD_MAGIC_OFFSET: u64 = 16;
 
-/// What a backup holds.
+/// The contents of a backup.
 #[derive(Clone, Debug)]
 pub struct Backup {
     /// The id of the cluster that was backed up.
     pub cluster: u64,
-    /// The members of that cluster.
+    /// The configuration of that cluster.
     pub configuration: Configuration,
     /// The store.
     pub state: SharedEngine,
 }
 
-/// Streams a backup to `take` in chunks.
+/// Encodes `view` as a backup and passes it to `take` in chunks.
 ///
 /// # Errors
 /// The engine or `take` failed.
@@ -98,7 +98,9 @@ fn invalid(reason: impl Into<String>) -> io::Error {
 pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
     let length_bytes = file.length_bytes()?;
     if length_bytes < BLOCK_BYTES || length_bytes % BLOCK_BYTES != HASH_BYTES {
-        return Err(invalid(format!("its {length_bytes} bytes are no whole backup")));
+        return Err(invalid(format!(
+            "the file is truncated or is not a backup: {length_bytes} bytes is not a valid length"
+        )));
     }
     let hashed_bytes = length_bytes - HASH_BYTES;
     let mut expected = [0; HASH_BYTES as usize];
@@ -112,7 +114,7 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
         at += count;
     }
     if hash.finalize()[..] != expected {
-        return Err(invalid("its SHA-256 is another one than it says: it is damaged"));
+        return Err(invalid("the backup is corrupt: SHA-256 mismatch"));
     }
     let mut trailer = [0; TRAILER_BYTES as usize];
     file.read_at(hashed_bytes - TRAILER_BYTES, &mut trailer)?;
@@ -126,22 +128,23 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
         let mut magic = [0; ETCD_MAGIC.len()];
         file.read_at(ETCD_MAGIC_OFFSET, &mut magic)?;
         return Err(invalid(if magic == ETCD_MAGIC {
-            "it is a database of etcd, which only etcd reads: `etcdctl make-mirror` copies the keys of a cluster that runs"
+            "the file is an etcd database, which dkv cannot read. Copy the keys from a running etcd with \
+             `etcdctl make-mirror`"
         } else {
-            "it is whole, but no backup of this version of dkv"
+            "the checksum is valid, but the file is not a backup that this version of dkv can read"
         }));
     };
     let (last, configuration, from) = head(file, snapshot_bytes)?;
     let snapshot = state(file, from, snapshot_bytes, |more| read_snapshot(more))?;
     if snapshot.position.applied != last {
-        return Err(invalid("it ends at two entries"));
+        return Err(invalid("the backup is corrupt: its header and its store name different last entries"));
     }
     let mut state = SharedEngine::new(SESSION_TTL_ENTRIES);
     state.replace(snapshot)?;
     Ok(Backup { cluster, configuration, state })
 }
 
-/// A hash of the keys, values and their revisions. Sessions and members do not affect it.
+/// Computes a CRC-32C of all keys, values and their revisions. Sessions and member metadata do not affect it.
 ///
 /// # Errors
 /// The engine failed.
@@ -212,14 +215,14 @@ mod tests {
         for at in (0..length).step_by(7) {
             disk.damage("it", |bytes| bytes[at] ^= 4);
             let refused = read(&file).expect_err("it is damaged").to_string();
-            assert!(refused.contains("it is damaged"), "{refused}");
+            assert!(refused.contains("SHA-256 mismatch"), "{refused}");
             disk.damage("it", |bytes| bytes[at] ^= 4);
         }
         read(&file).expect("it is whole again");
         disk.damage("it", |bytes| bytes.truncate(length - 512));
-        assert!(read(&file).expect_err("it is shorter").to_string().contains("it is damaged"));
+        assert!(read(&file).expect_err("it is shorter").to_string().contains("SHA-256 mismatch"));
         disk.damage("it", |bytes| bytes.truncate(100));
-        assert!(read(&file).expect_err("it is short").to_string().contains("no whole backup"));
+        assert!(read(&file).expect_err("it is short").to_string().contains("is truncated"));
     }
 
     #[test]

@@ -99,7 +99,9 @@ pub fn found<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
 /// The disk failed or is full. The directory is unchanged, or its next use completes the replacement.
 pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
     if disk.names()?.iter().any(|name| name == COMMITTED_LOG) {
-        let reason = format!("a recovery needs the name {COMMITTED_LOG:?}: move that file away");
+        let reason = format!(
+            "recovery needs the file name {COMMITTED_LOG:?}: move that file out of the data directory"
+        );
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
     }
     let staged = Staged(disk);
@@ -243,7 +245,8 @@ pub use self::Survivor as Remains;
 /// # Errors
 /// The directory holds no member, is corrupt, or cannot be read.
 pub fn remains<D: Disk>(disk: &D) -> io::Result<Survivor> {
-    let no_member = || io::Error::new(io::ErrorKind::NotFound, "it is no member's directory");
+    let no_member =
+        || io::Error::new(io::ErrorKind::NotFound, "not a data directory: the file `member` is missing");
     let Record { identity, .. } = Record::read(disk)?.ok_or_else(no_member)?;
     let known = applied_hint::Found::read(disk);
     let (summary, durable) = inspect(disk, |_| ()).map_err(io::Error::other)?;

@@ -4,17 +4,16 @@ use std::fmt;
 use std::io;
 
 /// The remedy for a member that may have forgotten a promise.
-pub const REPLACE: &str = "This member may have promised something that it does not remember: remove it from the \
-                                  cluster and let a new one join in its place, with an empty directory";
+pub const REPLACE: &str = "This member may have lost votes or acknowledged entries: remove it from the cluster and add a new \
+     member with an empty data directory";
 
 /// The remedy for a log that has lost its end.
-pub(crate) const GO_ON_WITHOUT: &str = "This member does not remember what it had: remove it from the cluster and let a new \
-                                        one join in its place, with an empty directory. If no others are left, `dkv recover` \
-                                        begins a new cluster with what is there";
+pub(crate) const GO_ON_WITHOUT: &str = "This member has lost entries: remove it from the cluster and add a new member with an empty data \
+     directory. If no other member is left, `dkv recover` starts a new cluster from the remaining data";
 
 /// The remedy for a file whose content exists nowhere else in the directory.
-pub(crate) const PUT_BACK: &str = "Put back a copy of the file, or remove this member from the cluster and let a new one \
-                                   join in its place, with an empty directory";
+pub(crate) const PUT_BACK: &str = "Restore a copy of the file, or remove this member from the cluster and add a new member with an \
+     empty data directory";
 
 /// The remedy for a file of a later version.
 pub(crate) const USE_ITS_VERSION: &str = "Use the version of dkv that wrote it, or a later one";
@@ -53,10 +52,7 @@ pub use self::Corruption as Damage;
 impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Corruption { file, offset_bytes, reason, remedy, .. } = self;
-        write!(
-            f,
-            "{file} cannot be used, as byte {offset_bytes} shows: {reason}. Nothing was changed. {remedy}"
-        )
+        write!(f, "cannot use {file} (byte {offset_bytes}): {reason}. Nothing was changed. {remedy}")
     }
 }
 

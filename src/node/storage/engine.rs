@@ -16,7 +16,7 @@ use crate::kv::{
 };
 use crate::raft::EntryId;
 
-/// Keys in memory. A clone is a view.
+/// The server's in-memory storage engine. Cloning is cheap and yields a view that later writes do not change.
 #[derive(Clone, Debug)]
 pub struct SharedEngine {
     keys: OrdMap<Key, Record>,
@@ -37,7 +37,7 @@ fn size_of(key_bytes: usize, record: &Record) -> u64 {
 }
 
 impl SharedEngine {
-    /// An empty engine. For `session_ttl_entries` see [`Sessions::new`].
+    /// Creates an empty engine. [`Sessions::new`] explains `session_ttl_entries`.
     #[must_use]
     pub fn new(session_ttl_entries: u64) -> SharedEngine {
         let sessions = Arc::new(Sessions::new(session_ttl_entries));
@@ -46,7 +46,7 @@ impl SharedEngine {
         SharedEngine { keys, sessions, members, position, size_bytes: 0 }
     }
 
-    /// The memory of all keys and values, in bytes. A server uses about this much right after its start.
+    /// The estimated memory of all keys and values, in bytes. The quota applies to this number.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes

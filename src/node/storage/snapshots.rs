@@ -1,13 +1,12 @@
-//! Snapshot files: what the state machine was after an entry.
+//! Snapshot files: the state machine after a log entry, in the format of
+//! [`snapshot_file`](crate::codec::packet::snapshot_file).
 //!
-//! A file is written beside the others, synced, and gets its name only then; the mark in the [log](crate::node::storage::wal) that
-//! refers to it is written later still. So a mark never names a file that is not whole. What stands in one is
-//! [`codec::packet::snapshot_file`](crate::codec::packet::snapshot_file).
+//! A file is written under a temporary name, synced and then renamed. The [log](crate::node::storage::wal)
+//! records it only after that, so the log never names an incomplete file. A snapshot from the leader arrives
+//! in chunks in a separate file. A repeated or overlapping chunk is harmless, and the size and checksum are
+//! verified once, at the end.
 //!
-//! A snapshot that a leader sends arrives in pieces in a file of its own. A piece that overlaps or is repeated is
-//! written again, which changes nothing; whether all is there and intact is asked once, at the end.
-//!
-//! Left out: parts of snapshots that do not change between two of them.
+//! Left out: incremental snapshots.
 
 use std::io;
 
@@ -19,8 +18,8 @@ use crate::raft::ready::Stage;
 use crate::raft::{Configuration, EntryId, SnapshotMeta};
 
 /// A snapshot on its way to its name, our own or a leader's.
-const WRITING: &str = "snapshot-writing";
-const ARRIVING: &str = "arriving";
+pub(crate) const WRITING: &str = "snapshot-writing";
+pub(crate) const ARRIVING: &str = "arriving";
 
 /// Files are read and written in pieces of this size.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
@@ -179,7 +178,7 @@ impl<D: Disk> Snapshots<D> {
             error.downcast().map_or_else(|error| error, wrong)
         })?;
         if last != snapshot.last {
-            return Err(damaged(name, 8, "it ends at another entry than its name says").into());
+            return Err(damaged(name, 8, "the snapshot's last entry does not match its file name").into());
         }
         state(&file, from, snapshot.size_bytes, read)
     }
@@ -202,7 +201,7 @@ impl<D: Disk> Snapshots<D> {
         let name = name(snapshot.last);
         let file = match self.disk.open(&name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let gone = damaged(name, 0, "it is missing, and the log begins after it");
+                let gone = damaged(name, 0, "the snapshot is missing, and the log starts after it");
                 return Err(Damage { kind: Kind::Missing, ..gone }.into());
             }
             opened => opened?,
@@ -210,7 +209,8 @@ impl<D: Disk> Snapshots<D> {
         match file.length_bytes()? {
             length if length == snapshot.size_bytes => Ok(file),
             length => {
-                let reason = format!("it has {length} bytes, and {} in the log", snapshot.size_bytes);
+                let reason =
+                    format!("the snapshot has {length} bytes, but the log records {}", snapshot.size_bytes);
                 Err(damaged(name, length.min(snapshot.size_bytes), reason).into())
             }
         }
@@ -266,7 +266,7 @@ fn piece(file: &impl DiskFile, at: u64, size_bytes: u64, bytes: &mut Vec<u8>) ->
     Ok(count)
 }
 
-const WRONG_SUM: &str = "its checksum is not the one in the log";
+const WRONG_SUM: &str = "the snapshot's checksum does not match the one in the log";
 
 fn damaged(file: String, offset_bytes: u64, reason: impl Into<String>) -> Damage {
     Damage { kind: Kind::Altered, file, offset_bytes, reason: reason.into(), remedy: PUT_BACK }

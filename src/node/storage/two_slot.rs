@@ -57,7 +57,7 @@ impl<F: DiskFile> TwoSlotFile<F> {
         let Some((file, bytes)) = read(disk, name)? else { return Ok(None) };
         let latest = bytes.chunks(SLOT_BYTES).filter_map(content_of).max_by_key(|(sequence, _)| *sequence);
         let Some((sequence, content)) = latest else {
-            let (file, reason) = (name.to_owned(), "neither of its two places is intact".to_owned());
+            let (file, reason) = (name.to_owned(), "both slots of the file are corrupt".to_owned());
             return Err(
                 Corruption { kind: Kind::Altered, file, offset_bytes: 0, reason, remedy: PUT_BACK }.into()
             );
@@ -82,7 +82,10 @@ impl<F: DiskFile> TwoSlotFile<F> {
     /// As for [`set`](TwoSlotFile::set).
     pub(crate) fn write(&mut self, content: &[u8]) -> io::Result<()> {
         if content.len() > SLOT_BYTES - HEADER_BYTES {
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has no room for so many members"));
+            return Err(io::Error::new(
+                io::ErrorKind::FileTooLarge,
+                "too many members: the record does not fit in its 4096-byte slot",
+            ));
         }
         let sequence = self.sequence + 1;
         let mut slot = Vec::with_capacity(SLOT_BYTES);
@@ -176,6 +179,6 @@ mod tests {
         assert_eq!(TwoSlotFile::open(&&disk, "it").expect("one is intact").expect("it is there").1, b"old");
         disk.damage("it", |bytes| bytes[SLOT_BYTES + HEADER_BYTES] ^= 1);
         let refused = TwoSlotFile::open(&&disk, "it").expect_err("none is intact").to_string();
-        assert!(refused.contains("neither of its two places is intact"), "{refused}");
+        assert!(refused.contains("both slots of the file are corrupt"), "{refused}");
     }
 }

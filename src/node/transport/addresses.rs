@@ -1,8 +1,9 @@
-//! Where to look for a peer.
+//! The candidate addresses of a peer.
 //!
 //! There are three sources: the address that the peer advertised when it last connected, its replicated
-//! [metadata](crate::host::metadata), and this member's settings. After a move, any one of them may be the only correct
-//! one, so all are tried in this order. A wrong address does no harm, because the handshake names both members.
+//! [metadata](crate::host::metadata), and this member's settings. After a move, any one of them may be the
+//! only correct one, so all are tried in this order. A wrong address does no harm, because the handshake
+//! names both members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -17,11 +17,11 @@ use crate::random::Random;
 /// The fault rates of a link, per thousand packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkProfile {
-    /// How many are lost.
+    /// The packets per thousand that are dropped.
     pub loss: u64,
-    /// How many are duplicated.
+    /// The packets per thousand that are duplicated.
     pub doubling: u64,
-    /// How many are delayed, so that others overtake them.
+    /// The packets per thousand that are delayed, which reorders them.
     pub delay: u64,
     /// The longest delay.
     pub delay_max: Duration,
@@ -34,7 +34,7 @@ struct Network {
     cuts: BTreeSet<(NodeId, NodeId)>,
 }
 
-/// The faults between members, which can change at any time. Clones share them.
+/// The network faults of [`Faulty`] transports. They can be changed at any time, and clones share them.
 #[derive(Clone, Default)]
 pub struct Faults(Arc<Mutex<Network>>);
 
@@ -48,7 +48,7 @@ impl Faults {
         self.network().profile = profile;
     }
 
-    /// Drops all packets from one member to another.
+    /// Drops all packets from `from` to `to`. The other direction is not affected.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.network().cuts.insert((from, to));
     }
@@ -65,13 +65,13 @@ impl Faults {
     }
 }
 
-/// A transport with faults in front of it.
+/// Wraps a transport and injects faults into the packets that it sends.
 pub struct Faulty<T> {
-    /// Carries the packets that get through.
+    /// The wrapped transport.
     pub transport: T,
-    /// The faults.
+    /// The faults to inject.
     pub faults: Faults,
-    /// Decides which packets are affected.
+    /// The seed for choosing the affected packets.
     pub seed: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The handshake that opens a peer connection: who connects, from which directory, and with which protocol versions.
+//! The handshake that opens a peer connection. It names the member, its data directory and its protocol versions.
 //!
 //! ```text
 //! hello     magic "DKVPEERS"  lowest version u16  highest version u16  length u32  content
@@ -118,7 +118,7 @@ impl Hello {
         if from != to && incarnation.generation > 0 {
             Ok(Hello { cluster, to, lane, claim: Claim { from, incarnation, position, met } })
         } else {
-            Err(reader.error("the sender is the receiver, or has never started"))
+            Err(reader.error("invalid handshake: the sender is the receiver, or its generation is 0"))
         }
     }
 }

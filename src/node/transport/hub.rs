@@ -12,7 +12,8 @@ use crate::handoff::Sender;
 use crate::host::Packet;
 use crate::raft::NodeId;
 
-/// Connects members within one process. Clones are the same hub.
+/// A [`Transport`] for members in one process. Give each member a clone of the same hub. Membership changes
+/// work only at the leader.
 #[derive(Clone, Default)]
 pub struct Hub(Arc<Mutex<BTreeMap<NodeId, Sender<Packet>>>>);
 

@@ -19,13 +19,14 @@ use crate::tls::{self, Credentials, Stream};
 /// unreachable for minutes after its restart.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// How a member's peer connections are secured.
+/// The TLS settings of a member's peer connections. The default is plain text.
 #[derive(Clone, Default)]
 pub struct Links {
     credentials: Option<Arc<Credentials>>,
 }
 
-/// Why an incoming connection does not fit this member's TLS settings.
+/// Why an incoming connection does not fit this member's TLS settings. Release 0.1.0 sends the first two
+/// messages too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum TlsMismatch {
     #[error("its certificate is one for clients alone, and members need one for servers, too")]
@@ -37,7 +38,8 @@ pub(super) enum TlsMismatch {
 }
 
 impl Links {
-    /// With credentials all connections use TLS, and every member needs a certificate from a CA that all trust.
+    /// Uses TLS if `credentials` are given. Every member then needs a certificate from a CA that all members
+    /// trust.
     #[must_use]
     pub fn new(credentials: Option<Credentials>) -> Links {
         Links { credentials: credentials.map(Arc::new) }
@@ -82,7 +84,7 @@ impl Links {
             (None, false) => Ok((Box::new(stream), Ok(()))),
             (None, true) => {
                 let remedy = "Set --peer-cert-file on all members or on none";
-                refusals::log(ends, &"it uses TLS, and this port does not", remedy);
+                refusals::log(ends, &"the peer uses TLS, but this port does not", remedy);
                 Ok((Box::new(stream), Err(TlsMismatch::Unexpected)))
             }
         }

@@ -1,6 +1,6 @@
 //! Carries packets between members: over [TCP](tcp::Tcp), or through a [`Hub`] within one process.
 //!
-//! A server hands over queues and never waits for their other ends. A transport may lose, duplicate, delay and reorder
+//! A server only pushes to queues and never waits for the transport. A transport may lose, duplicate, delay and reorder
 //! packets, because the replica depends on no single packet. [`Faulty`] does all of that on purpose.
 
 mod addresses;
@@ -31,16 +31,16 @@ use crate::raft::{MemberChange, NodeId};
 
 /// Connects a member with its peers.
 pub trait Transport: Send {
-    /// Asks every reachable peer to admit the member, then carries packets until the runtime ends.
+    /// Asks every reachable peer to admit the member, and starts background tasks that carry its packets.
     ///
     /// # Errors
-    /// A peer refuses the member. The message says why.
+    /// A peer refused the member. The message gives the reason.
     fn connect(self, member: Context) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// As [`connect`](Transport::connect), with a typed error. This is what a server calls.
+    /// Like [`connect`](Transport::connect), but with a typed error. The server calls this method.
     ///
     /// # Errors
-    /// A peer refuses the member.
+    /// A peer refused the member.
     fn try_connect(self, member: Context) -> impl Future<Output = Result<(), ServerError>> + Send
     where
         Self: Sized,
@@ -50,7 +50,7 @@ pub trait Transport: Send {
     }
 }
 
-/// What a transport needs to know about the member that it connects.
+/// The identity and the queues of a member, which the server passes to its [`Transport`].
 pub struct Context {
     pub(crate) identity: Identity,
     pub(crate) incarnation: Incarnation,

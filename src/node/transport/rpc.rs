@@ -176,7 +176,7 @@ fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
         Ok(Reply::Rejected(error)) => {
             vec![2 + REJECTIONS.iter().position(|known| known == error).expect("all are listed") as u8]
         }
-        Ok(other) => unreachable!("a change is answered with {other:?}"),
+        Ok(other) => unreachable!("unexpected reply to a membership change: {other:?}"),
     }
 }
 
@@ -345,7 +345,7 @@ pub enum JoinFailure {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The member did not answer in time.
-    #[error("it does not answer")]
+    #[error("timed out")]
     Timeout,
     /// The member does not know the joining one, and gave this explanation.
     #[error("{0}")]

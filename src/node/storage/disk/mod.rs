@@ -19,21 +19,21 @@ use std::sync::Arc;
 pub use self::tracking::Tracker;
 use super::layout::{LOCK, MEMBER};
 
-/// A directory of files.
+/// A flat directory of files. Implement it to run a member on other storage.
 pub trait Disk {
     /// An open file.
     type File: DiskFile;
 
-    /// The names of all files, ascending.
+    /// Lists the names of all files in ascending order.
     ///
     /// # Errors
     /// The directory cannot be read.
     fn names(&self) -> io::Result<Vec<String>>;
 
-    /// Opens a file that exists, to read and write.
+    /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// It does not exist, or may not be opened.
+    /// The file does not exist ([`io::ErrorKind::NotFound`]) or cannot be opened.
     fn open(&self, name: &str) -> io::Result<Self::File>;
 
     /// Creates an empty file, replacing any existing one.
@@ -54,10 +54,10 @@ pub trait Disk {
     /// There is no such file, or the directory cannot be changed.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes the directory's entries durable.
+    /// Syncs the directory, which makes all earlier creations, renames and removals durable.
     ///
     /// # Errors
-    /// It is unknown which changes since the last sync are durable.
+    /// The sync failed. It is then unknown which changes since the last sync are durable.
     fn sync_names(&self) -> io::Result<()>;
 
     /// The tracker of a locked [`Directory`]. With it, a server stops when the directory is deleted, moved or
@@ -69,30 +69,30 @@ pub trait Disk {
 
 /// An open file.
 pub trait DiskFile {
-    /// The length of the file.
+    /// Returns the length of the file in bytes.
     ///
     /// # Errors
     /// The file system failed.
     fn length_bytes(&self) -> io::Result<u64>;
 
-    /// Fills `bytes` with what stands at `offset`.
+    /// Reads exactly `bytes.len()` bytes at `offset`.
     ///
     /// # Errors
-    /// The file ends earlier ([`io::ErrorKind::UnexpectedEof`]), or cannot be read.
+    /// The file is too short ([`io::ErrorKind::UnexpectedEof`]) or cannot be read.
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
 
-    /// Writes `bytes` at `offset`. They are durable after the next [`sync`](DiskFile::sync); until then a crash may keep any
-    /// part of them.
+    /// Writes `bytes` at `offset`. They are durable after the next [`sync`](DiskFile::sync). A crash before
+    /// that may keep any part of them.
     ///
     /// # Errors
-    /// Any part of them may have been written.
+    /// The write failed. Any part of it may have reached the file.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
     /// Makes all earlier writes durable.
     ///
     /// # Errors
-    /// It is unknown what is durable, and a successful retry would not prove anything. The file must not be written
-    /// again.
+    /// The sync failed. It is then unknown what is durable, even if a retry succeeds. Do not write to the
+    /// file again.
     fn sync(&mut self) -> io::Result<()>;
 }
 
@@ -135,7 +135,8 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 /// How to keep a full copy-on-write file system from stopping a member.
-pub(crate) const COPY_ON_WRITE_REMEDY: &str = "Keep free space on it, or use ext4 or XFS. On btrfs, `chattr +C` on the empty data directory turns copying off";
+pub(crate) const COPY_ON_WRITE_REMEDY: &str = "Keep free space on the file system, or use ext4 or XFS. On btrfs, `chattr +C` on the empty data \
+     directory disables copy-on-write";
 
 /// Adds the cause and the remedy if overwriting a preallocated file failed for lack of space.
 pub(crate) fn explain_overwrite(error: io::Error) -> io::Error {
@@ -181,7 +182,7 @@ pub(crate) fn missing_directories(path: &Path) -> Vec<&Path> {
 }
 
 /// Why dkv refuses a data directory of etcd.
-pub(crate) const ETCD_DIRECTORY: &str = "it is a data directory of etcd, which dkv cannot read";
+pub(crate) const ETCD_DIRECTORY: &str = "this is an etcd data directory, which dkv cannot read";
 
 /// What to do instead.
 pub(crate) const ETCD_REMEDY: &str =
@@ -200,7 +201,7 @@ fn refuse_etcd(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A directory of this machine.
+/// A [`Disk`] in a directory of the local file system.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
@@ -209,10 +210,12 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Locks a directory for this process. Creates it durably, with mode 0700, if it does not exist.
+    /// Opens a directory and locks it for this process. Creates it durably, with mode 0700, if it does not
+    /// exist.
     ///
     /// # Errors
-    /// It cannot be created, it is etcd's, or another process has locked it ([`io::ErrorKind::WouldBlock`]).
+    /// The directory cannot be created, is an etcd data directory, or is locked by another process
+    /// ([`io::ErrorKind::WouldBlock`]).
     pub fn take(path: &Path) -> io::Result<Directory> {
         refuse_etcd(path)?;
         let missing = missing_directories(path);
@@ -227,7 +230,7 @@ impl Directory {
             }
             Err(TryLockError::Error(error)) => Err(error),
             Err(TryLockError::WouldBlock) => {
-                let reason = "another process works in it";
+                let reason = "the directory is locked by another process";
                 Err(io::Error::new(io::ErrorKind::WouldBlock, reason))
             }
         }
@@ -265,7 +268,7 @@ impl Directory {
     /// Opens a directory read-only, without locking it.
     ///
     /// # Errors
-    /// It does not exist, or it is etcd's.
+    /// The directory cannot be read, or is an etcd data directory.
     pub fn look_at(path: &Path) -> io::Result<Directory> {
         fs::read_dir(path)?;
         refuse_etcd(path)?;

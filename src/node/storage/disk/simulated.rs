@@ -18,21 +18,23 @@ use crate::random::Random;
 /// What a disk writes as a whole.
 const SECTOR_BYTES: usize = 512;
 
-/// How an operation fails.
+/// A disk fault to inject with [`SimulatedDisk::fail_at`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It and all later ones fail, until [`SimulatedDisk::crash`]. A write is carried out, as far as a crash keeps it.
+    /// This operation and all later ones fail until [`SimulatedDisk::crash`]. The crash may keep part of a
+    /// failed write.
     PowerLoss,
-    /// It alone fails, and does nothing. What a sync should have made durable is forgotten instead, as Linux does.
+    /// Only this operation fails, and it has no effect. As on Linux, a failed sync discards the file's
+    /// unsynced writes.
     Broken,
-    /// From here on nothing grows, until [`SimulatedDisk::free`].
+    /// Writes that extend a file fail from this operation until [`SimulatedDisk::free`].
     Full,
-    /// From here on a sync says that it has synced, and has not. No promise survives that: it is here to show what
-    /// breaks.
+    /// From this operation on, syncs report success but persist nothing. No guarantee holds on such a disk.
+    /// Tests use it to show what breaks.
     Lie,
 }
 
-/// A disk; clones of it are the same disk.
+/// An in-memory [`Disk`] with fault injection. Clones share the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct SimulatedDisk(Arc<Mutex<State>>);
 
@@ -73,33 +75,34 @@ pub struct SimulatedFile {
 }
 
 impl SimulatedDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     #[must_use]
     pub fn new() -> SimulatedDisk {
         SimulatedDisk::default()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("nothing panics while it holds a disk")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// How many operations there were.
+    /// The number of writes, syncs and directory changes so far.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.state().operations
     }
 
-    /// Breaks the operation of this number; the first is 1.
+    /// Injects `fault` at the operation with this number, counting from 1. Replaces any fault set earlier.
     pub fn fail_at(&self, operation: u64, fault: Fault) {
         self.state().fault = Some((operation, fault));
     }
 
-    /// There is room again.
+    /// Ends a [`Fault::Full`].
     pub fn free(&self) {
         self.state().is_full = false;
     }
 
-    /// The power comes back, and finds what a crash has left. Files that were open are not to be used any more.
+    /// Simulates a power failure and a reboot. `random` decides which unsynced changes survive. Do not use
+    /// files that were open before.
     pub fn crash(&self, random: &mut Random) {
         let mut state = self.state();
         for content in &mut state.files {
@@ -124,10 +127,10 @@ impl SimulatedDisk {
         state.fault = None;
     }
 
-    /// Changes what is durable behind everybody's back: a bit that flips, a write that went elsewhere.
+    /// Silently corrupts the durable content of a file, for example with a bit flip or a misdirected write.
     ///
     /// # Panics
-    /// There is no such file.
+    /// The file does not exist.
     pub fn damage(&self, name: &str, damage: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state();
         let number = state.names[name];
@@ -170,7 +173,7 @@ impl State {
     /// An operation begins. Returns how it fails, if it does but is to do something all the same.
     fn begin(&mut self) -> io::Result<Option<Fault>> {
         if self.is_off {
-            return Err(broken("no power"));
+            return Err(broken("the power is off"));
         }
         self.operations += 1;
         match self.fault {
@@ -194,7 +197,7 @@ impl State {
                 self.unsynced_names.push(change.clone());
                 change.apply(&mut self.names);
                 if fault == Some(Fault::PowerLoss) {
-                    return Err(broken("the power went"));
+                    return Err(broken("power failure"));
                 }
             }
         }
@@ -242,7 +245,7 @@ impl Disk for SimulatedDisk {
     fn sync_names(&self) -> io::Result<()> {
         let mut state = self.state();
         if let Some(Fault::PowerLoss | Fault::Broken) = state.begin()? {
-            return Err(broken("the directory is not synced"));
+            return Err(broken("a directory sync failed"));
         }
         if state.is_lying {
             return Ok(());
@@ -280,7 +283,7 @@ impl DiskFile for SimulatedFile {
         }
         write(&mut content.bytes, offset, bytes);
         content.unsynced.push((offset, bytes.to_vec()));
-        if fault == Some(Fault::PowerLoss) { Err(broken("the power went")) } else { Ok(()) }
+        if fault == Some(Fault::PowerLoss) { Err(broken("power failure")) } else { Ok(()) }
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -291,7 +294,7 @@ impl DiskFile for SimulatedFile {
         }
         let content = &mut state.files[self.number];
         match fault {
-            Some(Fault::PowerLoss) => return Err(broken("the power went")),
+            Some(Fault::PowerLoss) => return Err(broken("power failure")),
             Some(Fault::Broken) => {
                 content.unsynced.clear();
                 return Err(broken("a sync failed"));

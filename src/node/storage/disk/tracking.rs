@@ -26,7 +26,8 @@ pub(crate) struct BatchHeader {
     pub(crate) bytes: [u8; 16],
 }
 
-/// A locked directory and the files that must stay in it.
+/// Tracks a locked directory, so that a server notices when the directory or its files are deleted or
+/// replaced.
 #[derive(Debug)]
 pub struct Tracker {
     path: PathBuf,

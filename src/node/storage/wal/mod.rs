@@ -123,8 +123,8 @@ pub enum AppendError {
 impl fmt::Display for AppendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            AppendError::Full => write!(f, "the disk has no room for another segment of the log"),
-            AppendError::Failed(error) => write!(f, "the log cannot be written any more: {error}"),
+            AppendError::Full => write!(f, "the disk has no space for a new log segment"),
+            AppendError::Failed(error) => write!(f, "the log can no longer be written: {error}"),
         }
     }
 }
@@ -146,7 +146,7 @@ impl<D: Disk> Wal<D> {
     pub fn create(disk: D, id: u64, genesis: &Durable<Bytes>, segment_bytes: usize) -> io::Result<Wal<D>> {
         assert!(genesis.entries.is_empty(), "a log begins without entries");
         if recovery::segments(&disk)?.next().is_some() {
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "there is a log already"));
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "a write-ahead log already exists"));
         }
         let base = Base::of(genesis);
         let header = Header { log: id, number: 1, first_batch: 1 };

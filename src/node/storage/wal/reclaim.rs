@@ -1,7 +1,7 @@
-//! Gives back the space of a purged log without waiting for further writes.
+//! Frees the disk space of a purged log without waiting for further writes.
 //!
-//! A segment can go only when a later one begins with the purge. A log that gets few writes may not fill its current
-//! segment for a long time, so it begins the next one early.
+//! A segment can be removed only when a later segment starts after the purge. A log with few writes may take
+//! a long time to fill its current segment, so it starts the next one early.
 
 use std::io;
 

@@ -28,9 +28,9 @@ pub enum OpenError {
 impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OpenError::Missing => write!(f, "there is no log"),
+            OpenError::Missing => write!(f, "no write-ahead log found"),
             OpenError::Damaged(damage) => damage.fmt(f),
-            OpenError::Disk(error) => write!(f, "a file cannot be read: {error}"),
+            OpenError::Disk(error) => write!(f, "cannot read a file: {error}"),
         }
     }
 }
@@ -154,7 +154,7 @@ fn read_file(disk: &impl Disk, number: u64) -> Result<Vec<u8>, OpenError> {
     let mut bytes = vec![0; length];
     file.read_at(0, &mut bytes)?;
     let Some(version) = Header::other_version(&bytes) else { return Ok(bytes) };
-    let reason = format!("it is of version {version} of the log");
+    let reason = format!("unsupported log format version {version}");
     let (kind, remedy) = (Kind::OtherVersion, USE_ITS_VERSION);
     Err(OpenError::Damaged(Corruption { kind, file: name, offset_bytes: 0, reason, remedy }))
 }
@@ -197,19 +197,24 @@ impl LogReader {
     fn next_segment(mut self, bytes: &[u8], number: u64) -> Result<LogReader, Defect> {
         let (header, base, offset) = first_batch(bytes, number)?;
         if header.log != self.header.log {
-            return Err((8, Kind::Foreign, "the segment is of another log".to_owned()));
+            return Err((8, Kind::Foreign, "the segment belongs to another log".to_owned()));
         }
         if number != self.header.number + 1 {
             let reason = format!("segment {} is missing before this one", self.header.number + 1);
             return Err((0, Kind::Missing, reason));
         }
         if header.first_batch != self.next_batch {
-            let reason =
-                format!("it begins with batch {}, but {} is next", header.first_batch, self.next_batch);
+            let reason = format!(
+                "the segment starts with batch {}, expected batch {}",
+                header.first_batch, self.next_batch
+            );
             return altered(0, reason);
         }
         if base != self.base {
-            return altered(HEADER_BYTES, "it begins with another state than the one before it ends with");
+            return altered(
+                HEADER_BYTES,
+                "the segment's initial state does not match the end of the previous segment",
+            );
         }
         self.segments.push_back(Segment { number, purged: base.purged.index, highest: Index::ZERO });
         (self.header, self.offset, self.next_batch) = (header, offset, header.first_batch + 1);
@@ -231,7 +236,11 @@ impl LogReader {
         {
             let offset_bytes = self.offset;
             let undecodable = |error: DecodeError| {
-                (offset_bytes, Kind::Altered, format!("batch {} is intact, but {error}", frame.batch))
+                (
+                    offset_bytes,
+                    Kind::Altered,
+                    format!("batch {} has a valid checksum but cannot be decoded: {error}", frame.batch),
+                )
             };
             let writes: Vec<Write<Bytes>> = crate::codec::from_bytes(frame.content).map_err(undecodable)?;
             visit(Batch { file, offset_bytes, number: frame.batch, begins_segment: false, writes: &writes });
@@ -247,7 +256,7 @@ impl LogReader {
                 self.base.take(&write);
                 let write = without_purged(write, &mut self.durable);
                 if let Err((kind, reason)) = fits(&self.durable, &write) {
-                    let reason = format!("batch {} is intact, but holds {reason}", frame.batch);
+                    let reason = format!("batch {} has a valid checksum but contains {reason}", frame.batch);
                     return Err((offset_bytes, kind, reason));
                 }
                 self.durable.apply(write);
@@ -255,8 +264,10 @@ impl LogReader {
             (self.offset, self.next_batch) = (frame.end, frame.batch + 1);
         }
         if let Some((at, batch)) = later_frame(bytes, self.offset, self.header, self.next_batch) {
-            let reason =
-                format!("batch {} is not intact, but batch {batch} at byte {at} is", self.next_batch);
+            let reason = format!(
+                "batch {} is corrupt, and valid batch {batch} follows it at byte {at}",
+                self.next_batch
+            );
             return altered(self.offset, reason);
         }
         // Whether the next segment goes on where this one ends is seen there.
@@ -270,11 +281,11 @@ impl LogReader {
 fn first_batch(bytes: &[u8], number: u64) -> Result<(Header, Base, usize), Defect> {
     let header = Header::of(bytes).map_err(|reason| (0, Kind::Altered, reason.to_owned()))?;
     if header.number != number {
-        return altered(16, format!("the header is that of segment {}", header.number));
+        return altered(16, format!("the header belongs to segment {}", header.number));
     }
     let frame = frame_at(bytes, HEADER_BYTES, header).filter(|frame| frame.batch == header.first_batch);
     let Some(Frame { content, end, .. }) = frame else {
-        return altered(HEADER_BYTES, "the first batch of the segment is not intact");
+        return altered(HEADER_BYTES, "the first batch of the segment is corrupt");
     };
     let mut reader = Reader::new(content);
     let mut base = || {
@@ -305,13 +316,13 @@ fn without_purged(mut write: Write<Bytes>, disk: &mut Durable<Bytes>) -> Write<B
 fn fits(disk: &Durable<Bytes>, write: &Write<Bytes>) -> Result<(), (Kind, &'static str)> {
     let purged = write.purge.map_or(disk.purged, |purge| purge.to).index;
     if purged < disk.purged.index {
-        return Err((Kind::Altered, "a purge of less than was purged before"));
+        return Err((Kind::Altered, "a purge point before the previous one"));
     }
     let keeps = write.purge.is_none_or(|purge| purge.keep_suffix);
     let last = if keeps { disk.last().index.max(purged) } else { purged };
     match write.entries.first().map(|entry| entry.id.index) {
-        Some(first) if first <= purged => Err((Kind::Altered, "an entry that is purged")),
-        Some(first) if first > last.next() => Err((Kind::Missing, "entries behind a gap")),
+        Some(first) if first <= purged => Err((Kind::Altered, "an entry that was already purged")),
+        Some(first) if first > last.next() => Err((Kind::Missing, "entries after a gap in the log")),
         _ => Ok(()),
     }
 }

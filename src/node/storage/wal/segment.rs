@@ -53,7 +53,7 @@ impl Header {
     pub(super) fn of(segment: &[u8]) -> Result<Header, &'static str> {
         let bytes = segment.get(..HEADER_BYTES).ok_or("the file is shorter than a header")?;
         if !bytes.starts_with(MAGIC) {
-            return Err("this is no segment of a log");
+            return Err("not a log segment: wrong magic number");
         }
         let mut reader = Reader::new(&bytes[MAGIC.len()..]);
         let mut word = || reader.u64().map_err(|_| "the file is shorter than a header");

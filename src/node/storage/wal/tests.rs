@@ -255,7 +255,7 @@ fn a_segment_that_is_missing_or_foreign_is_noticed() {
     assert!(open(&disk).is_ok());
     disk.rename(&names[0], &names[1]).expect("it is there");
     let foreign = open(&disk).expect_err("a segment has another's name").to_string();
-    assert!(foreign.contains("the header is that of segment 1"), "{foreign}");
+    assert!(foreign.contains("the header belongs to segment 1"), "{foreign}");
 }
 
 /// What was purged leaves the disk, and its files are used again.

@@ -178,7 +178,8 @@ impl Acceptor {
                     Answer::Accepted(permit) => Ok((version, permit)),
                     Answer::Stranger => Err(Verdict::OtherCluster),
                     Answer::WrongReceiver => Err(Verdict::Unavailable(format!(
-                        "member {:x} runs there with another directory than before, or in another cluster",
+                        "member {:x} at that address has a different data directory than before, or \
+                         belongs to another cluster",
                         hello.to
                     ))),
                     Answer::Refused { refusal, is_proven } => {

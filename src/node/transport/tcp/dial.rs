@@ -51,7 +51,7 @@ pub(super) struct Dialer {
 }
 
 /// Explains a refusal that does not stop this member.
-const UNPROVEN_REFUSAL: &str = "the member there does not accept this one, and may belong to another cluster";
+const UNPROVEN_REFUSAL: &str = "the peer refused this member and may belong to another cluster";
 
 /// Whether a stranger may have sent this refusal. It counts only if the peer is at none of its other addresses.
 fn is_unproven(verdict: &Verdict) -> bool {
@@ -236,7 +236,8 @@ impl Dialer {
                 if let Some(reason) =
                     warning.filter(|reason| *reason != last_warning && lane == Lane::Packets)
                 {
-                    self.process.report(Event::Warning(format!("{address} does not talk to it: {reason}")));
+                    self.process
+                        .report(Event::Warning(format!("cannot connect to peer {address}: {reason}")));
                     last_warning = reason;
                 }
             }

@@ -38,14 +38,14 @@ const POSITION: u8 = 0xff;
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connects members over TCP.
+/// A [`Transport`] over TCP, with optional TLS.
 pub struct Tcp {
     listener: TcpListener,
     links: Links,
 }
 
 impl Tcp {
-    /// A transport that accepts peers on `listener`.
+    /// Creates a transport that accepts peers on `listener`.
     #[must_use]
     pub fn new(listener: TcpListener, links: Links) -> Tcp {
         Tcp { listener, links }
