@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | small replies | until they are written to the socket | the reply is sent like a large one |
 //! | pieces of large replies | until they are written to the socket | each connection continues with one piece of its own |
-//! | reservations, for what must be built whole | until the reply is encoded | replies that nobody reads are ended |
+//! | reservations, for what must be built whole | until the reply is encoded | unread replies are cancelled |
 //! | turns on other threads | while keys are counted or sorted | the request waits |
 //!
 //! A client that stops reading therefore blocks no other connection.

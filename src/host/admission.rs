@@ -20,7 +20,7 @@
 //!
 //! Two clusters with the same names and token have the same ids, but their directories' ids are random. So a
 //! [`Claim`] also lists the directories that the sender has met, and members that mostly disagree about them are
-//! strangers. A stranger that has met nobody, or runs release 0.1.0, looks like a member with an empty directory. The
+//! strangers. A stranger that has met no peer, or runs release 0.1.0, looks like a member with an empty directory. The
 //! refusal that follows is *unproven*, and it [stops](Admission::hear) no member that can still have a quorum.
 //!
 //! Left out: what a copy promises before it is refused; a peer that is down when a start is withdrawn;

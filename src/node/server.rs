@@ -269,7 +269,7 @@ fn peer_addresses(
     if let Some(name) = logged_name.filter(|name| !name.is_empty() && *name != settings.note.name) {
         let reason = format!(
             "the data directory belongs to member {name} ({id:x}), not to {}: check --name and \
-                 --data-dir",
+             --data-dir",
             settings.note.name
         );
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
