@@ -1,7 +1,7 @@
-//! A node as one dense line: `n3@2 leader last=3@2 commit=3 applied=3 {n1:0→4 n2:3→4}`.
+//! Formats a node as one line: `n3@2 leader last=3@2 commit=3 applied=3 {n1:0→4 n2:3→4}`.
 //!
-//! Positions read `index@term`. What is ordinary is left out, so that a line shows what is going on:
-//! `durable` only while the disk lags, `vote` only where there is one, and so on.
+//! Entry ids read `index@term`. Fields with ordinary values are omitted: for example, `durable` appears only
+//! while the disk lags behind memory.
 
 use core::fmt;
 

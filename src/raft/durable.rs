@@ -1,9 +1,9 @@
-//! What is on disk, and what is on its way there.
+//! A node's persistent state and the writes that change it.
 //!
-//! Term, vote, entries and snapshot marks go through one log of [`Write`]s, so their order on disk is
-//! their order in time. A write is atomic: after a crash a disk holds the effect of some prefix of the
-//! writes that followed the last sync. [`Durable::apply`] is that effect; the file format of a real
-//! disk, the simulated disk and the models all mean exactly this function.
+//! The term, the vote, entries and snapshot metadata all go through one sequence of [`Write`]s, so they reach
+//! the disk in the order in which they happened. Each write is atomic: a crash preserves some prefix of the
+//! writes issued since the last sync. [`Durable::apply`] defines the effect of a write for the real WAL, the
+//! simulated disk and the models alike.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -13,17 +13,17 @@ use super::message::Envelope;
 use super::rules::Rules;
 use super::types::{Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term};
 
-/// One atomic record for the disk. Its parts take effect in the order of the fields.
+/// A record to persist atomically. Its fields take effect in the order of declaration.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[must_use = "a write that is not persisted is lost, and its receipt never comes"]
+#[must_use = "a write must be persisted and then confirmed with `Input::Persisted`"]
 pub struct Write<C> {
     /// The new term and vote, if they changed.
     pub hard_state: Option<HardState>,
-    /// A snapshot whose bytes are durable already becomes the log's base.
+    /// The metadata of a snapshot that becomes the base of the log. Its bytes are already durable.
     pub snapshot: Option<SnapshotMeta>,
-    /// The start of the log moves up.
+    /// Entries to remove from the start of the log.
     pub purge: Option<Purge>,
-    /// Entries to append, consecutive. Whatever stands at or after the first one's index goes.
+    /// Consecutive entries to append. They replace all existing entries at or after the first one's index.
     pub entries: Vec<Entry<C>>,
 }
 
@@ -44,27 +44,29 @@ impl<C> Write<C> {
     }
 }
 
-/// The content of a node's disk, from which [`Node::restore`](super::Node::restore) starts it.
+/// A node's persistent state, from which [`Node::restore`](super::Node::restore) starts it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Durable<C> {
     /// Term and vote.
     pub hard_state: HardState,
-    /// The latest snapshot; for a log that was never compacted, its genesis: index 0 and the first
+    /// The latest snapshot. If the log was never compacted, this is the *genesis*: index 0 and the initial
     /// configuration.
     pub snapshot: SnapshotMeta,
-    /// The entry before the first of `entries`. At or before the snapshot's last.
+    /// The compaction point: the entry before the first of `entries`. It is at or before the snapshot's last
+    /// entry.
     pub purged: EntryId,
     /// The log.
     pub entries: VecDeque<Entry<C>>,
 }
 
 impl<C: Clone> Durable<C> {
-    /// The disk of a founding member of a fixed cluster: term 1, a vote for `leader`, an empty log,
-    /// and the configuration at index 0, which is not an entry.
+    /// The initial state of a member that bootstraps a cluster: term 1, a vote for `leader` and an empty log.
+    /// The configuration is at index 0 and is not an entry. Panics if `leader` is not a voter or the
+    /// configuration is joint.
     #[must_use]
     pub fn genesis(leader: NodeId, configuration: Configuration) -> Durable<C> {
-        assert!(configuration.is_voter(leader), "the founding leader is a voter");
-        assert!(!configuration.is_joint(), "a cluster is not founded in the middle of a change");
+        assert!(configuration.is_voter(leader), "the bootstrap leader must be a voter");
+        assert!(!configuration.is_joint(), "cannot bootstrap with a joint configuration");
         Durable {
             hard_state: HardState { term: Term(1), voted_for: Some(leader) },
             snapshot: SnapshotMeta { configuration: Arc::new(configuration), ..SnapshotMeta::default() },
@@ -73,7 +75,7 @@ impl<C: Clone> Durable<C> {
         }
     }
 
-    /// The disk of a member that joins a running cluster: nothing. It learns its configuration from
+    /// The initial state of a member that joins a running cluster. The member learns the configuration from
     /// the log that the leader sends.
     #[must_use]
     pub fn empty() -> Durable<C> {
@@ -85,7 +87,7 @@ impl<C: Clone> Durable<C> {
         }
     }
 
-    /// The position of the last entry.
+    /// The id of the last entry, or the compaction point if the log is empty.
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.entries.back().map_or(self.purged, |entry| entry.id)
@@ -98,14 +100,15 @@ impl<C: Clone> Durable<C> {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Whether the disk has the effect of this entry: it holds the entry, or a snapshot that ends with it or later.
+    /// Whether the log contains this entry, or the snapshot ends at or after its index.
     #[must_use]
     pub fn covers(&self, id: EntryId) -> bool {
         id.index <= self.snapshot.last.index || self.entry(id.index).is_some_and(|entry| entry.id == id)
     }
 
-    /// The entries behind the snapshot up to `committed`, which was known to be committed once: what a state machine that
-    /// begins with the snapshot may apply before a leader says so again. None if the log does not hold that entry.
+    /// The entries after the snapshot, up to `committed`, which must be known to be committed. After a
+    /// restart, the state machine may apply them without waiting for a leader. Empty if the log does not
+    /// contain `committed`.
     pub fn committed_up_to(&self, committed: EntryId) -> impl Iterator<Item = &Entry<C>> {
         let is_held = self.covers(committed);
         let after_snapshot =
@@ -113,7 +116,7 @@ impl<C: Clone> Durable<C> {
         after_snapshot.take_while(move |entry| is_held && entry.id.index <= committed.index)
     }
 
-    /// Who takes part after [those](Durable::committed_up_to).
+    /// The configuration in effect after the entries of [`Durable::committed_up_to`].
     #[must_use]
     pub fn configuration_after(&self, committed: EntryId) -> &Configuration {
         let changes = self.committed_up_to(committed).filter_map(|entry| match &entry.payload {
@@ -123,7 +126,7 @@ impl<C: Clone> Durable<C> {
         changes.last().unwrap_or(&self.snapshot.configuration)
     }
 
-    /// Carries out one write. The disk changes by all of it or, if a crash came first, by none.
+    /// Applies one write. On a real disk, a crash leaves either all of this effect or none of it.
     pub fn apply(&mut self, write: Write<C>) {
         if let Some(hard_state) = write.hard_state {
             self.hard_state = hard_state;
@@ -137,21 +140,21 @@ impl<C: Clone> Durable<C> {
         }
         if let Some(first) = write.entries.first() {
             let keep = first.id.index.0.checked_sub(self.purged.index.0 + 1);
-            let keep = keep.expect("a write never reaches below what its own log has purged");
-            self.entries.truncate(usize::try_from(keep).expect("a log in memory is counted by usize"));
-            assert_eq!(self.last().index.next(), first.id.index, "a write leaves no gap in the log");
+            let keep = keep.expect("a write must start after the compaction point");
+            self.entries.truncate(usize::try_from(keep).expect("log length must fit in usize"));
+            assert_eq!(self.last().index.next(), first.id.index, "write would leave a gap in the log");
             self.entries.extend(write.entries);
         }
     }
 }
 
-/// Moves the start of the log: the entries up to `to` go, and the rest too if it conflicts with the
-/// snapshot that is being installed (Figure 13, steps 6 and 7).
+/// Removes the entries up to `to` from the log. Also removes the later entries if they conflict with the
+/// snapshot being installed (Figure 13, steps 6 and 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Purge {
     /// The new compaction point.
     pub to: EntryId,
-    /// Whether what follows `to` stays.
+    /// Whether the entries after `to` are kept.
     pub keep_suffix: bool,
 }
 

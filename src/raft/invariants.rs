@@ -1,9 +1,9 @@
-//! What must always hold, each under one name and with one definition.
+//! The safety invariants, each with one name and one definition.
 //!
-//! The cluster evaluates these after every step, the models take them as properties, tests and proofs
-//! refer to them by name. Some are about one state (a node, or a pair of nodes), some about a step
-//! (before, after); the second kind is far cheaper to falsify. Those that need the history of the whole
-//! cluster are in [`cluster::invariants`](crate::cluster::invariants) under the same list of names.
+//! The simulated cluster checks them after every step, the models use them as properties, and tests and
+//! proofs refer to them by name. Some constrain one state (of a node or a pair of nodes). Others constrain a
+//! step, and their violations are much cheaper to find. Checks that need the history of the whole cluster are
+//! in [`cluster::invariants`](crate::cluster::invariants) and use the same names.
 
 use alloc::format;
 use alloc::string::String;
@@ -14,7 +14,7 @@ use super::node::{Node, Role};
 use super::rules::Rules;
 use super::types::{Command, Configuration, EntryId, HardState, Index, NodeId, Payload, Term};
 
-/// The names. The first five are Figure 3 of the paper.
+/// The safety invariants. The first five are those of Figure 3 in the paper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Invariant {
     /// At most one leader in a term (§5.2).
@@ -27,26 +27,28 @@ pub enum Invariant {
     LeaderCompleteness,
     /// No two state machines apply different entries at one index (§5.4.3).
     StateMachineSafety,
-    /// The durable term never falls, across crashes too.
+    /// The durable term never decreases, even across crashes.
     TermMonotonic,
-    /// The durable vote of a term never changes, across crashes too.
+    /// A durable vote never changes within its term, even across crashes.
     VoteStability,
-    /// A leader that is heard gives way to whom it asked to take over and to nobody else, and who has no say neither
-    /// calls for an election nor leads on (dissertation §4.2.2, §4.2.3).
+    /// A node that leads or has a fresh leader supports an election if and only if it is a leadership
+    /// transfer. A node that knows it is not a voter neither campaigns nor leads (dissertation §4.2.2,
+    /// §4.2.3).
     LeaderStability,
-    /// The commit index of one incarnation never falls, nor what a leader knows a follower to have (Figure 2).
+    /// The commit index never decreases between restarts, nor does a leader's match index for a follower
+    /// (Figure 2).
     CommitMonotonic,
-    /// What is committed is durable on a quorum of the configuration in force.
+    /// A committed entry is durable on a quorum of the configuration in effect.
     CommittedOnQuorum,
-    /// What was committed once is committed for ever, at the same index with the same content.
+    /// A committed entry stays committed forever, at the same index and with the same content.
     CommittedNeverLost,
-    /// When no fault is left and the protocol has settled, all replicas are byte-identical.
+    /// Once all faults are healed and the cluster is quiescent, all replicas are byte-identical.
     HealedReplicasConverge,
-    /// Reads return what was committed before they began, or later.
+    /// A read reflects at least everything that was committed before it began.
     Linearizable,
-    /// A client's request takes effect once, however often it is sent.
+    /// A client's request takes effect only once, however often it is sent.
     ExactlyOnce,
-    /// A leader takes, keeps and sends no more than its [`Limits`](super::Limits) say, or a slow follower fills its memory.
+    /// A leader stays within its [`Limits`](super::Limits), so a slow follower cannot exhaust its memory.
     LimitsHold,
 }
 
@@ -70,7 +72,7 @@ impl Invariant {
         Invariant::LimitsHold,
     ];
 
-    /// The name by which models, proofs, reports and documents call it.
+    /// The invariant's name in models, proofs, reports and documentation.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -93,12 +95,12 @@ impl Invariant {
     }
 }
 
-/// A broken invariant.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Violation {
-    /// Which one.
+    /// The violated invariant.
     pub invariant: Invariant,
-    /// Where and how.
+    /// A description of the violation.
     pub detail: String,
 }
 
@@ -110,13 +112,13 @@ impl fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-/// What a check says.
+/// The result of an invariant check.
 pub type Verdict = Result<(), Violation>;
 
-/// Nothing if `holds`, else the violation of `invariant` with this detail.
+/// Turns a condition into a [`Verdict`]. Calls `detail` only on failure.
 ///
 /// # Errors
-/// The violation.
+/// A violation of `invariant` if `holds` is false.
 #[inline]
 pub fn ensure(holds: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> Verdict {
     if holds { Ok(()) } else { Err(violation(invariant, detail)) }
@@ -131,10 +133,10 @@ fn violation(invariant: Invariant, detail: impl FnOnce() -> String) -> Violation
 
 // --- over a pair of nodes --------------------------------------------------------------------------
 
-/// `election_safety` between two nodes at one moment.
+/// Checks `election_safety` for two nodes at one moment.
 ///
 /// # Errors
-/// The violation, if both lead the same term.
+/// A violation if both are the leader of the same term.
 pub fn election_safety<C: Command, R: Rules>(a: &Node<C, R>, b: &Node<C, R>) -> Verdict {
     let both_lead = a.is_leader() && b.is_leader() && a.term() == b.term() && a.id() != b.id();
     ensure(!both_lead, Invariant::ElectionSafety, || {
@@ -142,27 +144,26 @@ pub fn election_safety<C: Command, R: Rules>(a: &Node<C, R>, b: &Node<C, R>) -> 
     })
 }
 
-/// `log_matching` at one index: if two logs have the same entry id there, the entries are equal and
-/// so are the ids before them. Holding at every index, this is log matching.
+/// Checks `log_matching` at one index. Passing this check at every index implies log matching.
 ///
 /// # Errors
-/// The violation.
+/// A violation if both logs have the same entry id at `index`, but the payloads or the preceding ids differ.
 pub fn log_matching_at<C: Command, R: Rules>(a: &Node<C, R>, b: &Node<C, R>, index: Index) -> Verdict {
     let (Some(left), Some(right)) = (a.log().entry(index), b.log().entry(index)) else { return Ok(()) };
     if left.id != right.id {
         return Ok(());
     }
     ensure(left.payload == right.payload, Invariant::LogMatching, || {
-        format!("{} and {} differ in the content of {}", a.id(), b.id(), left.id)
+        format!("{} and {} have different payloads for entry {}", a.id(), b.id(), left.id)
     })?;
     // Who holds an entry knows the name of the one before it, purged or not.
     let agree = a.log().id_at(index.prev()) == b.log().id_at(index.prev());
     ensure(agree, Invariant::LogMatching, || {
-        format!("{} and {} agree at {} and not before it", a.id(), b.id(), left.id)
+        format!("{} and {} match at {} but differ at the previous index", a.id(), b.id(), left.id)
     })
 }
 
-/// `log_matching` over everything two logs still hold.
+/// Checks `log_matching` for all entries that two logs retain.
 ///
 /// # Errors
 /// The violation at the lowest index.
@@ -170,7 +171,8 @@ pub fn log_matching<C: Command, R: Rules>(a: &Node<C, R>, b: &Node<C, R>) -> Ver
     a.log().entries().try_for_each(|entry| log_matching_at(a, b, entry.id.index))
 }
 
-/// `state_machine_safety` between two nodes: what both have committed and still hold is the same.
+/// Checks `state_machine_safety` for two nodes: the entries that both have committed and still retain must be
+/// equal.
 ///
 /// # Errors
 /// The violation at the lowest index.
@@ -188,25 +190,25 @@ pub fn state_machine_safety<C: Command, R: Rules>(a: &Node<C, R>, b: &Node<C, R>
 
 // --- over a step -----------------------------------------------------------------------------------
 
-/// What a step is judged by: a few words of a node, cheap to keep from before the step.
+/// A cheap summary of a node, taken before a step so that [`check_step`] can check the step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Vitals {
-    /// The node.
+    /// The node's id.
     pub id: NodeId,
     /// Term and vote in memory.
     pub hard_state: HardState,
-    /// Term and vote on disk, as far as receipts tell.
+    /// The durable term and vote, as confirmed by receipts.
     pub durable: HardState,
     /// The last entry.
     pub last: EntryId,
     /// The commit index.
     pub commit: Index,
-    /// The term it leads, if it leads.
+    /// The node's term if it is the leader.
     pub leads: Option<Term>,
 }
 
 impl Vitals {
-    /// The vitals of a node now.
+    /// Summarizes the node's current state.
     #[must_use]
     pub fn of<C: Command, R: Rules>(node: &Node<C, R>) -> Vitals {
         Vitals {
@@ -220,10 +222,10 @@ impl Vitals {
     }
 }
 
-/// `term_monotonic` over what is durable.
+/// Checks `term_monotonic` for two successive states of node `id`.
 ///
 /// # Errors
-/// The violation.
+/// A violation if the term decreased.
 #[inline]
 pub fn term_monotonic(id: NodeId, before: HardState, after: HardState) -> Verdict {
     ensure(after.term >= before.term, Invariant::TermMonotonic, || {
@@ -231,10 +233,10 @@ pub fn term_monotonic(id: NodeId, before: HardState, after: HardState) -> Verdic
     })
 }
 
-/// `vote_stability` over what is durable.
+/// Checks `vote_stability` for two successive states of node `id`.
 ///
 /// # Errors
-/// The violation.
+/// A violation if a vote was changed or cleared within its term.
 #[inline]
 pub fn vote_stability(id: NodeId, before: HardState, after: HardState) -> Verdict {
     let kept = after.term != before.term || before.voted_for.is_none() || after.voted_for == before.voted_for;
@@ -245,7 +247,7 @@ pub fn vote_stability(id: NodeId, before: HardState, after: HardState) -> Verdic
     })
 }
 
-/// A call for an election, by a vote request or a pre-vote, that reaches a node while it leads or hears its leader.
+/// A vote or pre-vote request that reaches a node while the node leads or has a fresh leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
     candidate: NodeId,
@@ -256,7 +258,8 @@ pub struct Call {
 }
 
 impl Call {
-    /// What `envelope` is to `node`, which is about to take it; nothing if no leader could be disturbed.
+    /// Classifies `envelope` before `node` processes it. Returns `None` unless it is a request that could
+    /// disrupt a leader.
     #[must_use]
     pub fn reaching<C: Command, R: Rules>(node: &Node<C, R>, envelope: &Envelope<C>) -> Option<Call> {
         let transfer = match envelope.message {
@@ -269,11 +272,11 @@ impl Call {
     }
 }
 
-/// `leader_stability` of a node that such a call reached, and that answered with `sent`: it moves to the term of an
-/// election that its leader asked for, and any other changes neither its term nor its vote and has no support.
+/// Checks `leader_stability` for a node that received `call` and then sent `sent`.
 ///
 /// # Errors
-/// The violation.
+/// For a leadership transfer, a violation if the node did not adopt the request's term. For any other
+/// request, a violation if the node changed its term or vote, or granted the pre-vote.
 pub fn leader_stability<C: Command, R: Rules>(
     call: Call,
     before: HardState,
@@ -283,14 +286,14 @@ pub fn leader_stability<C: Command, R: Rules>(
     let (id, Call { candidate, term, transfer }) = (after.id(), call);
     if transfer {
         return ensure(after.term() >= term, Invariant::LeaderStability, || {
-            format!("{id} refuses {candidate} the election of term {term} that a leader asked for")
+            format!("{id} ignored {candidate}'s vote request for a leadership transfer in term {term}")
         });
     }
     let supports =
         |envelope: &Envelope<C>| matches!(envelope.message, Message::PreVoteResponse { granted: true, .. });
     let is_loyal = after.hard_state() == before && !sent.iter().any(supports);
     ensure(is_loyal, Invariant::LeaderStability, || {
-        format!("{id} supports {candidate} against the leader of term {} that it hears", before.term)
+        format!("{id} supported {candidate} although the leader of term {} is active", before.term)
     })
 }
 
@@ -311,17 +314,17 @@ fn counts_by_its_log<C: Command, R: Rules>(node: &Node<C, R>) -> Verdict {
     let last = log.entries().rev().find(|entry| matches!(entry.payload, Payload::Configuration(_)));
     let expected = last.map_or(Index::ZERO, |entry| entry.id.index).max(log.snapshot().last.index);
     ensure(since == expected, Invariant::CommittedOnQuorum, || {
-        format!("{} goes by the members of {since}, and its log by those of {expected}", node.id())
+        format!("{} uses the configuration at index {since}, but its latest is at {expected}", node.id())
     })
 }
 
-/// Every step invariant of one node that kept running.
+/// Checks all step invariants for a node that did not restart during the step.
 ///
 /// # Errors
 /// The first violation.
 pub fn check_step<C: Command, R: Rules>(before: &Vitals, after: &Node<C, R>) -> Verdict {
     let id = before.id;
-    assert_eq!(id, after.id(), "a step is of one node");
+    assert_eq!(id, after.id(), "both states must be of the same node");
     term_monotonic(id, before.hard_state, after.hard_state())?;
     term_monotonic(id, before.durable, after.durable_hard_state())?;
     vote_stability(id, before.hard_state, after.hard_state())?;
@@ -329,7 +332,7 @@ pub fn check_step<C: Command, R: Rules>(before: &Vitals, after: &Node<C, R>) -> 
     let campaigned = after.term() > before.hard_state.term && after.hard_state().voted_for == Some(id);
     let stands = campaigned || !matches!(after.role(), Role::Follower);
     ensure(!stands || has_a_say(after), Invariant::LeaderStability, || {
-        format!("{id} campaigns or leads in term {}, though it knows that it is no voter", after.term())
+        format!("{id} campaigns or leads in term {} although it knows it is not a voter", after.term())
     })?;
     ensure(after.commit_index() >= before.commit, Invariant::CommitMonotonic, || {
         format!("{id} went back from commit {} to {}", before.commit, after.commit_index())

@@ -1,12 +1,12 @@
-//! The log in memory.
+//! The in-memory Raft log.
 //!
-//! Invariants, asserted after every step of the node:
+//! The log maintains these invariants. The node asserts their constant-time parts after every step.
 //!
-//! - entries are consecutive, starting right after `purged`;
-//! - terms never fall along the log;
-//! - `purged ≤ snapshot.last`, so the snapshot covers everything that is gone;
-//! - the configuration in force is that of the latest configuration entry, committed or not (§6), or
-//!   of the snapshot if there is none after it.
+//! - Entries are consecutive and start right after `purged`.
+//! - Terms never decrease along the log.
+//! - `purged ≤ snapshot.last`, so the snapshot covers every purged entry.
+//! - The configuration in effect is the latest configuration entry, committed or not (§6). If there is none
+//!   after the snapshot, it is the snapshot's configuration.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -15,7 +15,7 @@ use super::durable::{Durable, Purge, configuration_before};
 use super::rules::Rules;
 use super::types::{Command, Configuration, Entry, EntryId, Index, Payload, SnapshotMeta, Term};
 
-/// The entries that are not compacted away, and what stands for those that are.
+/// The entries that have not been purged, and the metadata of the snapshot that covers the purged ones.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Log<C> {
     snapshot: SnapshotMeta,
@@ -43,7 +43,7 @@ impl<C: Command> Log<C> {
         &self.snapshot
     }
 
-    /// The entry before the first one that is still held.
+    /// The compaction point: the id of the entry before the first retained one.
     #[must_use]
     pub fn purged(&self) -> EntryId {
         self.purged
@@ -55,8 +55,8 @@ impl<C: Command> Log<C> {
         self.entries.back().map_or(self.purged, |entry| entry.id)
     }
 
-    /// The term of the entry at `index`; none if it is purged (except the compaction point itself) or
-    /// beyond the end.
+    /// The term of the entry at `index`, or `None` if `index` is before the compaction point or after the
+    /// last entry.
     #[must_use]
     pub fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.purged.index {
@@ -65,27 +65,29 @@ impl<C: Command> Log<C> {
         self.entry(index).map(|entry| entry.id.term)
     }
 
-    /// The entry at `index`, if it is held.
+    /// The entry at `index`, if the log retains it.
     #[must_use]
     pub fn entry(&self, index: Index) -> Option<&Entry<C>> {
         let offset = index.0.checked_sub(self.purged.index.0 + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// All entries that are held, in order.
+    /// All retained entries, in order.
     pub fn entries(&self) -> impl DoubleEndedIterator<Item = &Entry<C>> + ExactSizeIterator {
         self.entries.iter()
     }
 
-    /// The entries in `(after, to]`. Panics unless all of them are held.
+    /// The entries in `(after, to]`. Panics unless the log retains all of them.
     pub fn range(&self, after: Index, to: Index) -> impl DoubleEndedIterator<Item = &Entry<C>> {
-        assert!(after >= self.purged.index, "entries at or before the compaction point are gone");
-        assert!(to <= self.last().index, "entries after the end do not exist");
-        let offset = |index: Index| usize::try_from(index.0 - self.purged.index.0).expect("fits in memory");
+        assert!(after >= self.purged.index, "range starts before the compaction point");
+        assert!(to <= self.last().index, "range ends after the last entry");
+        let offset =
+            |index: Index| usize::try_from(index.0 - self.purged.index.0).expect("offset fits in usize");
         self.entries.range(offset(after.min(to))..offset(to))
     }
 
-    /// The configuration in force, and the index of its entry.
+    /// The configuration in effect and the index of its entry. For the snapshot's configuration, the index is
+    /// the snapshot's last.
     #[must_use]
     pub fn configuration(&self) -> (Index, &Configuration) {
         if self.configuration_index > self.snapshot.last.index
@@ -97,10 +99,10 @@ impl<C: Command> Log<C> {
         (self.snapshot.last.index, &self.snapshot.configuration)
     }
 
-    /// The configuration that was in force at `index`, which the snapshot does not pass.
+    /// The configuration in effect at `index`. Panics if `index` is before the snapshot's last entry.
     #[must_use]
     pub fn configuration_at(&self, index: Index) -> &Configuration {
-        assert!(index >= self.snapshot.last.index, "older configurations are compacted away");
+        assert!(index >= self.snapshot.last.index, "configuration requested before the snapshot");
         let (latest, configuration) = self.configuration();
         if latest <= index {
             return configuration;
@@ -111,8 +113,8 @@ impl<C: Command> Log<C> {
         }
     }
 
-    /// The first position from `at` backwards whose predecessor has another term, not below the
-    /// compaction point: what a refusal tells the leader, so that it can skip a whole term (§5.3).
+    /// The first retained index in the term of the entry at `at`, or the last index plus one if that term is
+    /// unknown. A rejected append reports this index so that the leader can skip a whole term (§5.3).
     #[must_use]
     pub fn first_index_of_term(&self, at: Index) -> Index {
         let Some(term) = self.term_at(at) else { return self.last().index.next() };
@@ -121,7 +123,7 @@ impl<C: Command> Log<C> {
         self.purged.index.plus(first as u64 + 1).min(at.max(self.purged.index.next()))
     }
 
-    /// The last position whose term is at most `term`, or the compaction point.
+    /// The last index whose term is at most `term`, or the compaction point if there is none.
     #[must_use]
     pub fn last_index_up_to_term(&self, term: Term) -> Index {
         let count = self.entries.partition_point(|entry| entry.id.term <= term);
@@ -130,7 +132,7 @@ impl<C: Command> Log<C> {
 
     /// Consecutive entries after `after`, as many as fit into both limits but at least one.
     pub(super) fn batch(&self, after: Index, count_max: u32, bytes_max: u64) -> (Vec<Entry<C>>, u64) {
-        assert!(after >= self.purged.index, "what is purged cannot be sent");
+        assert!(after >= self.purged.index, "cannot send purged entries");
         let last = self.last().index;
         let count = last.0.saturating_sub(after.0).min(u64::from(count_max));
         let mut batch = Vec::with_capacity(usize::try_from(count).unwrap_or(0));
@@ -147,8 +149,8 @@ impl<C: Command> Log<C> {
     }
 
     pub(super) fn append(&mut self, entry: Entry<C>) {
-        assert_eq!(entry.id.index, self.last().index.next(), "entries are consecutive");
-        assert!(entry.id.term >= self.last().term, "terms never fall along the log");
+        assert_eq!(entry.id.index, self.last().index.next(), "entries must be consecutive");
+        assert!(entry.id.term >= self.last().term, "terms must not decrease along the log");
         if matches!(entry.payload, Payload::Configuration(_)) {
             self.configuration_index = entry.id.index;
         }
@@ -157,9 +159,9 @@ impl<C: Command> Log<C> {
 
     /// Drops every entry after `keep`; the configuration falls back to the one before (§6).
     pub(super) fn truncate<R: Rules>(&mut self, keep: Index) {
-        assert!(keep >= self.purged.index, "what is compacted is committed and never truncated");
-        assert!(keep < self.last().index, "a truncation drops something");
-        let count = usize::try_from(keep.0 - self.purged.index.0).expect("fits in memory");
+        assert!(keep >= self.purged.index, "cannot truncate before the compaction point");
+        assert!(keep < self.last().index, "truncation must remove at least one entry");
+        let count = usize::try_from(keep.0 - self.purged.index.0).expect("offset fits in usize");
         self.entries.truncate(count);
         if R::falls_back(self.configuration_index, keep) {
             self.find_configuration();
@@ -168,16 +170,16 @@ impl<C: Command> Log<C> {
 
     /// A new snapshot covers the log up to its last entry, and the start of the log moves up.
     pub(super) fn compact(&mut self, snapshot: SnapshotMeta, purge: Purge) {
-        assert!(snapshot.last.index >= self.snapshot.last.index, "a snapshot never goes back");
-        assert!(purge.to.index <= snapshot.last.index, "the snapshot covers what is purged");
-        assert!(purge.to.index >= self.purged.index, "what is purged stays so");
+        assert!(snapshot.last.index >= self.snapshot.last.index, "snapshot index must not decrease");
+        assert!(purge.to.index <= snapshot.last.index, "cannot purge beyond the snapshot");
+        assert!(purge.to.index >= self.purged.index, "compaction point must not move back");
         self.snapshot = snapshot;
         purge.apply(&mut self.entries);
         self.purged = purge.to;
         self.find_configuration();
     }
 
-    /// The name of the entry at `index`, if it is held or is the compaction point.
+    /// The id of the entry at `index`, if that entry is retained or is the compaction point.
     #[must_use]
     pub fn id_at(&self, index: Index) -> Option<EntryId> {
         self.term_at(index).map(|term| EntryId::new(term, index))
@@ -200,11 +202,11 @@ impl<C: Command> Log<C> {
             self.snapshot.last
         );
         if let Some(first) = self.entries.front() {
-            assert_eq!(first.id.index, self.purged.index.next(), "the log starts after its base");
-            assert!(first.id.term >= self.purged.term, "terms never fall along the log");
+            assert_eq!(first.id.index, self.purged.index.next(), "log must start after the compaction point");
+            assert!(first.id.term >= self.purged.term, "terms must not decrease along the log");
         }
         let expected = self.purged.index.plus(self.entries.len() as u64);
-        assert_eq!(self.last().index, expected, "the log has no gap");
+        assert_eq!(self.last().index, expected, "log has a gap");
         assert!(self.configuration_index <= self.last().index.max(self.snapshot.last.index));
     }
 }

@@ -1,79 +1,80 @@
-//! What nodes say to each other. Paper Figure 2 and Figure 13, dissertation §3.10, §6.4, §9.6.
+//! The messages that nodes exchange (Figure 2 and Figure 13; dissertation §3.10, §6.4 and §9.6).
 
 use alloc::vec::Vec;
 
 use super::types::{Entry, EntryId, Index, NodeId, RequestId, SnapshotMeta, Term};
 
-/// A message on its way, with the sender's current term.
+/// A message with its sender, its recipient and the sender's term.
 ///
-/// Every message carries the term its sender is in (§5.1), a pre-vote too: the term that a
-/// pre-candidate would campaign in is the one after. No message leaves at a term that is not durable.
+/// Every message carries the sender's current term (§5.1). A pre-vote is no exception: the pre-candidate
+/// would campaign in the following term. A message is never sent before its term is durable.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Envelope<C> {
-    /// Who sent it.
+    /// The sender.
     pub from: NodeId,
-    /// Whom it is for.
+    /// The recipient.
     pub to: NodeId,
-    /// The sender's current term when the message was made.
+    /// The sender's term when it created the message.
     pub term: Term,
-    /// What it says.
+    /// The message.
     pub message: Message<C>,
 }
 
-/// What a message says.
+/// A Raft message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Message<C> {
-    /// "Would you vote for me in the next term?" Changes nothing at the receiver (dissertation §9.6).
+    /// Asks whether the receiver would vote for the sender in the next term. Does not change the receiver's
+    /// state (dissertation §9.6).
     PreVote {
         /// The last entry of the sender's log.
         last_log: EntryId,
     },
-    /// The answer to a pre-vote. Never binding.
+    /// The response to a pre-vote. It does not bind the sender.
     PreVoteResponse {
-        /// The term the pre-candidate was in when it asked.
+        /// The pre-candidate's term when it sent the pre-vote.
         asked_in: Term,
-        /// Whether the sender would vote for it.
+        /// Whether the sender would vote for the pre-candidate.
         granted: bool,
     },
     /// A candidate asks for a vote in the envelope's term (§5.2).
     RequestVote {
         /// The last entry of the candidate's log.
         last_log: EntryId,
-        /// The leader asked for this election, so a fresh leader is no reason to refuse
-        /// (dissertation §4.2.3).
+        /// Whether this election is part of a leadership transfer. If so, a fresh leader is not a reason to
+        /// refuse the vote (dissertation §4.2.3).
         transfer: bool,
     },
-    /// The answer to a vote request. A granted vote is durable when this leaves.
+    /// The response to a vote request. A granted vote is durable before this is sent.
     RequestVoteResponse {
         /// Whether the sender voted for the candidate in the envelope's term.
         granted: bool,
     },
     /// Entries from the leader (§5.3), possibly none.
     AppendEntries {
-        /// The entry that must stand before the first of `entries`.
+        /// The entry that must precede `entries` in the receiver's log.
         prev: EntryId,
         /// Consecutive entries after `prev`.
         entries: Vec<Entry<C>>,
         /// The leader's commit index.
         leader_commit: Index,
     },
-    /// The receiver's log equals the leader's up to `matched`, durably.
+    /// Acknowledges an append: the follower's durable log matches the leader's up to `matched`.
     AppendAccepted {
-        /// The last position known to agree: `prev.index` plus the number of entries.
+        /// The last index known to match: `prev.index` plus the number of entries.
         matched: Index,
     },
-    /// The receiver's log has no entry equal to `prev`; nothing changed.
+    /// Rejects an append: the follower's log does not contain `prev` and is unchanged.
     AppendRefused {
-        /// The position of the `prev` that did not match, which names the refused message.
+        /// The index of the `prev` that did not match. It identifies the rejected append.
         prev: Index,
-        /// The receiver's term at that position, or none if its log ends before (§5.3).
+        /// The follower's term at that index, or `None` if its log is shorter (§5.3).
         conflict_term: Option<Term>,
-        /// The first position the receiver has of `conflict_term`; without one, its last position
-        /// plus one.
+        /// The follower's first index in `conflict_term`. Without a conflicting term, its last index plus
+        /// one.
         conflict_index: Index,
     },
-    /// The leader is alive (§5.2). Kept apart from `AppendEntries` so that the answer never waits for
-    /// a disk.
+    /// A heartbeat from the leader (§5.2). It is separate from `AppendEntries` so that the response does not
+    /// wait for entries to be synced.
     Heartbeat {
         /// The leader's commit index, capped at what this receiver has acknowledged, so that the
         /// receiver may adopt it without comparing logs.
@@ -83,26 +84,26 @@ pub enum Message<C> {
     },
     /// The sender still follows the leader of the envelope's term.
     HeartbeatResponse {
-        /// The round of the heartbeat.
+        /// The read round of the heartbeat.
         round: u64,
     },
-    /// One chunk of a snapshot (Figure 13). The environment attaches the bytes on the way out and
-    /// stages them on the way in.
+    /// One chunk of a snapshot (Figure 13). The sender's environment attaches the bytes, and the receiver's
+    /// environment stages them.
     InstallSnapshot {
-        /// Which snapshot.
+        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotMeta,
-        /// Where the chunk starts, in bytes.
+        /// The chunk's offset in bytes.
         offset: u64,
-        /// How long the chunk is, in bytes.
+        /// The chunk's length in bytes.
         length: u32,
     },
-    /// How far the receiver is with a snapshot.
+    /// Reports a follower's progress in receiving a snapshot.
     InstallSnapshotResponse {
-        /// Which snapshot, by its last entry.
+        /// The last entry of the snapshot, which identifies it.
         last: EntryId,
-        /// The first byte the receiver lacks; the snapshot's size once it is durably installed.
+        /// The offset of the first byte that the follower lacks, or the snapshot's size if it lacks none.
         next_offset: u64,
-        /// The snapshot is installed, or the receiver had everything in it already.
+        /// Whether the snapshot is durably installed, or the follower already had everything in it.
         installed: bool,
     },
     /// The leader asks the receiver to campaign at once (dissertation §3.10).
@@ -110,15 +111,15 @@ pub enum Message<C> {
     /// A member asks the leader for an index at which a linearizable read may be served
     /// (dissertation §6.4).
     ReadIndex {
-        /// Names the read.
+        /// The id of the read.
         request: RequestId,
     },
-    /// The leader's answer.
+    /// The response to a `ReadIndex`.
     ReadIndexResponse {
-        /// Names the read.
+        /// The id of the read.
         request: RequestId,
-        /// Serve the read when this index is applied; none if the receiver was not the leader, lost
-        /// leadership before it could confirm, or has too many reads waiting.
+        /// The index to apply before serving the read. `None` if the sender is not the leader, lost
+        /// leadership before it could confirm the read, or has too many pending reads.
         index: Option<Index>,
     },
 }
@@ -164,7 +165,7 @@ impl MessageKind {
 }
 
 impl<C> Message<C> {
-    /// Which kind of message this is.
+    /// The kind of this message.
     #[must_use]
     pub fn kind(&self) -> MessageKind {
         match self {
@@ -185,7 +186,8 @@ impl<C> Message<C> {
         }
     }
 
-    /// Whether only a leader sends it, so that its arrival proves a leader of the envelope's term.
+    /// Whether only leaders send this kind of message. Receiving one proves that the sender is the leader of
+    /// the envelope's term.
     #[must_use]
     pub fn is_from_leader(&self) -> bool {
         matches!(

@@ -1,8 +1,8 @@
-//! Raft as a pure value.
+//! The Raft consensus protocol as a deterministic state machine without I/O.
 //!
-//! The protocol is that of Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm"
-//! (cited as §n or Figure n) and of Ongaro's dissertation (cited as such). A [`Node`] is plain data with
-//! one mutator:
+//! The protocol follows Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (cited as
+//! §n or Figure n), and Ongaro's dissertation (cited as "dissertation"). A [`Node`] is plain data, and
+//! [`Node::step`] is the only method that changes it:
 //!
 //! ```text
 //!                    ┌────────────────────── Node ──────────────────────┐
@@ -12,52 +12,59 @@
 //!   proposal, read, applied, …                        committed range, answers, timers
 //! ```
 //!
-//! It has no clock, thread, socket, disk or generator: the environment brings messages and the firing of
-//! timers, and carries out what [`Ready`] asks for, field by field in order. So the same code runs in
-//! production, in a simulated cluster, and under an exhaustive model checker.
+//! A node has no clock, thread, socket, disk or random number generator. The caller, here called the
+//! *environment*, delivers messages and timeouts and carries out each [`Ready`], field by field. The same
+//! code therefore runs in production, in a simulated cluster and under an exhaustive model checker.
 //!
 //! # Durability
 //!
-//! What must be on disk goes into one [`Write`], one atomic record. The node queues the messages that
-//! depend on it and lets them go when the receipt comes back as an input, so that sending before syncing
-//! cannot be written by accident. Receipts retire writes by count, oldest first, and never name an index:
-//! after a truncation two outstanding writes may hold different entries for one index. The leader
-//! replicates while it syncs and counts itself from its receipt only. See [`durable`].
+//! Everything that a step must persist goes into one atomic [`Write`]. The environment confirms durable
+//! writes with [`Input::Persisted`], called a *receipt*. The node holds back the messages that depend on a
+//! write until its receipt arrives, so the environment cannot send them before the sync by mistake.
+//!
+//! A receipt gives a count of writes, oldest first. It never gives an index, because after a truncation two
+//! outstanding writes may hold different entries for one index. The leader replicates entries while it syncs
+//! them, and counts itself towards a quorum only after the receipt. See [`durable`].
 //!
 //! # Elections
 //!
-//! An [`Election`](Timer::Election) timeout starts a pre-vote, which disturbs nobody; with a quorum of
-//! promises the node campaigns in the next term. While the leader is fresh, votes are refused; a leader
-//! that no quorum answered for T steps down. A transferred leadership skips the pre-vote. See
+//! An [`Election`](Timer::Election) timeout starts a pre-vote, which changes no other node's state. If a
+//! quorum grants the pre-vote, the node campaigns in the next term. A node that has heard from its leader
+//! within the minimum election timeout T considers the leader *fresh* and refuses to vote. A leader steps
+//! down if no quorum has answered it for T. The target of a leadership transfer skips the pre-vote. See
 //! `node/election.rs`.
 //!
 //! # Replication
 //!
-//! A leader probes a follower with one append at a time until the logs agree, then pipelines within
-//! limits, and falls back to probing when an append is refused; a refusal names a whole conflicting term.
-//! Entries of earlier terms are committed by the no-op that every elected leader appends. The founding
-//! leader of a fixed cluster needs none, because nothing can be committed that it lacks; it appends one
-//! only when a read or a change of members comes first. See `node/replication.rs`, `node/follower.rs`.
+//! A leader probes a follower with one append at a time until their logs match, then pipelines appends within
+//! the [`Limits`]. A rejected append returns it to probing. The rejection identifies the conflicting term, so
+//! the leader can skip that whole term.
 //!
-//! # Reads, membership, snapshots
+//! Every elected leader appends a no-op, which commits the entries of earlier terms. The bootstrap leader of
+//! a new cluster needs none, because it cannot lack a committed entry. It appends one only if a read or a
+//! membership change arrives before the first proposal. See `node/replication.rs` and `node/follower.rs`.
 //!
-//! Reads are confirmed in rounds of heartbeats (`node/read.rs`). Changes of voters go through joint
-//! consensus, which the leader leaves by itself; learners receive the log and do not count
-//! (`node/membership.rs`). A follower behind the compaction point receives the snapshot in chunks; the
-//! node knows only its metadata (`node/snapshot.rs`).
+//! # Reads, membership and snapshots
+//!
+//! Linearizable reads use ReadIndex and are confirmed in rounds of heartbeats (`node/read.rs`). Changes to
+//! the voters use joint consensus, and the leader leaves the joint configuration automatically. Learners
+//! receive the log but do not count towards quorums (`node/membership.rs`). A follower that is behind the
+//! compaction point receives the snapshot in chunks. The node sees only the snapshot's metadata
+//! (`node/snapshot.rs`).
 //!
 //! # Rules and invariants
 //!
-//! Every safety decision is a function of the [`Rules`] trait with its source ([`rules`]); [`Raft`] is
-//! their one production implementation. What must hold has one name and one definition in [`invariants`].
-//! A node checks itself after every step, in release builds too.
+//! Every safety decision is a function of the [`Rules`] trait and cites its source. [`Raft`] is the only
+//! production implementation. Each safety property has one name and one definition in [`invariants`]. A node
+//! asserts its own consistency after every step, in release builds too.
 //!
-//! # What is left out
+//! No decision breaks a tie by node id, so states that differ only by a permutation of ids behave alike.
 //!
-//! Lease reads (confirmed rounds are reported, so they can be added), single-step membership changes,
-//! witnesses, batching of proposals over time (a proposal may carry several commands), priorities among
-//! candidates, and protection against members that lie. No decision breaks a tie by node id, so that
-//! states that differ by a renaming behave alike.
+//! # Not implemented
+//!
+//! Lease reads (though [`Ready::confirmed_round`] provides a basis for them), single-server membership
+//! changes, witnesses, time-based batching of proposals (one proposal may carry several commands), election
+//! priorities, and Byzantine fault tolerance.
 
 mod display;
 pub mod durable;

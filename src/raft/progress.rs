@@ -1,30 +1,30 @@
-//! What a leader knows of one follower: Figure 2's nextIndex and matchIndex, and flow control.
+//! A leader's replication state for one follower: Figure 2's nextIndex and matchIndex, and flow control.
 
 use alloc::collections::VecDeque;
 
 use super::rules::Rules;
 use super::types::{EntryId, Index};
 
-/// How the leader sends to a follower.
+/// The flow control mode for one follower.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Flow {
-    /// The point of agreement is unknown: one append at a time.
+    /// The leader does not know where the logs match, and sends one append at a time.
     Probe {
-        /// An append is on its way; wait for its answer, or for a heartbeat's.
+        /// An append is in flight. The leader waits for its response or for a heartbeat response.
         waiting: bool,
     },
-    /// The logs agree: appends are pipelined up to the limits (dissertation §10.2.2).
+    /// The logs match, and appends are pipelined up to the limits (dissertation §10.2.2).
     Replicate {
-        /// The last index and the size in bytes of each append that has no answer yet, oldest first.
+        /// The last index and the size in bytes of each unacknowledged append, oldest first.
         inflight: VecDeque<(Index, u64)>,
         /// The sum of those sizes.
         inflight_bytes: u64,
     },
-    /// The follower needs entries that are compacted away: chunks of a snapshot, one at a time (§7).
+    /// The follower needs compacted entries, so the leader sends a snapshot, one chunk at a time (§7).
     Snapshot {
-        /// The snapshot being sent.
+        /// The last entry of the snapshot being sent.
         last: EntryId,
-        /// The offset of the chunk that is on its way.
+        /// The offset of the chunk in flight.
         offset: u64,
     },
 }
@@ -36,30 +36,30 @@ impl Flow {
     }
 }
 
-/// One follower or learner, as its leader sees it.
+/// The leader's view of one follower or learner.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Progress {
-    /// The highest position known to be durable and equal on the follower.
+    /// The highest index at which the follower's durable log is known to match the leader's.
     pub match_index: Index,
-    /// The next position to send.
+    /// The index of the next entry to send.
     pub next_index: Index,
-    /// How to send.
+    /// The flow control mode.
     pub flow: Flow,
-    /// Where the pipeline had come to when it was given up: refusals up to here may be echoes of what was
-    /// in it and do not make it be given up again (as TCP does it, RFC 6582). Zero when the follower has
-    /// that much, and at each heartbeat interval.
+    /// The last index sent before the leader abandoned the pipeline. Rejections up to this index may belong
+    /// to the abandoned appends, so they do not abort the new pipeline (like `recover` in TCP, RFC 6582).
+    /// Reset to zero when the follower reaches this index, and at each heartbeat interval.
     pub recover: Index,
-    /// The highest commit index that was sent.
+    /// The highest commit index sent to the follower.
     pub commit_sent: Index,
     /// The latest read round that the follower confirmed.
     pub round_acked: u64,
-    /// Whether it was heard since the last CheckQuorum.
+    /// Whether the leader has heard from the follower since the last quorum check.
     pub heard: bool,
 }
 
 impl Progress {
     pub(super) fn new(next_index: Index, match_index: Index) -> Progress {
-        assert!(next_index > match_index, "the next entry comes after the matched ones");
+        assert!(next_index > match_index, "next index must be greater than match index");
         Progress {
             match_index,
             next_index,
@@ -87,11 +87,11 @@ impl Progress {
                 *inflight_bytes -= bytes;
             }
             // Or the window would close for good.
-            assert!(!inflight.is_empty() || *inflight_bytes == 0, "what has an answer takes no room");
+            assert!(!inflight.is_empty() || *inflight_bytes == 0, "bytes in flight without an append");
         }
     }
 
-    /// Whether no append is waiting for an answer.
+    /// Whether no append or snapshot is in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         match &self.flow {

@@ -1,7 +1,7 @@
-//! Majorities, single and joint: the one place that counts nodes.
+//! Quorum calculations for simple and joint configurations.
 //!
-//! Votes, commit and read confirmation are the same question asked of different acknowledgements, so
-//! they share these functions. Everything is generic over the acknowledgement and never compares ids.
+//! Elections, commits and read confirmation all count nodes with these functions. The functions are generic
+//! over what is acknowledged, and no result depends on the order of node ids.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -9,8 +9,9 @@ use alloc::vec::Vec;
 use super::rules::Rules;
 use super::types::{Configuration, Index, NodeId};
 
-/// Whether the nodes for which `has` holds form a quorum of `configuration`: a majority of its
-/// voters and, in a joint phase, also of the outgoing ones (§6). An empty configuration has no quorum.
+/// Whether the nodes that satisfy `has` form a quorum of `configuration`. A quorum is a majority of the
+/// voters and, in a joint configuration, also a majority of the outgoing voters (§6). An empty configuration
+/// has no quorum.
 pub fn is_quorum<R: Rules>(configuration: &Configuration, mut has: impl FnMut(NodeId) -> bool) -> bool {
     let mut majority = |voters: &BTreeSet<NodeId>| {
         let count = voters.iter().filter(|id| has(**id)).count();
@@ -23,14 +24,14 @@ pub fn is_quorum<R: Rules>(configuration: &Configuration, mut has: impl FnMut(No
     }
 }
 
-/// The highest index that a quorum of `configuration` has reached, given each voter's own.
+/// The highest index that a quorum of `configuration` has reached. `reached` returns each voter's index.
 pub fn quorum_index<R: Rules>(configuration: &Configuration, reached: impl Fn(NodeId) -> Index) -> Index {
     let majority_index = |voters: &BTreeSet<NodeId>| {
         if voters.is_empty() {
             return Index::ZERO;
         }
         let needed = R::majority(voters.len());
-        assert!(needed >= 1 && needed <= voters.len(), "a majority is some of the voters");
+        assert!(needed >= 1 && needed <= voters.len(), "majority size must be between 1 and the voter count");
         // Seven voters fit without an allocation; larger sets are rare.
         const INLINE: usize = 7;
         if voters.len() <= INLINE {

@@ -1,4 +1,4 @@
-//! The contract with the environment: everything that goes into a node and everything that comes out.
+//! The interface between a node and its environment: [`Input`] goes in and [`Ready`] comes out.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -9,21 +9,21 @@ use super::message::Envelope;
 use super::rules::Rules;
 use super::types::{Configuration, EntryId, Index, NodeId, RequestId, SnapshotMeta, Term};
 
-/// A timer that the environment keeps. The node says when to set and cancel one; the environment
-/// draws the duration. No order of firings is ever needed for safety.
+/// A timer that the environment runs. The node sets and cancels timers, and the environment chooses their
+/// durations. T is the minimum election timeout. Safety never depends on the order in which timers fire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// No leader was heard of: campaign. Drawn anew from [T, 2T) each time it is set, T being the
-    /// minimum election timeout (§5.2).
+    /// The election timeout, which starts a pre-vote. Choose a new random duration in [T, 2T) each time it is
+    /// set (§5.2).
     Election,
-    /// T after the last contact with the leader: from here on another candidate may be voted for
+    /// Fires T after the last contact with the leader. The node may then vote for another candidate
     /// (dissertation §4.2.3).
     LeaderFresh,
-    /// Every T at a leader: step down unless a quorum was heard (dissertation §6.2).
+    /// Fires every T on a leader, which steps down unless it has heard from a quorum (dissertation §6.2).
     CheckQuorum,
     /// A leader's heartbeat interval, well below T (§5.2).
     Heartbeat,
-    /// T after a leadership transfer began: give it up (dissertation §3.10).
+    /// Fires T after a leadership transfer began, and aborts the transfer (dissertation §3.10).
     Transfer,
 }
 
@@ -105,94 +105,96 @@ impl fmt::Debug for TimerSet {
     }
 }
 
-/// A change of one member (dissertation ch. 4). Several may be asked for at once.
+/// A membership change for one node (dissertation ch. 4). One request may contain several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberChange {
-    /// The node receives the log and does not vote. A voter is demoted.
+    /// Adds a learner, which receives the log but does not count towards quorums. Demotes the node if it is a
+    /// voter.
     AddLearner(NodeId),
-    /// The learner becomes a voter. Refused for a node that is no learner.
+    /// Promotes a learner to a voter. Refused if the node is not a learner.
     Promote(NodeId),
-    /// The node leaves the cluster; the leader may remove itself.
+    /// Removes the node from the cluster. The leader may remove itself.
     Remove(NodeId),
 }
 
-/// Everything that can happen to a node.
+/// An event for [`Node::step`](super::Node::step).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Input<C> {
     /// A message arrived.
     Message(Envelope<C>),
-    /// A timer fired. One that is not set is ignored.
+    /// A timer fired. Ignored if the timer is not set.
     Timeout(Timer),
-    /// The `n` oldest writes without a receipt are durable now.
+    /// A receipt: the given number of outstanding writes, oldest first, are now durable.
     Persisted(u32),
-    /// A client's commands, appended in this order or refused as a whole.
+    /// Proposes commands. The node appends all of them in order, or refuses all of them.
     Propose {
-        /// What to append.
+        /// The commands to append.
         commands: Vec<C>,
-        /// Append only if this is the current term.
+        /// If set, the proposal is refused unless this is the current term.
         expected_term: Option<Term>,
     },
-    /// A client wants to read what is committed now (dissertation §6.4).
+    /// Requests a read index for a linearizable read (dissertation §6.4).
     Read(RequestId),
-    /// Change who takes part.
+    /// Requests a membership change.
     ChangeMembers(Vec<MemberChange>),
-    /// Hand leadership to this voter.
+    /// Requests a leadership transfer to this voter.
     TransferLeadership(NodeId),
-    /// The state machine has applied everything up to here.
+    /// The state machine has applied all entries up to this index.
     Applied(Index),
-    /// The environment wrote a snapshot of the state machine, durably: it covers the log up to `last`
-    /// under the configuration in force there.
+    /// The environment has durably written a snapshot of the state machine. The snapshot covers the log up to
+    /// `last` and takes the configuration in effect at that entry.
     SnapshotTaken {
         /// The last entry applied to the state in the snapshot.
         last: EntryId,
-        /// Its size, in bytes.
+        /// The snapshot's size in bytes.
         size_bytes: u64,
-        /// Its CRC-32C.
+        /// The snapshot's CRC-32C.
         checksum: u32,
-        /// Forget the log up to here at most; entries after it stay for followers that lag a little.
+        /// Purge the log up to this index at most. Later entries are kept for slightly lagging followers.
         purge_to: Index,
     },
     /// The environment verified the staged snapshot and made it durable.
     SnapshotInstalled(EntryId),
-    /// The staged snapshot is damaged or could not be kept; it must be sent again.
+    /// The staged snapshot is corrupt or could not be stored, so the leader must send it again.
     SnapshotRejected(EntryId),
 }
 
-/// What a node asks of its environment after one step, in the order in which to do it.
+/// The work that one step requires of the environment, in the order in which to do it.
 ///
-/// 1. Start to persist `write`. Its receipt is a later [`Input::Persisted`]; messages that depend on it
-///    come out of that step, so they cannot leave too early.
-/// 2. Send `messages`. Nothing is waited for.
-/// 3. Stage, verify, install and load snapshot bytes as `stage`, `install` and `load` say.
-/// 4. Apply the entries of `committed`, in order and after a `load` of the same step.
-/// 5. Answer `reads` and `outcome`, restart timers.
+/// 1. Start to persist `write`, and report its receipt later with [`Input::Persisted`]. Messages that depend
+///    on the write are returned by that later step, so they cannot be sent too early.
+/// 2. Send `messages` without waiting for the write.
+/// 3. Handle snapshot bytes as `stage`, `install` and `load` request.
+/// 4. Apply the entries in `committed` in order, after any `load` of the same step.
+/// 5. Answer `reads` and `outcome`, and update the timers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "dropping a Ready loses writes, messages and committed entries"]
 pub struct Ready<C> {
-    /// One atomic record for the disk.
+    /// A record to persist atomically.
     pub write: Option<Write<C>>,
-    /// Messages that may leave now.
+    /// Messages to send now.
     pub messages: Vec<Envelope<C>>,
-    /// Put the chunk that came with this message at this offset of the staging area of the snapshot.
+    /// Write the snapshot chunk from the input message to the staging area at this offset.
     pub stage: Option<Stage>,
-    /// The staged snapshot is complete: verify it, make it durable, and report.
+    /// The staged snapshot is complete. Verify it, make it durable, and report [`Input::SnapshotInstalled`]
+    /// or [`Input::SnapshotRejected`].
     pub install: Option<SnapshotMeta>,
-    /// The snapshot's mark is durable: replace the state machine's content by it.
+    /// The log's record of this snapshot is durable. Replace the state machine's content with the snapshot.
     pub load: Option<SnapshotMeta>,
     /// Apply the log's entries in `(after, to]`.
     pub committed: Committed,
-    /// Reads whose fate is known.
+    /// Reads that have received a read index or were refused.
     pub reads: Vec<ReadOutcome>,
-    /// The answer to a proposal, a change of members or a transfer; present exactly for these inputs.
+    /// The result of a proposal, membership change or leadership transfer. `None` for all other inputs.
     pub outcome: Option<Result<Accepted, Refusal>>,
     /// Timers to restart with a new duration.
     pub set: TimerSet,
     /// Timers to cancel.
     pub cancelled: TimerSet,
-    /// Whether leadership began (an entry of the own term is applied, so the state machine is
-    /// complete) or ended.
+    /// Set if this node's leadership began or ended in this step.
     pub leadership: Option<Leadership>,
-    /// A read round that a quorum confirmed. Leadership held when it began; lease reads can build on it.
+    /// A read round that a quorum has confirmed. The node was still the leader when the round began, which
+    /// lease reads could rely on.
     pub confirmed_round: Option<u64>,
 }
 
@@ -215,12 +217,12 @@ impl<C> Default for Ready<C> {
     }
 }
 
-/// A range of log positions to apply.
+/// A range of log indexes to apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Committed {
-    /// The position before the first.
+    /// The index before the first entry to apply.
     pub after: Index,
-    /// The last position; equal to `after` when there is nothing to apply.
+    /// The last index to apply. Equals `after` if the range is empty.
     pub to: Index,
 }
 
@@ -232,39 +234,41 @@ impl Committed {
     }
 }
 
-/// Where a chunk of an arriving snapshot belongs.
+/// The location of a chunk within an incoming snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stage {
-    /// Which snapshot. One that differs from the last staged one starts a new staging area.
+    /// The snapshot. If it differs from the one staged last, start a new staging area.
     pub snapshot: SnapshotMeta,
-    /// The chunk's first byte.
+    /// The offset of the chunk's first byte.
     pub offset: u64,
     /// The chunk's length, in bytes.
     pub length: u32,
 }
 
-/// The fate of a read.
+/// The result of an [`Input::Read`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadOutcome {
-    /// Which read.
+    /// The id of the read.
     pub request: RequestId,
-    /// Serve it once this index is applied; or why it was refused. A refused read had no effect.
+    /// The read index, or the reason for the refusal. Serve the read once this index is applied. A refused
+    /// read has no effect.
     pub index: Result<Index, Refusal>,
 }
 
-/// What a node took on. It may still fail to commit: only the entry's fate tells.
+/// A request that the node accepted. An accepted entry may still fail to commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Accepted {
-    /// The commands are in the leader's log, the first at `first`.
+    /// The commands are in the leader's log, starting at `first`.
     Proposed {
         /// The entry of the first command.
         first: EntryId,
-        /// How many were appended.
+        /// The number of entries appended.
         count: u32,
     },
     /// The configuration entry is in the leader's log.
     MembersChanging {
-        /// Its id. When it is committed and the configuration is not joint any more, the change is done.
+        /// The id of the entry. The change is complete once it is committed and the configuration is no
+        /// longer joint.
         entry: EntryId,
     },
     /// The transfer began.
@@ -274,9 +278,9 @@ pub enum Accepted {
 /// Why a node refused a request. The request had no effect and never will.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Refusal {
-    /// This node does not lead.
+    /// This node is not the leader.
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader, if known.
         hint: Option<NodeId>,
     },
     /// The current term is not the expected one.
@@ -286,16 +290,16 @@ pub enum Refusal {
     },
     /// A leadership transfer is under way.
     Transferring,
-    /// Too much is waiting already; try again later.
+    /// Too many proposals or reads are pending. Retry later.
     Busy,
-    /// There is no room on the disk. Nothing of that is known here: whoever has the disk says so.
+    /// The disk is full. A [`Node`](super::Node) never returns this: only the layer that owns the disk does.
     NoRoom,
-    /// The proposal holds no command, or more than may ever wait at once.
+    /// The proposal has no commands, or more than [`Limits::unapplied_entries_max`].
     InvalidProposal,
-    /// Another change of members is under way, or the leader has not committed in its term yet.
+    /// Another membership change is in progress, or the leader has not yet committed an entry in its term.
     ChangeInProgress,
-    /// The change of members makes no sense: it changes nothing, promotes a node that is no learner,
-    /// removes one that is no member, or leaves no voter.
+    /// The membership change changes nothing, promotes a node that is not a learner, removes a node that is
+    /// not a member, or leaves no voter.
     InvalidChange,
     /// The target of a transfer is not a voter.
     NotVoter,
@@ -304,39 +308,40 @@ pub enum Refusal {
 /// A change of leadership at this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Leadership {
-    /// This node leads in `term` and has applied an entry of it.
+    /// This node is the leader of `term` and has applied an entry of that term. Its state machine therefore
+    /// includes everything committed in earlier terms.
     Began {
         /// The term.
         term: Term,
     },
-    /// This node no longer leads.
+    /// This node is no longer the leader.
     Ended,
 }
 
-/// Bounds of what a node keeps in flight. All are at least 1; a node refuses to start with less. Bytes in
-/// flight are counted when an append leaves, so the last one may pass the limit.
+/// Limits on a node's buffered and in-flight work. Every number must be at least 1, or the node panics at
+/// startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Limits {
-    /// Entries in one append.
+    /// The maximum number of entries in one append.
     pub append_entries_max: u32,
-    /// Bytes in one append, if it has more than one entry.
+    /// The maximum size of one append in bytes. An append with a single entry may be larger.
     pub append_bytes_max: u64,
-    /// Appends in flight to one follower.
+    /// The maximum number of appends in flight to one follower.
     pub inflight_appends_max: u32,
-    /// Bytes in flight to one follower.
+    /// The maximum number of bytes in flight to one follower. The limit is checked before each append is
+    /// sent, so the last append may exceed it.
     pub inflight_bytes_max: u64,
-    /// Entries of the leader's log that its state machine has not applied, committed or not, or it would take without an end
-    /// while that lags; proposals beyond are refused as busy.
+    /// The maximum number of unapplied entries in the leader's log, committed or not. Further proposals get
+    /// [`Refusal::Busy`], so the log cannot grow without bound while the state machine lags.
     pub unapplied_entries_max: u64,
-    /// Reads that wait at a leader; more are refused as busy.
+    /// The maximum number of reads pending on a leader. Further reads get [`Refusal::Busy`].
     pub waiting_reads_max: u32,
-    /// Forwarded requests that a leader remembers of each other replica, so that a copy of one is known for it; an older one gets no
-    /// definite answer.
+    /// The number of forwarded requests that a leader remembers per replica to detect duplicates. The outcome
+    /// of an older request is reported as unknown.
     pub remembered_forwards_max: u32,
-    /// Bytes in one chunk of a snapshot.
+    /// The maximum size of a snapshot chunk in bytes.
     pub chunk_bytes_max: u32,
-    /// Tell an idle follower of a new commit index at once instead of with the next append or
-    /// heartbeat.
+    /// Send a new commit index to idle followers immediately, rather than with the next append or heartbeat.
     pub eager_commit: bool,
 }
 
@@ -359,24 +364,28 @@ impl Default for Limits {
 impl Limits {
     /// Panics unless every limit leaves room for something.
     pub(super) fn check(&self) {
-        assert!(self.append_entries_max >= 1 && self.append_bytes_max >= 1, "an append holds an entry");
-        assert!(self.inflight_appends_max >= 1 && self.inflight_bytes_max >= 1, "an append is in flight");
-        assert!(self.unapplied_entries_max >= 1, "a proposal can be taken");
-        assert!(self.waiting_reads_max >= 1, "a read can wait");
-        assert!(self.remembered_forwards_max >= 1, "a copy of a forward can be known");
-        assert!(self.chunk_bytes_max >= 1, "a chunk holds a byte");
+        assert!(self.append_entries_max >= 1 && self.append_bytes_max >= 1, "append limits must be nonzero");
+        assert!(
+            self.inflight_appends_max >= 1 && self.inflight_bytes_max >= 1,
+            "in-flight limits must be nonzero"
+        );
+        assert!(self.unapplied_entries_max >= 1, "unapplied_entries_max must be at least 1");
+        assert!(self.waiting_reads_max >= 1, "waiting_reads_max must be at least 1");
+        assert!(self.remembered_forwards_max >= 1, "remembered_forwards_max must be at least 1");
+        assert!(self.chunk_bytes_max >= 1, "chunk_bytes_max must be at least 1");
     }
 }
 
-/// The configuration that results from `changes`, with the outgoing voters if a joint phase is needed.
+/// Applies `changes` to `current`. The result is a joint configuration if the voters change. Panics if
+/// `current` is joint.
 ///
 /// # Errors
-/// [`Refusal::InvalidChange`] if it makes no sense; nothing changed.
+/// [`Refusal::InvalidChange`] in the cases listed there.
 pub fn changed_configuration<R: Rules>(
     current: &Configuration,
     changes: &[MemberChange],
 ) -> Result<Configuration, Refusal> {
-    assert!(!current.is_joint(), "changes start from a final configuration");
+    assert!(!current.is_joint(), "cannot start a change from a joint configuration");
     let mut next = current.clone();
     for change in changes {
         match *change {

@@ -1,9 +1,9 @@
-//! Every safety decision of the protocol, each a small function with its source.
+//! The protocol's safety decisions, each a small function that cites its source.
 //!
-//! The default bodies are the protocol; [`Raft`] takes them all. A checker overrides one at a time
-//! by type to show that its removal is caught, so a rule is a predicate, the transition of the field
-//! it protects, or the routing of a message. Rules see plain values and no node, which keeps
-//! each one readable next to the sentence of the paper that it implements.
+//! The default methods are the protocol, and [`Raft`] uses all of them. The checkers override one method at a
+//! time to show that they detect the resulting bug. A rule is therefore a predicate, the update of one field,
+//! or the routing of a message. Rules take plain values rather than a node, so each can be compared directly
+//! with the sentence of the paper that it implements.
 
 use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
@@ -13,32 +13,32 @@ use core::hash::Hash;
 use super::message::MessageKind;
 use super::types::{Configuration, EntryId, HardState, Index, NodeId, Term};
 
-/// When a message may leave.
+/// When a message may be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// At once, even while writes are outstanding.
+    /// Immediately, even while writes are outstanding.
     Now,
-    /// With the receipt of the newest write that is outstanding when it is made.
+    /// After the receipt for the newest write that was outstanding when the message was created.
     AfterSync,
 }
 
-/// The safety decisions of Raft. Implementations have zero size.
+/// The safety decisions of Raft. Implementations are zero-sized types.
 pub trait Rules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + Ord + Hash {
     // --- quorums -----------------------------------------------------------------------------
 
-    /// Who counts when the node `own` looks for a quorum: the voters of the configuration. A learner
-    /// does not (dissertation §4.2.1), nor does a leader that the configuration leaves out (§6).
+    /// The configuration whose voters count when node `own` checks for a quorum. Learners do not count
+    /// (dissertation §4.2.1), nor does a leader that is not in the configuration (§6).
     fn electorate(configuration: &Configuration, _own: NodeId) -> Cow<'_, Configuration> {
         Cow::Borrowed(configuration)
     }
 
-    /// How many of `voters` make a majority (§5.2).
+    /// The size of a majority of `voters` (§5.2).
     fn majority(voters: usize) -> usize {
         voters / 2 + 1
     }
 
-    /// Sorts what the voters have reached, the furthest first, so that a majority has reached what stands
-    /// at its own size (§5.3).
+    /// Sorts the voters' indexes in descending order. With a majority of size m, the m-th index is then the
+    /// highest that a majority has reached (§5.3).
     fn rank(reached: &mut [Index]) {
         reached.sort_unstable_by(|a, b| b.cmp(a));
     }
@@ -48,35 +48,36 @@ pub trait Rules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + 
         incoming && outgoing
     }
 
-    /// A joint quorum has reached what both majorities have reached (§6).
+    /// The quorum index of a joint configuration is the lower of the two majorities' indexes (§6).
     fn joint_index(incoming: Index, outgoing: Index) -> Index {
         incoming.min(outgoing)
     }
 
     // --- terms and votes ---------------------------------------------------------------------
 
-    /// Term and vote after seeing `term`: a newer term clears the vote, the same term keeps it (§5.1).
+    /// The term and vote after seeing `term`. A newer term clears the vote, and any other term keeps it
+    /// (§5.1).
     fn adopt_term(hard: HardState, term: Term) -> HardState {
         if term > hard.term { HardState { term, voted_for: None } } else { hard }
     }
 
-    /// Term and vote of a node that starts a campaign: the next term, and its own vote (§5.2).
+    /// The term and vote of a new candidate: the next term and a vote for itself (§5.2).
     fn campaign(hard: HardState, own: NodeId) -> HardState {
         HardState { term: hard.term.next(), voted_for: Some(own) }
     }
 
-    /// At most one vote in a term, first come first served (§5.2).
+    /// A node votes for at most one candidate in a term, first come first served (§5.2).
     fn has_vote_left(voted_for: Option<NodeId>, candidate: NodeId) -> bool {
         voted_for.is_none_or(|voted| voted == candidate)
     }
 
-    /// Whether a node may vote: whether or not its own log says that it is a voter, since the entry that
-    /// promotes it may not have reached it (dissertation §4.1).
+    /// A node may vote even if its own log does not list it as a voter, because the entry that promotes it
+    /// may not have arrived yet (dissertation §4.1).
     fn may_vote(_is_voter: bool) -> bool {
         true
     }
 
-    /// Whose votes and pre-votes a candidate asks for: those of both configurations (§6).
+    /// A candidate requests votes and pre-votes from the voters of both configurations (§6).
     fn is_asked(incoming: bool, outgoing: bool) -> bool {
         incoming || outgoing
     }
@@ -86,8 +87,8 @@ pub trait Rules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + 
         candidate_last >= own_last
     }
 
-    /// While a leader is fresh, votes and pre-votes are refused and no newer term is adopted from
-    /// them, unless the leader itself asked for the election (dissertation §4.2.3).
+    /// While the leader is fresh, a node ignores vote and pre-vote requests and does not adopt their terms. A
+    /// leadership transfer is exempt (dissertation §4.2.3).
     fn refuses_disruption(leader_fresh: bool, transfer: bool) -> bool {
         leader_fresh && !transfer
     }
@@ -97,36 +98,36 @@ pub trait Rules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + 
         votes.insert(from);
     }
 
-    /// Whether a message of `term` is about the receiver's current term; older ones are void (§5.1).
+    /// Whether a message of `term` is current. Messages of older terms are stale (§5.1).
     fn is_current(term: Term, current: Term) -> bool {
         term >= current
     }
 
-    /// Whether the sender of a void message of this kind is told the current term, if the message asks for
-    /// an answer at all (§5.1). Otherwise one that is behind could stay so (dissertation §9.6).
+    /// Whether a stale request of this kind gets a response that carries the current term (§5.1). Without
+    /// one, the sender could stay behind forever (dissertation §9.6).
     fn answers_stale(_kind: MessageKind) -> bool {
         true
     }
 
-    /// A leader goes on after a check only if it has heard from a quorum (dissertation §6.2).
+    /// A leader passes a quorum check only if it has heard from a quorum (dissertation §6.2).
     fn keeps_leading(heard_quorum: bool) -> bool {
         heard_quorum
     }
 
-    /// A candidate counts its own vote when that vote is durable (§5.2, Figure 2).
+    /// A candidate counts its own vote only once that vote is durable (§5.2, Figure 2).
     fn counts_own_vote(durable: HardState, current: HardState) -> bool {
         durable == current
     }
 
     // --- durability --------------------------------------------------------------------------
 
-    /// Whether term and vote go to disk with what a step writes: whenever either changed (Figure 2).
+    /// A step persists the term and vote whenever either has changed (Figure 2).
     fn writes_hard_state(before: HardState, current: HardState) -> bool {
         current != before
     }
 
-    /// When a message of this kind may leave: what states or depends on a term, a vote or entries of
-    /// its own sender goes after the sync; the leader replicates while it syncs (dissertation §10.2.1).
+    /// When a message of this kind may be sent. A message that depends on its sender's term, vote or entries
+    /// being durable waits for the sync. The leader replicates while it syncs (dissertation §10.2.1).
     fn route(kind: MessageKind) -> Route {
         match kind {
             MessageKind::RequestVote
@@ -146,108 +147,110 @@ pub trait Rules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + 
         }
     }
 
-    /// Whether anything may leave at `term` while only `durable` is on disk (Figure 2: "updated on
-    /// stable storage before responding to RPCs").
+    /// A message may be sent in `term` only once that term is durable (Figure 2: "updated on stable storage
+    /// before responding to RPCs").
     fn may_leave(term: Term, durable: Term) -> bool {
         term <= durable
     }
 
-    /// Whether a message made at `made_in` is still worth sending when its write is durable. An
-    /// acknowledgement counts only if it is sent in the term in which it was made (§5.1: a node that
-    /// has moved on acts in the new term). Questions about reads and their answers belong to no term
-    /// (dissertation §6.4), and somebody waits for them.
+    /// Whether a message created in term `made_in` is still sent once its write is durable. An
+    /// acknowledgement is valid only in the term in which it was created (§5.1). ReadIndex requests and
+    /// responses are always sent, because they are valid in any term and a client is waiting
+    /// (dissertation §6.4).
     fn outlives_sync(kind: MessageKind, made_in: Term, current: Term) -> bool {
         made_in == current || matches!(kind, MessageKind::ReadIndex | MessageKind::ReadIndexResponse)
     }
 
-    /// How far the log is durable after a receipt for a write that reached `written`. Truncation has
-    /// lowered `written` already, so that an index that was used again is not mistaken (Figure 2,
-    /// "persistent state", with the parallel write of dissertation §10.2.1).
+    /// The durable index after the receipt for a write that reached `written`. Any truncation has already
+    /// lowered `written`, so a reused index is not mistaken for durable (Figure 2, "persistent state", with
+    /// the parallel write of dissertation §10.2.1).
     fn advance_durable(durable: Index, written: Index) -> Index {
         durable.max(written)
     }
 
-    /// What truncation after `keep` leaves of an index that was durable or being written (§5.3, with
-    /// the parallel write of dissertation §10.2.1).
+    /// Truncating the log after `keep` lowers the durable index, and the index of each outstanding write, to
+    /// at most `keep` (§5.3, with the parallel write of dissertation §10.2.1).
     fn truncate_durable(index: Index, keep: Index) -> Index {
         index.min(keep)
     }
 
-    /// Term and vote after a restart are those on disk (Figure 2).
+    /// A restarted node takes its term and vote from the disk (Figure 2).
     fn restore_hard_state(durable: HardState) -> HardState {
         durable
     }
 
     // --- replication -------------------------------------------------------------------------
 
-    /// Log matching: an append applies only where the previous entry agrees (§5.3).
+    /// Log matching: a follower accepts an append only if its log contains the previous entry (§5.3).
     fn prev_matches(own_term_at_prev: Option<Term>, prev_term: Term) -> bool {
         own_term_at_prev == Some(prev_term)
     }
 
-    /// An existing entry gives way only to a different one (§5.3): a delayed append never truncates
-    /// what agrees with it.
+    /// An existing entry is replaced only by an entry of a different term, so a delayed append never
+    /// truncates matching entries (§5.3).
     fn conflicts(own_term: Term, incoming_term: Term) -> bool {
         own_term != incoming_term
     }
 
-    /// What a follower acknowledges: what this message proved, not the end of its log (Figure 2).
+    /// A follower acknowledges the last index that this append proved to match, not the end of its log
+    /// (Figure 2).
     fn acknowledged(prev: Index, entries: u64, _own_last: Index) -> Index {
         prev.plus(entries)
     }
 
-    /// The follower's new commit index: min(leaderCommit, index of last new entry), and never back
+    /// The follower's new commit index: min(leaderCommit, index of last new entry). It never decreases
     /// (Figure 2).
     fn follower_commit(current: Index, leader_commit: Index, last_new: Index, _own_last: Index) -> Index {
         current.max(leader_commit.min(last_new))
     }
 
-    /// The commit index that a heartbeat may carry to a follower known to match up to `matched`: what
-    /// Figure 2's min(leaderCommit, last new entry) gives for an append without entries there.
+    /// The commit index in a heartbeat, capped at the follower's match index. This equals Figure 2's
+    /// min(leaderCommit, index of last new entry) for an empty append at `matched`.
     fn heartbeat_commit(commit: Index, matched: Index) -> Index {
         commit.min(matched)
     }
 
-    /// What a leader knows to match after an acknowledgement; a late one changes nothing (§5.3).
+    /// The match index after an acknowledgement. A late acknowledgement does not lower it (§5.3).
     fn advance_match(known: Index, acknowledged: Index) -> Index {
         known.max(acknowledged)
     }
 
-    /// What a leader knows to match after a refusal that leads back to `conflict`: what it knew. A refusal
-    /// says where logs differ, and nothing of what is durable (§5.3).
+    /// A rejected append leaves the match index unchanged. A rejection shows where the logs differ, but not
+    /// what is durable (§5.3).
     fn match_after_refusal(known: Index, _conflict: Index) -> Index {
         known
     }
 
-    /// Up to where a refusal may be an echo of the pipeline that was given up at `recover`, once a heartbeat interval has
-    /// passed: nowhere. What is refused from then on was lost anew, and nobody else would send it again (dissertation §10.2.2,
-    /// where a refused pipeline starts over).
+    /// Resets [`Progress::recover`](super::progress::Progress::recover) at each heartbeat interval. A later
+    /// rejection indicates a new loss and must restart the pipeline, or the entries would never be resent
+    /// (dissertation §10.2.2).
     fn recover_after_heartbeat(_recover: Index) -> Index {
         Index::ZERO
     }
 
-    /// The lowest entry to send next: the one after those that match (Figure 2, nextIndex).
+    /// The lowest possible next index is the match index plus one (Figure 2, nextIndex).
     fn next_after(matched: Index) -> Index {
         matched.next()
     }
 
-    /// What a new leader knows to match: nothing (Figure 2, "initialized to 0").
+    /// A new leader starts each match index at zero (Figure 2, "initialized to 0").
     fn initial_match(_own_last: Index) -> Index {
         Index::ZERO
     }
 
-    /// How far the leader counts itself: what its own disk has confirmed (dissertation §10.2.1).
+    /// The leader's own match index is its durable index (dissertation §10.2.1).
     fn leader_match(durable: Index, _last: Index) -> Index {
         durable
     }
 
-    /// A leader commits by counting only entries of its own term (§5.4.2, Figure 8).
+    /// A leader commits an entry by counting replicas only if the entry is from its own term (§5.4.2,
+    /// Figure 8).
     fn may_commit(entry_term: Term, current: Term) -> bool {
         entry_term == current
     }
 
-    /// How far entries may be handed to the state machine: committed (Figure 2, lastApplied), and
-    /// durable here, so that a store is never ahead of its own log after a crash.
+    /// The highest index that may be applied. It must be committed (Figure 2, lastApplied) and locally
+    /// durable, so that the state machine is never ahead of its own log after a crash.
     fn may_apply(commit: Index, durable: Index) -> Index {
         commit.min(durable)
     }
@@ -260,13 +263,13 @@ pub trait Rules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + 
         commit_term == current
     }
 
-    /// Whether a read that has just arrived is served by the round that is under way. It is not: answers of
-    /// that round may be older than the read (dissertation §6.4, step 3).
+    /// Whether a new read joins the round in progress. It does not, because that round's responses may
+    /// predate the read (dissertation §6.4, step 3).
     fn joins_round(_is_open: bool) -> bool {
         false
     }
 
-    /// Whether an acknowledgement of `acked` confirms leadership for reads of `round`
+    /// Whether a heartbeat response for round `acked` confirms leadership for the reads of `round`
     /// (dissertation §6.4, step 3).
     fn confirms_round(acked: u64, round: u64) -> bool {
         acked >= round
@@ -274,85 +277,84 @@ pub trait Rules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + 
 
     // --- membership --------------------------------------------------------------------------
 
-    /// A new change may start when no earlier one is in flight, and the leader has committed an entry
-    /// of its own term (dissertation §4.1; the 2015 correction).
+    /// A membership change may start only if no other is in progress and the leader has committed an entry of
+    /// its own term (dissertation §4.1; the 2015 correction).
     fn may_change_configuration(pending: bool, commit_term: Term, current: Term) -> bool {
         !pending && commit_term == current
     }
 
-    /// Whether a change of voters goes through a joint phase: whenever they differ (§6).
+    /// Every change to the set of voters goes through a joint configuration (§6).
     fn needs_joint(current: &BTreeSet<NodeId>, next: &BTreeSet<NodeId>) -> bool {
         current != next
     }
 
-    /// The configuration at `index` is no longer in force when the log is cut off after `keep` (§6: a
-    /// server uses the latest configuration in its log).
+    /// Whether truncating the log after `keep` reverts the configuration at `index`. A server always uses the
+    /// latest configuration in its log (§6).
     fn falls_back(index: Index, keep: Index) -> bool {
         index > keep
     }
 
-    /// The joint phase is left only when its own entry is committed (§6).
+    /// The leader leaves a joint configuration only after its entry is committed (§6).
     fn may_leave_joint(joint_index: Index, commit: Index) -> bool {
         joint_index <= commit
     }
 
-    /// Only a voter of its own latest configuration campaigns, and one that is on its way out: until
-    /// C_new is committed, the election restriction may leave nobody else who can win and commit it
-    /// (dissertation §4.2.2). It does not count its own vote, and once it leads it steps down as soon as
+    /// A node campaigns only if it is a voter in its latest configuration, or if its removal is not yet
+    /// committed. Until C_new is committed, the election restriction may leave no other node able to win and
+    /// commit it (dissertation §4.2.2). Such a node does not count its own vote, and steps down as soon as
     /// C_new is committed.
     fn may_campaign(is_voter: bool, votes_until_committed: bool) -> bool {
         is_voter || votes_until_committed
     }
 
-    /// A leader that is no voter of the committed, final configuration steps down (§6).
+    /// A leader steps down once a committed, non-joint configuration excludes it from the voters (§6).
     fn must_step_down(is_voter: bool) -> bool {
         !is_voter
     }
 
     // --- compaction and snapshots --------------------------------------------------------------
 
-    /// How far the log may be purged: what a durable snapshot covers and the store has applied (§7).
+    /// The log may be purged only up to an index that is applied and covered by a durable snapshot (§7).
     fn purge_limit(requested: Index, snapshot: Index, applied: Index) -> Index {
         requested.min(snapshot).min(applied)
     }
 
-    /// Where the configuration of a snapshot is looked up: at its own last entry, whatever the log holds
-    /// after it (§7).
+    /// A snapshot takes the configuration in effect at its last entry, regardless of later entries (§7).
     fn snapshot_configuration(last: Index, _log_last: Index) -> Index {
         last
     }
 
-    /// Term and vote after a snapshot that ends at `_last` was installed: they do not come from the log
+    /// Installing a snapshot leaves the term and vote unchanged, because they do not derive from the log
     /// (§5.1, §7).
     fn hard_state_after_snapshot(hard: HardState, _last: EntryId) -> HardState {
         hard
     }
 
-    /// Whether a snapshot carries anything a node lacks; an old one must never move it back (§7).
+    /// Whether a snapshot ends after the node's commit index. An older snapshot must never roll the node back
+    /// (§7).
     fn is_newer_snapshot(last: Index, commit: Index) -> bool {
         last > commit
     }
 
-    /// Whether the log after the snapshot's last entry is kept: only if it holds that very entry
-    /// (§7, Figure 13 step 6).
+    /// The entries after a snapshot are kept only if the log contains the snapshot's last entry (§7,
+    /// Figure 13 step 6).
     fn keeps_suffix(own_term_at_last: Option<Term>, last_term: Term) -> bool {
         own_term_at_last == Some(last_term)
     }
 
-    /// Whether a follower needs the snapshot rather than entries: the entry before the next one is
-    /// gone from the leader's log (§7).
+    /// A follower needs the snapshot if the leader has purged the next entry to send (§7).
     fn needs_snapshot(next: Index, purged: Index) -> bool {
         next <= purged
     }
 
-    /// Entries of an append that are already purged here are committed and agree; only what follows
-    /// is compared (§7).
+    /// The index after which a follower compares an append with its log. Purged entries are committed, so
+    /// they are known to match (§7).
     fn first_comparable(prev: Index, purged: Index) -> Index {
         prev.max(purged)
     }
 }
 
-/// The protocol as published: every rule as its default.
+/// The production rules: the default implementation of every method of [`Rules`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Raft;
 

@@ -1,4 +1,4 @@
-//! The nouns of the protocol: identifiers, entries, configurations, what must be durable.
+//! The protocol's basic types: identifiers, entries, configurations and persistent state.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -7,8 +7,8 @@ use core::cmp::Ordering;
 use core::fmt;
 use core::hash::{Hash, Hasher};
 
-/// Identifies one member for the whole life of a cluster. A member that lost its disk comes back
-/// under a new id. No decision of the protocol compares two ids for order.
+/// Identifies one member for the lifetime of a cluster. A member that loses its disk must rejoin with a new
+/// id. No protocol decision depends on the order of ids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct NodeId(pub u64);
 
@@ -20,8 +20,8 @@ pub struct Term(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Index(pub u64);
 
-/// Names one read or one client request. The environment draws it, larger than all that it drew before,
-/// even across a restart, so that a late reply to an earlier incarnation cannot answer a new request.
+/// Identifies one read or client request. The environment must assign increasing ids, even across restarts,
+/// so that a late reply to an earlier incarnation cannot answer a new request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct RequestId(pub u64);
 
@@ -49,20 +49,20 @@ impl Index {
     /// The position before this one. Panics at [`Index::ZERO`], which has none.
     #[must_use]
     pub fn prev(self) -> Index {
-        assert!(self.0 > 0, "the position before the log has no predecessor");
+        assert!(self.0 > 0, "index 0 has no predecessor");
         Index(self.0 - 1)
     }
 
-    /// The position `count` further on.
+    /// The position `count` entries later.
     #[must_use]
     pub fn plus(self, count: u64) -> Index {
         Index(self.0 + count)
     }
 }
 
-/// The name of an entry. Two entries with the same id are the same entry (log matching, §5.3).
+/// Identifies an entry. Two entries with the same id are identical (log matching, §5.3).
 ///
-/// The derived order, term before index, is exactly the "more up-to-date" order of §5.4.1.
+/// The derived order compares the term, then the index. This is the "more up-to-date" order of §5.4.1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct EntryId {
     /// The term of the leader that created the entry.
@@ -75,16 +75,16 @@ impl EntryId {
     /// The sentinel before the first entry of every log.
     pub const ZERO: EntryId = EntryId { term: Term::ZERO, index: Index::ZERO };
 
-    /// Names the entry of `term` at `index`.
+    /// The id of the entry of `term` at `index`.
     #[must_use]
     pub fn new(term: Term, index: Index) -> EntryId {
         EntryId { term, index }
     }
 }
 
-/// What a client asks the state machine to do, as consensus sees it: an opaque value with a size.
+/// A state machine command. Consensus treats it as an opaque value with a size.
 pub trait Command: Clone + Eq + Ord + Hash + fmt::Debug {
-    /// Bytes that this command takes on the wire, to bound what is in flight.
+    /// The encoded size in bytes, used to limit the data in flight.
     fn size_bytes(&self) -> usize;
 }
 
@@ -94,8 +94,8 @@ impl Command for u8 {
     }
 }
 
-/// Shared, immutable bytes: a command in production, a key, a value. Cloning and slicing share the
-/// allocation; equality, order and hash are those of the content.
+/// Reference-counted immutable bytes, used for commands, keys and values. Clones and slices share the
+/// allocation. Equality, order and hash depend only on the content.
 #[derive(Clone)]
 pub struct Bytes {
     whole: Arc<[u8]>,
@@ -104,28 +104,28 @@ pub struct Bytes {
 }
 
 impl Bytes {
-    /// The most bytes that one value holds.
+    /// The maximum length in bytes.
     pub const LEN_MAX: usize = u32::MAX as usize;
 
-    /// The bytes themselves.
+    /// The content as a slice.
     #[must_use]
     #[inline]
     pub fn as_slice(&self) -> &[u8] {
         &self.whole[self.start as usize..self.end as usize]
     }
 
-    /// A part of these bytes in the same allocation, which lives as long as any part of it. Panics unless
-    /// `range` lies within them.
+    /// Returns a subrange that shares the allocation and keeps all of it alive. Panics if `range` is out of
+    /// bounds.
     #[must_use]
     pub fn slice(&self, range: core::ops::Range<usize>) -> Bytes {
-        assert!(range.start <= range.end && range.end <= self.len(), "a slice lies within its bytes");
-        let start = self.start + u32::try_from(range.start).expect("within a length of 32 bits");
-        let end = self.start + u32::try_from(range.end).expect("within a length of 32 bits");
+        assert!(range.start <= range.end && range.end <= self.len(), "slice range is out of bounds");
+        let start = self.start + u32::try_from(range.start).expect("slice offset must fit in u32");
+        let end = self.start + u32::try_from(range.end).expect("slice offset must fit in u32");
         Bytes { whole: Arc::clone(&self.whole), start, end }
     }
 
     fn of(whole: Arc<[u8]>) -> Bytes {
-        let end = u32::try_from(whole.len()).expect("a value has at most 4 GiB");
+        let end = u32::try_from(whole.len()).expect("a value must be smaller than 4 GiB");
         Bytes { whole, start: 0, end }
     }
 }
@@ -199,24 +199,24 @@ impl From<Vec<u8>> for Bytes {
     }
 }
 
-/// What an entry carries.
+/// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Payload<C> {
-    /// Nothing. A new leader appends one to learn which earlier entries are committed (§8).
+    /// An empty entry. A new leader appends one to learn which earlier entries are committed (§8).
     Noop,
     /// An operation for the state machine.
     Command(C),
-    /// A complete configuration, in force from the moment it is appended (§6). Boxed, because it
-    /// is rare and would otherwise double the size of every entry.
+    /// A complete configuration, which takes effect as soon as it is appended (§6). It is behind a pointer
+    /// because it is rare and would otherwise double the size of every entry.
     Configuration(Arc<Configuration>),
 }
 
-/// One position of the log.
+/// A log entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Entry<C> {
-    /// Its name.
+    /// The entry's term and index.
     pub id: EntryId,
-    /// Its content.
+    /// The entry's content.
     pub payload: Payload<C>,
 }
 
@@ -233,48 +233,48 @@ impl<C: Command> Entry<C> {
     }
 }
 
-/// Term and vote: what Figure 2 calls persistent state besides the log. Both are durable before any
-/// message that depends on them leaves.
+/// The current term and vote: Figure 2's persistent state, apart from the log. Both are durable before any
+/// message that depends on them is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct HardState {
     /// The latest term this node has seen.
     pub term: Term,
-    /// The candidate it voted for in that term.
+    /// The candidate that this node voted for in that term.
     pub voted_for: Option<NodeId>,
 }
 
-/// Who takes part, and how (§6, dissertation ch. 4).
+/// The cluster's membership: voters and learners (§6, dissertation ch. 4).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Configuration {
-    /// The voters; in a joint phase those of C_new.
+    /// The voters. In a joint configuration, these are the voters of C_new.
     pub voters: BTreeSet<NodeId>,
-    /// The voters of C_old during a joint phase (C_old,new); otherwise none.
+    /// The voters of C_old in a joint configuration (C_old,new), otherwise `None`.
     pub outgoing: Option<BTreeSet<NodeId>>,
-    /// Members that receive the log and do not count (dissertation §4.2.1). A voter that is being
-    /// demoted is listed here and in `outgoing`, and votes until the joint phase is left.
+    /// Members that receive the log but do not count towards quorums (dissertation §4.2.1). A voter that is
+    /// being demoted appears both here and in `outgoing`, and counts until the joint configuration ends.
     pub learners: BTreeSet<NodeId>,
 }
 
 impl Configuration {
-    /// A configuration of voters alone.
+    /// A configuration with these voters and no learners.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Configuration {
         Configuration { voters: voters.into_iter().collect(), outgoing: None, learners: BTreeSet::new() }
     }
 
-    /// Whether two majorities are needed.
+    /// Whether this is a joint configuration, which needs two majorities.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         self.outgoing.is_some()
     }
 
-    /// What follows a committed joint phase: the new voters alone (C_new).
+    /// The configuration that follows this joint one once it is committed (C_new).
     #[must_use]
     pub fn after_joint(&self) -> Configuration {
         Configuration { outgoing: None, ..self.clone() }
     }
 
-    /// Whether `id` votes, in the new or the outgoing set.
+    /// Whether `id` is a voter in the new or the outgoing set.
     #[must_use]
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.voters.contains(&id) || self.outgoing.as_ref().is_some_and(|outgoing| outgoing.contains(&id))
@@ -286,7 +286,8 @@ impl Configuration {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// Every member once, ascending within each set.
+    /// Yields each member once: the voters, then the outgoing voters, then the learners, each in ascending
+    /// order.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
         let outgoing = self.outgoing.iter().flatten().copied().filter(|id| !self.voters.contains(id));
         let learners = self.learners.iter().copied().filter(|id| !self.is_voter(*id));
@@ -294,13 +295,13 @@ impl Configuration {
     }
 }
 
-/// Everything consensus knows of a snapshot; the bytes stay with the environment.
+/// A snapshot's metadata. The environment stores the snapshot's bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct SnapshotMeta {
-    /// The last entry whose effect the snapshot holds.
+    /// The last entry that the snapshot includes.
     pub last: EntryId,
-    /// The configuration in force at that entry. Boxed, because every message is as large as the one
-    /// that carries a snapshot's metadata.
+    /// The configuration in effect at that entry. It is behind a pointer because it would otherwise enlarge
+    /// every message.
     pub configuration: Arc<Configuration>,
     /// Size of the snapshot, in bytes.
     pub size_bytes: u64,
@@ -314,14 +315,15 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// In hexadecimal, as etcd's clients and `dkv member` show and take ids.
+/// Formats the id as `n` followed by hexadecimal digits. etcd's clients and `dkv member` also use hexadecimal
+/// ids.
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "n{:x}", self.0)
     }
 }
 
-/// Without a letter before it.
+/// Formats the id without the `n` prefix.
 impl fmt::LowerHex for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::LowerHex::fmt(&self.0, f)

@@ -11,8 +11,8 @@ impl<C: Command, R: Rules> Node<C, R> {
     /// Follows in `term`, which is the current or a newer one. What a leader had promised to answer is
     /// refused here, so that nothing is dropped in silence.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>, ready: &mut Ready<C>) {
-        assert!(term >= self.term(), "terms never fall");
-        assert_ne!(leader, Some(self.id), "a follower follows another");
+        assert!(term >= self.term(), "term must not decrease");
+        assert_ne!(leader, Some(self.id), "a follower cannot follow itself");
         self.hard_state = R::adopt_term(self.hard_state, term);
         let before = core::mem::replace(&mut self.role, Role::Follower);
         self.leader = leader;
@@ -84,7 +84,7 @@ impl<C: Command, R: Rules> Node<C, R> {
     }
 
     pub(super) fn handle_election_timeout(&mut self, ready: &mut Ready<C>) {
-        assert!(!self.is_leader(), "a leader has no election timer");
+        assert!(!self.is_leader(), "election timer fired on a leader");
         if !self.may_campaign() {
             return self.set(Timer::Election, ready);
         }
@@ -242,7 +242,7 @@ impl<C: Command, R: Rules> Node<C, R> {
     pub(super) fn handle_check_quorum(&mut self, ready: &mut Ready<C>) {
         let term = self.term();
         let (id, configuration) = (self.id, self.log.configuration().1);
-        let Role::Leader(leader) = &mut self.role else { panic!("only a leader checks its quorum") };
+        let Role::Leader(leader) = &mut self.role else { panic!("quorum check on a non-leader") };
         let heard = |peer| peer == id || leader.progress.get(&peer).is_some_and(|progress| progress.heard);
         if !R::keeps_leading(is_quorum::<R>(&R::electorate(configuration, id), heard)) {
             return self.become_follower(term, None, ready);

@@ -50,7 +50,7 @@ impl<C: Command, R: Rules> Node<C, R> {
     fn refuse_append(&self, from: NodeId, prev: Index, ready: &mut Ready<C>) {
         let conflict_term = self.log.term_at(prev);
         let conflict_index = self.log.first_index_of_term(prev);
-        assert!(conflict_index <= prev.max(self.log.purged().index.next()), "a refusal leads back");
+        assert!(conflict_index <= prev.max(self.log.purged().index.next()), "conflict index is too high");
         self.send(from, Message::AppendRefused { prev, conflict_term, conflict_index }, ready);
     }
 

@@ -1,7 +1,8 @@
-//! Changes of membership through joint consensus, with learners. Paper §6, dissertation ch. 4.
+//! Membership changes by joint consensus, with learners (§6, dissertation ch. 4).
 //!
-//! A configuration is in force as soon as its entry is in the log. A change of voters first appends
-//! C_old,new, which needs both majorities; when that is committed the leader appends C_new by itself.
+//! A configuration takes effect as soon as its entry is in the log. To change the voters, the leader first
+//! appends C_old,new, which needs both majorities. Once that entry is committed, the leader appends C_new
+//! automatically.
 
 use super::*;
 use crate::raft::ready::{MemberChange, changed_configuration};
@@ -15,7 +16,7 @@ impl<C: Command, R: Rules> Node<C, R> {
     ) -> Result<Accepted, Refusal> {
         let (index, configuration) = self.log.configuration();
         let pending = configuration.is_joint() || index > self.commit;
-        let commit_term = self.log.term_at(self.commit).expect("the log holds its commit point");
+        let commit_term = self.log.term_at(self.commit).expect("the log must contain the commit index");
         let Role::Leader(leader) = &self.role else {
             return Err(Refusal::NotLeader { hint: self.leader });
         };
@@ -39,7 +40,7 @@ impl<C: Command, R: Rules> Node<C, R> {
         let last = self.log.last().index;
         let entry = self.append_own([Payload::Configuration(Arc::new(next))], ready);
         let (id, configuration) = (self.id, self.log.configuration().1);
-        let Role::Leader(leader) = &mut self.role else { panic!("only a leader changes members") };
+        let Role::Leader(leader) = &mut self.role else { panic!("membership change on a non-leader") };
         for member in configuration.members().filter(|member| *member != id) {
             leader.progress.entry(member).or_insert_with(|| Progress::new(last.next(), Index::ZERO));
         }

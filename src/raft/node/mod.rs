@@ -1,11 +1,9 @@
-//! The node: one value, one mutator.
+//! The Raft node.
 //!
-//! [`Node::step`] takes an [`Input`] and returns a [`Ready`]. Everything else is a getter. Handlers
-//! change the node and note in the `Ready` what they want; `finish` then turns that into the
-//! contract: it hands out the write, holds back what depends on it, offers what may be applied, and
-//! checks the node.
-//!
-//! The handlers are sorted: `election`, `replication` (the leader's side), `follower`, `read`, `membership`, `snapshot`.
+//! [`Node::step`] takes an [`Input`] and returns a [`Ready`]. No other public method changes a node. A step
+//! runs a handler from one of the submodules, which records its output in the `Ready`. `finish` then issues
+//! the write, holds back the messages that depend on it, and selects the entries to apply. Last, the node
+//! asserts its invariants.
 
 mod check;
 mod election;
@@ -33,26 +31,27 @@ use super::types::{
     Command, Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term,
 };
 
-/// What a node is in its term (§5.1), with the state that only this role has.
+/// A node's role in its current term (§5.1), with the state specific to that role.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Answers leaders and candidates.
+    /// Responds to leaders and candidates.
     Follower,
-    /// Asks whether a campaign could succeed, without disturbing anyone (dissertation §9.6).
+    /// Runs a pre-vote to learn whether it could win an election, without disrupting the cluster
+    /// (dissertation §9.6).
     PreCandidate {
-        /// Who would vote for this node, itself included.
+        /// The nodes that granted the pre-vote, including this one.
         votes: BTreeSet<NodeId>,
     },
     /// Campaigns in the current term (§5.2).
     Candidate {
-        /// Who voted for this node; itself once its own vote is durable.
+        /// The nodes that voted for this one. Its own vote is included once it is durable.
         votes: BTreeSet<NodeId>,
     },
     /// Leads the current term.
     Leader(Leader),
 }
 
-/// A leader's volatile state (Figure 2), with its reads and transfer.
+/// A leader's volatile state (Figure 2), including pending reads and any leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Leader {
     pub(super) progress: BTreeMap<NodeId, Progress>,
@@ -64,7 +63,8 @@ pub struct Leader {
     pub(super) began: bool,
 }
 
-/// A Raft node as a pure value. See the [module](super) for the protocol.
+/// A Raft node: a deterministic value that performs no I/O. The [`raft`](super) module describes the
+/// protocol.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Node<C, R = Raft> {
     id: NodeId,
@@ -87,11 +87,12 @@ pub struct Node<C, R = Raft> {
 }
 
 impl<C: Command, R: Rules> Node<C, R> {
-    /// Starts a node from its disk, always as a follower. `applied` is what the state machine holds
-    /// durably on its own, so that nothing is applied twice; index 0 if it holds nothing.
+    /// Starts a node from its persistent state, always as a follower. `applied` is the last index that the
+    /// state machine already contains, or 0 if it is empty. Entries up to `applied` are not applied again.
     ///
-    /// Panics if the state machine is behind the compacted log and cannot have come from it, which is
-    /// lost data that the environment must answer by loading the snapshot first.
+    /// # Panics
+    /// If `applied` is before the snapshot: the environment must load the snapshot into the state machine
+    /// first. Also if `applied` is beyond the end of the log, or if a limit is zero.
     pub fn restore(id: NodeId, limits: Limits, disk: &Durable<C>, applied: Index) -> (Self, Ready<C>) {
         limits.check();
         let log = Log::restore(disk);
@@ -122,13 +123,15 @@ impl<C: Command, R: Rules> Node<C, R> {
         (node, ready)
     }
 
-    /// Starts a founding member of a fixed cluster from its genesis disk. The founding leader, for
-    /// whom every genesis disk holds a vote, leads term 1 at once and without a no-op: nothing can be
-    /// committed that it does not have. Once for every disk: a member that was started before, even if
-    /// its log is still empty, starts by [`Node::restore`], or it would lead the same term twice.
+    /// Starts an initial member of a new cluster from [`Durable::genesis`]. Every genesis state holds a vote
+    /// for the same node, which immediately leads term 1. It needs no no-op, because it cannot lack a
+    /// committed entry.
+    ///
+    /// Call this at most once per disk. A member that has run before must use [`Node::restore`], even if its
+    /// log is still empty. Otherwise it could lead the same term twice.
     pub fn bootstrap(id: NodeId, limits: Limits, genesis: &Durable<C>) -> (Self, Ready<C>) {
-        assert_eq!(genesis.last(), EntryId::ZERO, "a founding member has an empty log");
-        assert_eq!(genesis.hard_state.term, Term(1), "the founding term is 1");
+        assert_eq!(genesis.last(), EntryId::ZERO, "bootstrap requires an empty log");
+        assert_eq!(genesis.hard_state.term, Term(1), "bootstrap requires term 1");
         let (mut node, mut ready) = Node::restore(id, limits, genesis, Index::ZERO);
         if genesis.hard_state.voted_for == Some(id) {
             node.become_leader(&mut ready);
@@ -140,7 +143,7 @@ impl<C: Command, R: Rules> Node<C, R> {
         (node, ready)
     }
 
-    /// Takes one input and says what to do about it. The only mutator.
+    /// Processes one input and returns the work for the environment. No other public method changes the node.
     pub fn step(&mut self, input: Input<C>) -> Ready<C> {
         let mut ready = Ready::default();
         let mut released = Vec::new();
@@ -187,7 +190,7 @@ impl<C: Command, R: Rules> Node<C, R> {
         self.hard_state
     }
 
-    /// Term and vote on disk, as far as receipts tell.
+    /// The durable term and vote, as confirmed by receipts.
     #[must_use]
     pub fn durable_hard_state(&self) -> HardState {
         self.durability.hard_state
@@ -205,48 +208,48 @@ impl<C: Command, R: Rules> Node<C, R> {
         &self.log
     }
 
-    /// The log in memory is on disk up to here, as far as receipts tell.
+    /// The index up to which receipts have confirmed that the log is durable.
     #[must_use]
     pub fn durable_index(&self) -> Index {
         self.durability.log
     }
 
-    /// Writes that were handed out and have no receipt.
+    /// The number of writes that are waiting for a receipt.
     #[must_use]
     pub fn outstanding_writes(&self) -> usize {
         self.durability.outstanding.len()
     }
 
-    /// Messages that leave with the receipts of outstanding writes, the oldest first.
+    /// The messages that are held back until outstanding writes are durable, oldest first.
     pub fn held_messages(&self) -> impl Iterator<Item = &Envelope<C>> {
         self.durability.outstanding.iter().flat_map(|outstanding| &outstanding.messages)
     }
 
-    /// The highest position known to be committed.
+    /// The highest index known to be committed.
     #[must_use]
     pub fn commit_index(&self) -> Index {
         self.commit
     }
 
-    /// The highest position handed out for applying.
+    /// The highest index that the node has told the environment to apply.
     #[must_use]
     pub fn handed_index(&self) -> Index {
         self.handed
     }
 
-    /// The highest position that the state machine has applied.
+    /// The highest index that the state machine has applied.
     #[must_use]
     pub fn applied_index(&self) -> Index {
         self.applied
     }
 
-    /// What the node is in its term.
+    /// The node's role in its current term.
     #[must_use]
     pub fn role(&self) -> &Role {
         &self.role
     }
 
-    /// Whether it leads its term.
+    /// Whether this node is the leader of its current term.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
@@ -258,19 +261,19 @@ impl<C: Command, R: Rules> Node<C, R> {
         self.leader
     }
 
-    /// Whether the leader was heard within the minimum election timeout.
+    /// Whether this node has heard from the leader within the minimum election timeout.
     #[must_use]
     pub fn is_leader_fresh(&self) -> bool {
         self.leader_fresh
     }
 
-    /// The configuration in force.
+    /// The configuration in effect: the latest one in the log, committed or not.
     #[must_use]
     pub fn configuration(&self) -> &Configuration {
         self.log.configuration().1
     }
 
-    /// What bounds its work.
+    /// The limits that the node was started with.
     #[must_use]
     pub fn limits(&self) -> &Limits {
         &self.limits
@@ -282,7 +285,7 @@ impl<C: Command, R: Rules> Node<C, R> {
         self.timers
     }
 
-    /// What a leader knows of its followers; nothing at other roles.
+    /// The replication progress of each follower, or `None` if this node is not the leader.
     #[must_use]
     pub fn progress(&self) -> Option<&BTreeMap<NodeId, Progress>> {
         match &self.role {
@@ -300,7 +303,7 @@ impl<C: Command, R: Rules> Node<C, R> {
         }
     }
 
-    /// The snapshot that is arriving, and how many of its bytes are staged.
+    /// The snapshot being received, and the number of bytes staged so far.
     #[must_use]
     pub fn incoming_snapshot(&self) -> Option<(&SnapshotMeta, u64)> {
         self.incoming.as_ref().map(|incoming| (&incoming.snapshot, incoming.staged))
@@ -311,7 +314,7 @@ impl<C: Command, R: Rules> Node<C, R> {
     fn handle_message(&mut self, envelope: Envelope<C>, ready: &mut Ready<C>) {
         let Envelope { from, to, term, message } = envelope;
         assert_eq!(to, self.id, "a message reached the wrong node");
-        assert_ne!(from, self.id, "a node does not send to itself");
+        assert_ne!(from, self.id, "a node cannot send to itself");
         match message {
             // Pre-votes are about a term that may never begin: neither side adopts one from a request.
             Message::PreVote { last_log } => return self.handle_pre_vote(from, term, last_log, ready),
@@ -373,7 +376,7 @@ impl<C: Command, R: Rules> Node<C, R> {
     /// A message of an older term is void. A leader or candidate behind it learns the current term,
     /// or it could never catch up with a node that is ahead of everyone (dissertation §9.6).
     fn handle_stale(&mut self, from: NodeId, term: Term, message: &Message<C>, ready: &mut Ready<C>) {
-        assert!(term < self.term(), "only an older term is stale");
+        assert!(term < self.term(), "a stale message must have an older term");
         let answers = R::answers_stale(message.kind());
         match message {
             _ if !answers => {}
@@ -413,7 +416,7 @@ impl<C: Command, R: Rules> Node<C, R> {
 
     /// Retires writes and returns the messages that waited for them.
     fn handle_persisted(&mut self, count: u32, ready: &mut Ready<C>) -> Vec<Envelope<C>> {
-        assert!(count >= 1, "a receipt is for at least one write");
+        assert!(count >= 1, "a receipt must cover at least one write");
         let mut released = Vec::new();
         for _ in 0..count {
             let retired = self.durability.retire::<R>().expect("a receipt without an outstanding write");
@@ -428,8 +431,8 @@ impl<C: Command, R: Rules> Node<C, R> {
     }
 
     fn handle_applied(&mut self, index: Index, ready: &mut Ready<C>) {
-        assert!(index >= self.applied, "applied never falls");
-        assert!(index <= self.handed, "nothing is applied that was not handed out");
+        assert!(index >= self.applied, "applied index must not decrease");
+        assert!(index <= self.handed, "an entry was applied before the node released it");
         self.applied = index;
         if self.loading.is_some_and(|last| last.index <= index) {
             self.loading = None;
@@ -459,8 +462,8 @@ impl<C: Command, R: Rules> Node<C, R> {
             write.entries.push(entry.clone());
             self.log.append(entry);
         }
-        assert!(last >= first, "at least one entry is appended");
-        let Role::Leader(leader) = &mut self.role else { panic!("only a leader appends of its own accord") };
+        assert!(last >= first, "append requires at least one entry");
+        let Role::Leader(leader) = &mut self.role else { panic!("only a leader may create entries") };
         leader.first_own.get_or_insert(first.index);
         first
     }
@@ -496,7 +499,7 @@ impl<C: Command, R: Rules> Node<C, R> {
     // --- shared by the handlers ---------------------------------------------------------------
 
     fn send(&self, to: NodeId, message: Message<C>, ready: &mut Ready<C>) {
-        assert_ne!(to, self.id, "a node does not send to itself");
+        assert_ne!(to, self.id, "a node cannot send to itself");
         ready.messages.push(Envelope { from: self.id, to, term: self.hard_state.term, message });
     }
 
@@ -520,7 +523,7 @@ impl<C: Command, R: Rules> Node<C, R> {
             ready.write.get_or_insert_default().hard_state = Some(self.hard_state);
         }
         if let Some(write) = &ready.write {
-            assert!(!write.is_empty(), "an empty write asks for a receipt of nothing");
+            assert!(!write.is_empty(), "a write must not be empty");
             let load = write.snapshot.as_ref().filter(|snapshot| self.loading == Some(snapshot.last));
             self.durability.outstanding.push_back(Outstanding {
                 hard_state: self.hard_state,

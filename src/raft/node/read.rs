@@ -1,8 +1,8 @@
-//! Linearizable reads by ReadIndex, many per confirmation round. Dissertation §6.4.
+//! Linearizable reads with ReadIndex, batched in confirmation rounds (dissertation §6.4).
 //!
-//! A leader answers a read with a commit index that it knows to be current: it must have committed in
-//! its own term, and a quorum must confirm its leadership after the read arrived. Reads that arrive
-//! while a round is under way wait for the next one, since the running round began before them.
+//! A leader answers a read with a commit index that it knows to be current. It must have committed an entry
+//! of its own term, and a quorum must confirm its leadership after the read arrives. Reads that arrive during
+//! a round wait for the next one, because the open round began before them.
 
 use super::*;
 use crate::raft::quorum::is_quorum;
@@ -28,7 +28,8 @@ impl Reads {
 }
 
 impl<C: Command, R: Rules> Node<C, R> {
-    /// The reads of the round that a leader is having confirmed, with who asked, and the index that will serve them.
+    /// The read index of the open round, and that round's reads with the node that requested each. Empty
+    /// unless this node is the leader.
     #[must_use]
     pub fn open_reads(&self) -> (Index, &[(NodeId, RequestId)]) {
         match &self.role {
@@ -37,7 +38,8 @@ impl<C: Command, R: Rules> Node<C, R> {
         }
     }
 
-    /// The reads that wait for a leader to confirm that it still leads, with who asked: itself or a follower.
+    /// All reads that are waiting for this leader to confirm its leadership, with the node that requested
+    /// each.
     pub fn waiting_reads(&self) -> impl Iterator<Item = (NodeId, RequestId)> + '_ {
         let reads = match &self.role {
             Role::Leader(leader) => Some(&leader.reads),
@@ -46,7 +48,7 @@ impl<C: Command, R: Rules> Node<C, R> {
         reads.into_iter().flat_map(|reads| reads.open.iter().chain(&reads.queued)).copied()
     }
 
-    /// Whether it leads and has to answer this read, which it asked for itself.
+    /// Whether this node is the leader and this local read is waiting for confirmation.
     #[must_use]
     pub fn holds_read(&self, request: RequestId) -> bool {
         self.waiting_reads().any(|held| held == (self.id, request))
@@ -78,7 +80,7 @@ impl<C: Command, R: Rules> Node<C, R> {
     /// Opens a round for the queued reads, unless one is under way or the commit index is not known.
     pub(super) fn start_round(&mut self, ready: &mut Ready<C>) {
         let term = self.term();
-        let commit_term = self.log.term_at(self.commit).expect("the log holds its commit point");
+        let commit_term = self.log.term_at(self.commit).expect("the log must contain the commit index");
         let Role::Leader(leader) = &mut self.role else { return };
         let reads = &mut leader.reads;
         if !reads.open.is_empty() || reads.queued.is_empty() || !R::may_read(commit_term, term) {
@@ -91,7 +93,8 @@ impl<C: Command, R: Rules> Node<C, R> {
         self.confirm_round(ready);
     }
 
-    /// Whether a quorum has confirmed the round that is open. Its reads are answered in the step that makes it so.
+    /// Whether a quorum has confirmed the open round. The step that completes the quorum also answers the
+    /// round's reads.
     #[must_use]
     pub fn is_round_confirmed(&self) -> bool {
         let (id, configuration) = (self.id, self.log.configuration().1);

@@ -1,5 +1,5 @@
-//! The leader's side of replication: appends, answers, heartbeats, commit.
-//! Paper §5.3 and §5.4.2; dissertation §10.2.1 and §10.2.2.
+//! The leader's side of replication: appends, responses, heartbeats and the commit index (§5.3 and §5.4.2;
+//! dissertation §10.2.1 and §10.2.2).
 
 use super::*;
 use crate::raft::progress::Flow;
@@ -233,7 +233,7 @@ fn fill_pipeline<C: Command, R: Rules>(
                 *inflight_bytes += bytes;
                 progress.next_index = last_sent.next();
             }
-            Flow::Snapshot { .. } => unreachable!("a snapshot has no room for entries"),
+            Flow::Snapshot { .. } => unreachable!("cannot send entries during a snapshot transfer"),
         }
         send(Message::AppendEntries { prev, entries, leader_commit: commit });
     }

@@ -1,8 +1,8 @@
-//! Log compaction, and snapshots for followers that are too far behind. Paper §7, Figure 13.
+//! Log compaction, and snapshot transfer to followers that are too far behind (§7, Figure 13).
 //!
-//! The node knows a snapshot by its metadata and offsets; the environment keeps, sends and stages the
-//! bytes. A follower stages chunks in order, the environment verifies the whole and makes it durable,
-//! and only then does the node write the mark that makes the snapshot the base of the log.
+//! The node tracks only a snapshot's metadata and offsets. The environment stores, sends and stages the
+//! bytes. A follower stages the chunks in order, and the environment verifies the complete snapshot and makes
+//! it durable. Only then does the node write the record that makes the snapshot the base of the log.
 
 use super::*;
 use crate::raft::durable::Purge;
@@ -29,7 +29,7 @@ impl Incoming {
 
 /// The message that carries the chunk at `offset`; without bytes if the follower has them all.
 pub(super) fn chunk<C>(snapshot: &SnapshotMeta, offset: u64, limits: &Limits) -> Message<C> {
-    assert!(offset <= snapshot.size_bytes, "a chunk lies within its snapshot");
+    assert!(offset <= snapshot.size_bytes, "chunk exceeds the snapshot");
     let length = u64::from(limits.chunk_bytes_max).min(snapshot.size_bytes - offset);
     let length = u32::try_from(length).expect("capped by a u32");
     Message::InstallSnapshot { snapshot: snapshot.clone(), offset, length }
@@ -88,7 +88,7 @@ impl<C: Command, R: Rules> Node<C, R> {
         length: u32,
         ready: &mut Ready<C>,
     ) {
-        assert!(offset + u64::from(length) <= snapshot.size_bytes, "a chunk lies within its snapshot");
+        assert!(offset + u64::from(length) <= snapshot.size_bytes, "chunk exceeds the snapshot");
         let last = snapshot.last;
         if !R::is_newer_snapshot(last.index, self.commit) {
             let next_offset = snapshot.size_bytes;
@@ -168,13 +168,13 @@ impl<C: Command, R: Rules> Node<C, R> {
         if last.index <= self.log.snapshot().last.index {
             return; // A newer one was installed meanwhile.
         }
-        assert!(last.index <= self.applied, "a snapshot holds what is applied");
-        assert_eq!(self.log.id_at(last.index), Some(last), "a snapshot ends at an entry of the log");
+        assert!(last.index <= self.applied, "snapshot is ahead of the applied index");
+        assert_eq!(self.log.id_at(last.index), Some(last), "snapshot must end at a log entry");
         let at = R::snapshot_configuration(last.index, self.log.last().index);
         let configuration = Arc::new(self.log.configuration_at(at).clone());
         let snapshot = SnapshotMeta { last, configuration, size_bytes, checksum };
         let to = R::purge_limit(purge_to, last.index, self.applied).max(self.log.purged().index);
-        let to = self.log.id_at(to).expect("what is applied and not purged is held");
+        let to = self.log.id_at(to).expect("the log must contain the purge target");
         let purge = Purge { to, keep_suffix: true };
         self.log.compact(snapshot.clone(), purge);
         let write = ready.write.get_or_insert_default();
