@@ -1,7 +1,9 @@
 //! dkv: a replicated key-value store whose consensus code is model-checked as it ships.
 //!
 //! The core is [`raft`] (consensus), [`kv`] (the state machine) and [`codec`] (their encoding). [`replica`]
-//! combines them into one pure value per server, and [`cluster`] runs several replicas deterministically.
+//! adds client requests and a snapshot policy to a Raft node, and [`cluster`] runs several replicas in one
+//! process, deterministically. None of these modules performs I/O.
+//!
 //! Without the `std` feature the crate is `no_std` and has no dependencies. With it, `node` runs a durable
 //! member and `tls` encrypts its connections.
 //!

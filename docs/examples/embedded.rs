@@ -1,12 +1,13 @@
-//! The library embedded: a cluster of three with a state machine of your own, a partition, a heal.
-//! `cargo run --example embedded`
+//! Embeds the library: a three-node cluster with a custom state machine survives a network partition.
+//!
+//! Run it with `cargo run --example embedded`.
 
 use dkv::cluster::{Cluster, Outcome};
 use dkv::codec::{DecodeError, from_bytes, to_bytes};
 use dkv::raft::{EntryId, NodeId};
 use dkv::replica::StateMachine;
 
-/// A replicated counter. Its commands are numbers to add, its responses the sum so far.
+/// A replicated counter. A command is a number to add, and the response is the new sum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Counter(EntryId, u64);
 
@@ -43,10 +44,10 @@ impl StateMachine for Counter {
 
 fn main() {
     let mut cluster = Cluster::<Counter>::new(3);
-    cluster.partition([NodeId(2)]); // two of three go on
+    cluster.partition([NodeId(2)]); // the other two nodes still form a quorum
     let request = cluster.propose(40);
     assert!(matches!(cluster.take_outcome(request), Some(Outcome::Applied { response: 40, .. })));
-    assert_eq!(cluster.members()[&NodeId(2)].machine().1, 0); // the third starves
+    assert_eq!(cluster.members()[&NodeId(2)].machine().1, 0); // the isolated node has applied nothing
 
     cluster.heal();
     let request = cluster.propose(2);

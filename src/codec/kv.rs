@@ -1,9 +1,8 @@
-//! The bytes of the state machine: commands in log entries, responses, snapshots.
+//! The encoding of the state machine's commands, responses and snapshots.
 //!
-//! All three outlive the process that wrote them or cross between versions of the program, so each
-//! starts with a version byte, and an unknown version is refused. A command that cannot be decoded
-//! although it is committed stops the node ([`ApplyError::Undecodable`]): a replica that skipped it
-//! would part from the others.
+//! All three may be read by another process or release, so each starts with a version byte, and unknown
+//! versions are rejected. A committed command that cannot be decoded stops the node
+//! ([`ApplyError::Undecodable`]), because a replica that skipped it would diverge.
 //!
 //! ```text
 //! command   version:1=1  session:option(client:8 sequence:8)  op
@@ -25,9 +24,8 @@
 //! key       key:bytes  value:bytes  create:8  mod:8  version:8  lease:8
 //! ```
 //!
-//! Sessions ascend by client, notes by member and keys by their bytes, strictly.
-//!
-//! What this leaves out: the checksum of a snapshot, which its [`SnapshotMeta`] holds.
+//! Sessions, notes (member metadata) and keys are strictly ascending by client, member and key bytes. A
+//! snapshot's checksum is not encoded here: it is in the [`SnapshotMeta`].
 //!
 //! [`SnapshotMeta`]: crate::raft::types::SnapshotMeta
 
@@ -52,10 +50,10 @@ const SNAPSHOT_WITH_NOTES_VERSION: u8 = 2;
 const OP_PUT: u8 = 1;
 const OP_NOTE: u8 = 6;
 
-/// Why a committed command was not applied. The node must stop in either case.
+/// A failure to apply a committed command. The node must stop.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ApplyError {
-    /// Its bytes are no command of a known version. The store has not changed.
+    /// The bytes are not a command of a known version. The store is unchanged.
     Undecodable(DecodeError),
     /// The engine failed. The store must not be used further.
     Engine(EngineError),
@@ -72,9 +70,8 @@ impl fmt::Display for ApplyError {
 
 impl core::error::Error for ApplyError {}
 
-/// Decodes the command in `bytes`, all of them, and applies it as entry `id`: the same as
-/// [`Store::apply`] of the decoded command. A put is applied from where it lies, and a key that the
-/// store has is not copied.
+/// Decodes `bytes` as one command and applies it as entry `id`, like [`Store::apply`]. A put is applied
+/// directly from the encoded bytes, without building an owned command.
 pub fn apply<E: Engine, R: Rules>(
     store: &mut Store<E, R>,
     id: EntryId,
@@ -91,7 +88,7 @@ pub fn apply<E: Engine, R: Rules>(
     store.apply(id, &Command { session, op }).map_err(ApplyError::Engine)
 }
 
-/// What a command notes of a member, if that is all it is for.
+/// Decodes a member metadata update that has no session. Returns `None` for anything else.
 #[must_use]
 pub fn note(bytes: &[u8]) -> Option<MemberNote> {
     // Most commands are something else, and need not be decoded for that.
@@ -402,11 +399,11 @@ fn put_snapshot_head(
     out.put_count(key_count);
 }
 
-/// Hands out the bytes of a view's snapshot, the same as those of [`Snapshot::of`] it, in pieces of at least `piece_bytes` but
-/// the last: whoever writes them to a file needs no memory for all of them.
+/// Streams the encoding of [`Snapshot::of`] `view` to `take`, so that it is never all in memory. Every chunk
+/// except the last has at least `piece_bytes` bytes.
 ///
 /// # Errors
-/// The engine failed, or whoever takes the pieces.
+/// An error from the engine or from `take`.
 pub fn write_snapshot<R: Rules, E: From<EngineError>>(
     view: &impl View,
     piece_bytes: usize,
@@ -433,7 +430,7 @@ impl Wire for Snapshot {
         self.keys.iter().for_each(|kv| kv.encode(out));
     }
 
-    /// Also refuses what no store could have written, so that a store never holds it.
+    /// Also rejects snapshots that no store could have produced, so a store never holds an impossible state.
     fn decode(reader: &mut Reader<'_>) -> Result<Snapshot, DecodeError> {
         let (mut snapshot, count) = snapshot_head(reader)?;
         for _ in 0..count {
@@ -453,7 +450,7 @@ fn snapshot_head(reader: &mut Reader<'_>) -> Result<(Snapshot, usize), DecodeErr
     // The first revision is 1, and each later one took an entry of its own.
     let Position { revision, applied } = position;
     if revision < Revision::FIRST || revision.0 - 1 > applied.index.0 {
-        return Err(DecodeError::new(offset, "the revision contradicts the position"));
+        return Err(DecodeError::new(offset, "the revision is impossible at the applied index"));
     }
     let sessions = sessions(reader, position)?;
     let members = if has_notes { notes(reader)? } else { Members::default() };
@@ -466,7 +463,7 @@ fn snapshot_key(reader: &mut Reader<'_>, so_far: &Snapshot) -> Result<KeyValue, 
     let offset = reader.offset();
     let kv = KeyValue::decode(reader)?;
     if so_far.keys.last().is_some_and(|last| last.key >= kv.key) {
-        return Err(DecodeError::new(offset, "the keys of a snapshot do not ascend"));
+        return Err(DecodeError::new(offset, "snapshot keys are not strictly ascending"));
     }
     let Record { create_revision, mod_revision, version, .. } = kv.record;
     // Each put after the one that created the key took a revision of its own.
@@ -477,15 +474,15 @@ fn snapshot_key(reader: &mut Reader<'_>, so_far: &Snapshot) -> Result<KeyValue, 
     if is_possible {
         Ok(kv)
     } else {
-        Err(DecodeError::new(offset, "the revisions of a key contradict each other"))
+        Err(DecodeError::new(offset, "a key's revisions or version are inconsistent"))
     }
 }
 
-/// Decodes a snapshot whose bytes come in pieces, so that nobody needs memory for all of them. `more` adds a piece to what it
-/// is given, and says whether there was one.
+/// Decodes a snapshot from chunks, so that its encoding is never all in memory. `more` appends the next chunk
+/// to the buffer and returns false at the end of the input.
 ///
 /// # Errors
-/// `more` failed, or the bytes are no snapshot.
+/// An error from `more`, or the bytes are not a valid snapshot.
 pub fn read_snapshot<E: From<DecodeError>>(
     more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
 ) -> Result<Snapshot, E> {
@@ -550,19 +547,19 @@ fn notes(reader: &mut Reader<'_>) -> Result<Members, DecodeError> {
         let offset = reader.offset();
         let (member, note) = (NodeId::decode(reader)?, Bytes::decode(reader)?);
         if last >= Some(member) {
-            return Err(DecodeError::new(offset, "the notes of a snapshot do not ascend"));
+            return Err(DecodeError::new(offset, "member ids in the snapshot are not strictly ascending"));
         }
         last = Some(member);
         members.set(member, note);
     }
-    if members.is_empty() { Err(DecodeError::new(offset, "there are no notes")) } else { Ok(members) }
+    if members.is_empty() { Err(DecodeError::new(offset, "empty member metadata list")) } else { Ok(members) }
 }
 
 fn sessions(reader: &mut Reader<'_>, position: Position) -> Result<Sessions, DecodeError> {
     let offset = reader.offset();
     let ttl_entries = reader.u64()?;
     if ttl_entries == 0 {
-        return Err(DecodeError::new(offset, "a session cannot live for no entries"));
+        return Err(DecodeError::new(offset, "session time to live is zero"));
     }
     let mut sessions = Sessions::new(ttl_entries);
     let mut last = None;
@@ -571,14 +568,14 @@ fn sessions(reader: &mut Reader<'_>, position: Position) -> Result<Sessions, Dec
         let offset = reader.offset();
         let (client, session) = (ClientId::decode(reader)?, Session::decode(reader)?);
         if last >= Some(client) {
-            return Err(DecodeError::new(offset, "the sessions of a snapshot do not ascend"));
+            return Err(DecodeError::new(offset, "snapshot sessions are not strictly ascending"));
         }
         let Session { last_used: Index(last_used), .. } = session;
         let is_possible = (1..=last_used).contains(&client.0)
             && last_used <= applied.0
             && applied.0 - last_used <= ttl_entries;
         if !is_possible {
-            return Err(DecodeError::new(offset, "a session was used outside its life"));
+            return Err(DecodeError::new(offset, "a session's last use is out of range"));
         }
         last = Some(client);
         sessions.insert(client, session);

@@ -1,31 +1,30 @@
-//! Canonical bytes: one encoding for the wire, the log and the hashes.
+//! The canonical binary encoding used on the network, in the log and for hashes.
 //!
-//! # What canonical means here
+//! # Canonical form
 //!
-//! Every value has exactly one encoding and every byte string decodes to at most one value, so equal
-//! values give equal bytes and a checksum of the bytes is a checksum of the value. The rules are few:
+//! Every value has exactly one encoding, and every byte string decodes to at most one value. A checksum of
+//! the bytes is therefore a checksum of the value.
 //!
-//! * Integers are little-endian and of fixed width; there are no variable-length integers, of which
-//!   one value would have several.
-//! * A boolean and the mark of an [`Option`] are one byte, 0 or 1; any other byte is refused.
-//! * A byte string, a list and a set start with their length as `u32`. The elements of a set and the
-//!   keys of a map ascend strictly; anything else is refused and not sorted into shape.
-//! * An enumeration starts with a one-byte tag. Tags are never reused.
-//! * Nothing is padded and nothing may follow: [`from_bytes`] refuses trailing bytes.
+//! * Integers are little-endian and have a fixed width. Variable-length integers are not used, because they
+//!   allow several encodings of one value.
+//! * A boolean, or the presence flag of an [`Option`], is one byte: 0 or 1. Any other byte is rejected.
+//! * A byte string, list or set starts with its length as a `u32`. Set elements and map keys must be strictly
+//!   ascending. The decoder rejects any other order.
+//! * An enum starts with a one-byte tag. Tags are never reused.
+//! * There is no padding, and [`from_bytes`] rejects trailing bytes.
 //!
-//! # Hostile bytes
+//! # Untrusted input
 //!
-//! Decoding is total. Any input gives a value or a [`DecodeError`] that says where and why; nothing
-//! panics. Memory is bounded by the size of the input: a length is compared with the bytes that are
-//! left before anything is reserved ([`Reader::counted`]). Recursion is bounded by the types: no type
-//! with a [`Wire`] implementation contains itself.
+//! Decoding never panics. Any input yields a value or a [`DecodeError`] with an offset and a reason. Memory
+//! use is bounded by the input size, because each length is checked against the remaining bytes before
+//! allocation ([`Reader::counted`]). Recursion is bounded, because no [`Wire`] type contains itself.
 //!
-//! # What this leaves out
+//! # Not included
 //!
-//! Framing and checksums of records belong to whoever stores or sends them; [`crc32c()`] is here for
-//! them. Compression and encryption are left out. Versions are explicit where bytes outlive a process
-//! (see [`kv`]); the primitives below have none and never change. The byte formats of the exams are
-//! separate projections and do not use this module.
+//! The code that stores or sends records adds framing and checksums, using [`crc32c()`]. There is no
+//! compression or encryption. Formats that outlive a process carry a version (see [`kv`]). The primitives in
+//! this module have none and never change. The exams in `cluster::exams` (frozen cross-language workloads)
+//! have their own formats and do not use this module.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -40,18 +39,18 @@ pub mod packet;
 pub mod raft;
 pub mod replica;
 
-/// Why bytes were refused. The reader that returned it must not be used further; the value under
-/// construction is lost and nothing else has changed.
+/// A decoding failure. Discard the reader that returned it. The partly decoded value is dropped, and nothing
+/// else has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DecodeError {
-    /// Where the refused item starts, in bytes from the start of the input.
+    /// The offset of the invalid item, in bytes from the start of the input.
     pub offset: usize,
-    /// What is wrong there, as half a sentence for a person.
+    /// A short human-readable description of the problem.
     pub reason: &'static str,
 }
 
 impl DecodeError {
-    /// The error that refuses the item at `offset`.
+    /// Creates an error for the item at `offset`.
     #[must_use]
     pub fn new(offset: usize, reason: &'static str) -> DecodeError {
         DecodeError { offset, reason }
@@ -66,8 +65,7 @@ impl fmt::Display for DecodeError {
 
 impl core::error::Error for DecodeError {}
 
-/// Reads values off the front of borrowed bytes. Every method that fails leaves the reader where the
-/// refused item starts.
+/// Decodes values from a byte slice. After a method fails, the reader is at the start of the invalid item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -75,31 +73,31 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Starts at the first of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes, length: bytes.len() }
     }
 
-    /// How many bytes have been read.
+    /// The number of bytes read so far.
     #[must_use]
     pub fn offset(&self) -> usize {
         self.length - self.rest.len()
     }
 
-    /// How many bytes are left.
+    /// The number of unread bytes.
     #[must_use]
     pub fn remaining(&self) -> usize {
         self.rest.len()
     }
 
-    /// The error that refuses the next item.
+    /// Creates an error at the current offset.
     #[must_use]
     pub fn error(&self, reason: &'static str) -> DecodeError {
         DecodeError::new(self.offset(), reason)
     }
 
-    /// The next `count` bytes as they are. Fails if fewer are left.
+    /// Reads `count` raw bytes. Fails if fewer remain.
     #[inline]
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
         match self.rest.split_at_checked(count) {
@@ -166,7 +164,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The byte of an enumeration's variant, which must be below `variants`.
+    /// Reads an enum's one-byte tag, which must be less than `variants`.
     #[inline]
     pub fn tag(&mut self, variants: u8) -> Result<u8, DecodeError> {
         let start = self.rest;
@@ -195,7 +193,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A flag and, if it is set, what `value` reads.
+    /// Reads a presence flag and, if it is set, calls `value` to read the content.
     #[inline]
     pub fn option<T>(
         &mut self,
@@ -204,9 +202,9 @@ impl<'a> Reader<'a> {
         if self.bool()? { value(self).map(Some) } else { Ok(None) }
     }
 
-    /// A `u32` count of items that take at least `min_item_bytes` each (0 counts as 1). Fails if so
-    /// many could not follow, so that the caller may loop, and reserve in proportion to the input,
-    /// without a further check.
+    /// Reads a `u32` count of items that each take at least `min_item_bytes` (0 is treated as 1). Fails if
+    /// the remaining input is too short for that many items. The caller may therefore loop over the count and
+    /// allocate for it without another check.
     #[inline]
     pub fn counted(&mut self, min_item_bytes: usize) -> Result<usize, DecodeError> {
         let start = self.rest;
@@ -218,14 +216,14 @@ impl<'a> Reader<'a> {
         Err(self.error("a count is larger than the rest of the input allows"))
     }
 
-    /// Ends the reading. Fails if bytes are left.
+    /// Consumes the reader. Fails if unread bytes remain.
     #[inline]
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(self.error("bytes follow the end of the value")) }
     }
 }
 
-/// Appends primitives to bytes: the exact inverse of [`Reader`], method by method.
+/// Appends primitives to a buffer. Each method is the inverse of one [`Reader`] method.
 pub trait Writer {
     /// One byte.
     fn put_u8(&mut self, value: u8);
@@ -239,8 +237,8 @@ pub trait Writer {
     fn put_i64(&mut self, value: i64);
     /// One byte, 0 or 1.
     fn put_bool(&mut self, value: bool);
-    /// The length of a list or byte string. Panics above `u32::MAX`: such a value cannot be encoded,
-    /// and what enters the system is limited to far less.
+    /// The length of a list or byte string, as a `u32`. Panics above `u32::MAX`, which is far beyond the
+    /// limits on requests.
     fn put_count(&mut self, count: usize);
     /// A `u32` length and the bytes.
     fn put_bytes(&mut self, bytes: &[u8]);
@@ -272,7 +270,7 @@ impl Writer for Vec<u8> {
     }
 
     fn put_count(&mut self, count: usize) {
-        self.put_u32(u32::try_from(count).expect("a list or byte string has fewer than 2^32 elements"));
+        self.put_u32(u32::try_from(count).expect("list or byte string length must fit in u32"));
     }
 
     fn put_bytes(&mut self, bytes: &[u8]) {
@@ -283,17 +281,17 @@ impl Writer for Vec<u8> {
 
 /// A type with a canonical encoding: `decode` accepts exactly what `encode` writes.
 pub trait Wire: Sized {
-    /// The fewest bytes an encoding takes, at least 1; bounds the counts of lists of this type.
+    /// The minimum encoded size, at least 1. List decoding uses it to reject impossible counts.
     const MIN_BYTES: usize = 1;
 
     /// Appends the encoding to `out`.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Reads one value off the front. Fails on anything that `encode` would not have written.
+    /// Reads one value. Fails on any input that `encode` could not have written.
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
 }
 
-/// The encoding of `value` alone.
+/// Encodes `value` into a new vector.
 #[must_use]
 pub fn to_bytes<T: Wire>(value: &T) -> Vec<u8> {
     let mut out = Vec::new();
@@ -301,7 +299,7 @@ pub fn to_bytes<T: Wire>(value: &T) -> Vec<u8> {
     out
 }
 
-/// The value that `bytes`, all of them, encode.
+/// Decodes one value that must span all of `bytes`.
 pub fn from_bytes<T: Wire>(bytes: &[u8]) -> Result<T, DecodeError> {
     let mut reader = Reader::new(bytes);
     let value = T::decode(&mut reader)?;
@@ -439,7 +437,7 @@ impl<T: Wire + Ord> Wire for BTreeSet<T> {
             let offset = reader.offset();
             let item = T::decode(reader)?;
             if items.last().is_some_and(|last| *last >= item) {
-                return Err(DecodeError::new(offset, "the elements of a set do not ascend"));
+                return Err(DecodeError::new(offset, "set elements are not strictly ascending"));
             }
             items.insert(item);
         }
@@ -494,7 +492,7 @@ mod tests {
         for unsorted in [[2, 0, 0, 0, 3, 1], [2, 0, 0, 0, 3, 3]] {
             assert_eq!(
                 from_bytes::<BTreeSet<u8>>(&unsorted),
-                Err(DecodeError::new(5, "the elements of a set do not ascend"))
+                Err(DecodeError::new(5, "set elements are not strictly ascending"))
             );
         }
     }

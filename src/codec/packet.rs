@@ -1,7 +1,7 @@
-//! Bytes of what travels between replicas, and of snapshot files.
+//! The encoding of packets between replicas, and of snapshot files.
 //!
-//! A packet is one tag byte, then its parts. A snapshot file is `DKVSNAP1`, the last entry's id, the
-//! configuration there, and the state machine's own canonical bytes up to the end.
+//! A packet is a tag byte followed by its fields. A snapshot file is `DKVSNAP1`, the id of the last entry,
+//! the configuration at that entry, and then the state machine's own encoding up to the end of the file.
 
 use alloc::vec::Vec;
 
@@ -32,7 +32,7 @@ impl<C: Command + Wire, A: Wire> Wire for Packet<C, A> {
         if reader.tag(2)? == 1 {
             let (from, to) = (NodeId::decode(reader)?, NodeId::decode(reader)?);
             if from == to {
-                return Err(reader.error("a member does not send to itself"));
+                return Err(reader.error("a forward addressed to its own sender"));
             }
             return Ok(Packet::Forward { from, to, forward: Forward::decode(reader)? });
         }
@@ -41,7 +41,7 @@ impl<C: Command + Wire, A: Wire> Wire for Packet<C, A> {
             Message::InstallSnapshot { length, .. } => {
                 let chunk = Bytes::decode(reader)?;
                 if chunk.len() != *length as usize {
-                    return Err(reader.error("a chunk is as long as its message says"));
+                    return Err(reader.error("chunk length differs from the declared length"));
                 }
                 Some(chunk)
             }
@@ -85,7 +85,7 @@ impl<C: Wire, A: Wire> Wire for Forward<C, A> {
             1 => {
                 let id = EntryId::decode(reader)?;
                 if id.index == Index::ZERO {
-                    return Err(reader.error("an answer names an entry of the log"));
+                    return Err(reader.error("a forward response for index 0"));
                 }
                 Forward::Answer { request, outcome: Ok((id, A::decode(reader)?)) }
             }
@@ -136,7 +136,7 @@ impl Wire for Failure {
 
 const SNAPSHOT_MAGIC: &[u8; 8] = b"DKVSNAP1";
 
-/// The bytes of a snapshot file.
+/// Encodes a snapshot file. `state` is the encoded state machine.
 #[must_use]
 pub fn snapshot_file(last: EntryId, configuration: &Configuration, state: &[u8]) -> Vec<u8> {
     let mut file = Vec::with_capacity(SNAPSHOT_MAGIC.len() + 64 + state.len());
@@ -150,7 +150,7 @@ pub fn snapshot_file(last: EntryId, configuration: &Configuration, state: &[u8])
 /// Splits a snapshot file into its last entry, its configuration and the state machine's bytes.
 ///
 /// # Errors
-/// The bytes are not a snapshot file, with the position at which that shows.
+/// The header is invalid. The error gives the offset.
 pub fn open_snapshot_file(file: &[u8]) -> Result<(EntryId, Configuration, &[u8]), DecodeError> {
     let mut reader = Reader::new(file);
     if reader.take(SNAPSHOT_MAGIC.len())? != SNAPSHOT_MAGIC {

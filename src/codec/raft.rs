@@ -1,32 +1,31 @@
-//! The canonical bytes of consensus: messages, log records, the content of a disk.
+//! The encoding of Raft messages, log records and persistent state.
 //!
-//! # The gateway
+//! # Validation
 //!
-//! The core asserts what its peers and its disk promise; it does not handle broken promises. So this is
-//! where they are checked: what decodes here is what a correct node could have made, as far as the one
-//! value can tell. In particular
+//! The Raft core asserts that input from its peers and its disk is well formed, so the decoders validate it
+//! first. They accept only values that a correct node could have produced, as far as one value can show:
 //!
-//! * terms and indexes are at most 2^63, so that no successor overflows, and an entry's name is zero in
-//!   both parts (before the log) or in neither;
-//! * the entries of one record are consecutive and their terms never fall, beginning with the entry
-//!   before the first where the record names it;
-//! * nothing in a message is of a later term than the message, and in term 0 nothing but pre-votes
-//!   happens;
-//! * a configuration in the log has a voter, its sets are disjoint where they must be, a chunk lies in
-//!   its snapshot, a refusal leads back, a disk's log reaches to its snapshot.
+//! * Terms and indexes are at most 2^63, so incrementing them cannot overflow. An entry id's term and index
+//!   are both zero (the position before the log) or both nonzero.
+//! * The entries of a record are consecutive and their terms never decrease, starting from the preceding
+//!   entry if the record identifies it.
+//! * A message refers to no entry of a later term than its own. Only pre-vote messages may have term 0.
+//! * A configuration in the log has a voter, and its voters and learners are disjoint.
+//! * A chunk lies within its snapshot, a rejected append points backwards, and a stored log reaches its
+//!   snapshot.
 //!
-//! Each `decode` below states its own rules. What needs the receiver's state is left to the receiver:
-//! whether a message is for this node and from whom its connection says, whether an acknowledgement
-//! speaks of entries that were sent, whether a write fits the log before it.
+//! Each `decode` method documents its own rules. The receiver must make the checks that need its state: that
+//! a message is addressed to it and comes from the connection's peer, that an acknowledgement covers only
+//! entries that were sent, and that a write fits the preceding log.
 //!
-//! # The format
+//! # Format
 //!
-//! [`Envelope`], [`Write`] and [`Durable`] are records: they lead with a version, and everything else is
-//! only found inside them. Fields follow in the order of the types. Lists of entries leave out the
-//! indexes, which follow from the first one's, so a gap cannot even be written down.
+//! [`Envelope`], [`Write`] and [`Durable`] are top-level records and start with a version byte. All other
+//! types appear only inside them. Fields are encoded in the order of declaration. A list of entries omits the
+//! indexes, which follow from the first one, so a gap cannot be represented.
 //!
-//! Encoding never fails. A value that no correct node makes is encoded all the same and then refused by
-//! `decode`, except that a list of entries with a gap, which has no encoding, panics.
+//! Encoding does not validate: an invalid value is encoded and later rejected by `decode`. The exception is a
+//! list of entries with a gap, for which `encode` panics.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -39,11 +38,11 @@ use crate::raft::types::{
 };
 use crate::raft::{Durable, Purge, Write};
 
-/// The version of every record that this code writes, and the only one it reads.
+/// The only record version that this code writes and reads.
 pub const RECORD_VERSION: u8 = 1;
 
-/// The largest term and index that decodes. Centuries away, and far enough from the end of `u64` that
-/// adding to one cannot overflow.
+/// The largest term or index that decodes. Reaching it would take centuries, and it is far enough below
+/// `u64::MAX` that additions cannot overflow.
 pub const COUNTER_MAX: u64 = 1 << 63;
 
 // Tags are explicit, never reused, and pinned by tests.
@@ -106,7 +105,7 @@ fn position(reader: &mut Reader<'_>) -> Result<EntryId, DecodeError> {
     let offset = reader.offset();
     let id = EntryId::new(term(reader)?, index(reader)?);
     let is_whole = (id.term == Term::ZERO) == (id.index == Index::ZERO);
-    require(is_whole, offset, "an entry's term and index are zero together or not at all")?;
+    require(is_whole, offset, "an entry id with only one of term and index zero")?;
     Ok(id)
 }
 
@@ -115,7 +114,7 @@ fn position(reader: &mut Reader<'_>) -> Result<EntryId, DecodeError> {
 fn entry_id(reader: &mut Reader<'_>) -> Result<EntryId, DecodeError> {
     let offset = reader.offset();
     let id = position(reader)?;
-    require(id != EntryId::ZERO, offset, "the position before the log is not an entry")?;
+    require(id != EntryId::ZERO, offset, "an entry id with term and index zero")?;
     Ok(id)
 }
 
@@ -155,7 +154,7 @@ fn decode_run<C: Wire>(prev: EntryId, reader: &mut Reader<'_>) -> Result<Vec<Ent
     for _ in 0..count {
         let offset = reader.offset();
         let next = term(reader)?;
-        require(next >= last.term && next > Term::ZERO, offset, "terms fall along the log")?;
+        require(next >= last.term && next > Term::ZERO, offset, "an entry term that is zero or decreases")?;
         last = EntryId::new(next, last.index.next());
         entries.push(Entry { id: last, payload: Payload::decode(reader)? });
     }
@@ -180,7 +179,7 @@ impl<C: Wire> Wire for Payload<C> {
         }
     }
 
-    /// A configuration in the log has a voter.
+    /// Rejects a configuration without a voter.
     #[inline]
     fn decode(reader: &mut Reader<'_>) -> Result<Payload<C>, DecodeError> {
         match reader.tag(PAYLOAD_TAGS)? {
@@ -205,7 +204,7 @@ impl<C: Wire> Wire for Entry<C> {
         self.payload.encode(out);
     }
 
-    /// No entry is at index 0 or of term 0.
+    /// Rejects an entry with index 0 or term 0.
     #[inline]
     fn decode(reader: &mut Reader<'_>) -> Result<Entry<C>, DecodeError> {
         Ok(Entry { id: entry_id(reader)?, payload: Payload::decode(reader)? })
@@ -220,7 +219,7 @@ impl Wire for HardState {
         self.voted_for.encode(out);
     }
 
-    /// There is no vote in term 0.
+    /// Rejects a vote in term 0.
     fn decode(reader: &mut Reader<'_>) -> Result<HardState, DecodeError> {
         let term = term(reader)?;
         let offset = reader.offset();
@@ -239,14 +238,14 @@ impl Wire for Configuration {
         self.learners.encode(out);
     }
 
-    /// No voter is a learner, and a joint phase has outgoing voters. Without a voter there is nobody:
-    /// that is what a member knows that has joined and not yet heard of its cluster.
+    /// Rejects a voter that is also a learner, and a joint configuration without outgoing voters. A
+    /// configuration without voters must be entirely empty, as on a new member that has not yet received one.
     fn decode(reader: &mut Reader<'_>) -> Result<Configuration, DecodeError> {
         let voters: BTreeSet<NodeId> = BTreeSet::decode(reader)?;
         let offset = reader.offset();
         let outgoing: Option<BTreeSet<NodeId>> = Option::decode(reader)?;
         let has_outgoing = outgoing.as_ref().is_none_or(|outgoing| !outgoing.is_empty());
-        require(has_outgoing, offset, "a joint phase without an outgoing voter")?;
+        require(has_outgoing, offset, "a joint configuration without outgoing voters")?;
         let offset = reader.offset();
         let learners: BTreeSet<NodeId> = BTreeSet::decode(reader)?;
         require(voters.is_disjoint(&learners), offset, "a voter is a learner too")?;
@@ -266,14 +265,14 @@ impl Wire for SnapshotMeta {
         out.put_u32(self.checksum);
     }
 
-    /// The snapshot before the first entry is the genesis, which is in no joint phase. A later one may be
-    /// of a member that had not reached the first configuration entry, hence without a voter.
+    /// Rejects a genesis (a snapshot at index 0) with a joint configuration. A later snapshot may have no
+    /// voters, if its member had not yet reached the first configuration entry.
     fn decode(reader: &mut Reader<'_>) -> Result<SnapshotMeta, DecodeError> {
         let last = position(reader)?;
         let offset = reader.offset();
         let configuration = Configuration::decode(reader)?;
         let is_settled = last != EntryId::ZERO || !configuration.is_joint();
-        require(is_settled, offset, "a genesis in the middle of a change")?;
+        require(is_settled, offset, "a joint configuration at index 0")?;
         Ok(SnapshotMeta {
             last,
             configuration: Arc::new(configuration),
@@ -298,8 +297,9 @@ impl<C: Wire> Wire for Envelope<C> {
         self.message.encode(out);
     }
 
-    /// Nobody writes to itself. Nothing in a message is of a later term than its sender, except what a
-    /// pre-vote's answer repeats from the request. Nobody leads or votes in term 0.
+    /// Rejects a message addressed to its sender, a message in term 0 other than a pre-vote or its response,
+    /// and a message that refers to a later term than its own. A pre-vote response may echo a later term from
+    /// its request.
     #[inline]
     fn decode(reader: &mut Reader<'_>) -> Result<Envelope<C>, DecodeError> {
         version(reader)?;
@@ -310,7 +310,7 @@ impl<C: Wire> Wire for Envelope<C> {
         let term = term(reader)?;
         let offset = reader.offset();
         let message = Message::decode(reader)?;
-        require(latest_term(&message) <= term, offset, "a message that is older than what it speaks of")?;
+        require(latest_term(&message) <= term, offset, "a message that refers to a later term")?;
         let is_pre_vote = matches!(message, Message::PreVote { .. } | Message::PreVoteResponse { .. });
         require(term > Term::ZERO || is_pre_vote, offset, "a message other than a pre-vote in term 0")?;
         Ok(Envelope { from, to, term, message })
@@ -410,9 +410,9 @@ impl<C: Wire> Wire for Message<C> {
         }
     }
 
-    /// A refusal names a position after the first, because the one before the log agrees everywhere, and
-    /// leads back: to where the receiver's log goes on, or to the first entry of a term that does not
-    /// agree. A snapshot that is sent holds an entry, and a chunk lies in its snapshot.
+    /// A rejected append must have a nonzero `prev`, because all logs match at index 0. Its conflict index
+    /// must point backwards, to the end of the follower's log or the start of the conflicting term. A
+    /// transferred snapshot must cover at least one entry, and each chunk must lie within it.
     #[inline(always)] // Saves moving a message, which is large, a second time.
     fn decode(reader: &mut Reader<'_>) -> Result<Message<C>, DecodeError> {
         Ok(match reader.tag(MESSAGE_TAGS)? {
@@ -449,7 +449,7 @@ impl<C: Wire> Wire for Message<C> {
 fn decode_refusal<C>(reader: &mut Reader<'_>) -> Result<Message<C>, DecodeError> {
     let offset = reader.offset();
     let prev = index(reader)?;
-    require(prev > Index::ZERO, offset, "a refusal of the position before the log")?;
+    require(prev > Index::ZERO, offset, "an append rejection for index 0")?;
     let offset = reader.offset();
     let conflict_term = reader.option(term)?;
     require(conflict_term != Some(Term::ZERO), offset, "a conflict with an entry of term 0")?;
@@ -459,14 +459,14 @@ fn decode_refusal<C>(reader: &mut Reader<'_>) -> Result<Message<C>, DecodeError>
     // at `prev`, and the first position the log still has of any term is the one after.
     let limit = if conflict_term.is_some() { prev.next() } else { prev };
     let leads_back = conflict_index > Index::ZERO && conflict_index <= limit;
-    require(leads_back, offset, "a refusal that does not lead back")?;
+    require(leads_back, offset, "an append rejection with an invalid conflict index")?;
     Ok(Message::AppendRefused { prev, conflict_term, conflict_index })
 }
 
 fn decode_chunk<C>(reader: &mut Reader<'_>) -> Result<Message<C>, DecodeError> {
     let start = reader.offset();
     let snapshot = SnapshotMeta::decode(reader)?;
-    require(snapshot.last != EntryId::ZERO, start, "the genesis is not sent as a snapshot")?;
+    require(snapshot.last != EntryId::ZERO, start, "a chunk of a snapshot at index 0")?;
     let start = reader.offset();
     let (offset, length) = (reader.u64()?, reader.u32()?);
     let end = offset.checked_add(u64::from(length));
@@ -491,7 +491,7 @@ impl Wire for Purge {
 }
 
 impl<C: Wire> Wire for Write<C> {
-    /// A version, three flags, the first index and the number of entries.
+    /// A version byte, three presence flags, the first index and the entry count.
     const MIN_BYTES: usize = 16;
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -504,8 +504,8 @@ impl<C: Wire> Wire for Write<C> {
         encode_run(Index(first.0.saturating_sub(1)), self.entries.iter(), out);
     }
 
-    /// A snapshot covers what is purged with it, and entries come after both. If nothing is kept, they
-    /// follow the purged ones at once. Nothing is of a later term than the one that is written with it.
+    /// The snapshot must cover the purge, and the entries must come after both. If the purge keeps no suffix,
+    /// the entries must follow it directly. No term may exceed that of the record's hard state.
     fn decode(reader: &mut Reader<'_>) -> Result<Write<C>, DecodeError> {
         version(reader)?;
         let hard_state: Option<HardState> = Option::decode(reader)?;
@@ -525,9 +525,9 @@ impl<C: Wire> Wire for Write<C> {
         let entries = decode_run(prev, reader)?;
         require(entries.is_empty() == (first == Index::ZERO), offset, "a first index without entries")?;
         if !entries.is_empty() {
-            require(first > base.index, offset, "entries that the record itself compacts away")?;
+            require(first > base.index, offset, "entries that the same record compacts")?;
             let is_kept = purge.is_none_or(|purge| purge.keep_suffix || first == purge.to.index.next());
-            require(is_kept, offset, "a gap between what is purged and the entries")?;
+            require(is_kept, offset, "a gap between the purge point and the entries")?;
         }
         let last = entries.last().map_or(base, |entry: &Entry<C>| entry.id);
         let is_seen = hard_state.is_none_or(|hard_state| last.term <= hard_state.term);
@@ -547,8 +547,8 @@ impl<C: Clone + Wire> Wire for Durable<C> {
         encode_run(self.purged.index, self.entries.iter(), out);
     }
 
-    /// The log starts at or before the end of the snapshot, holds that very entry, and is of no later
-    /// term than the disk: with that, [`Node::restore`](crate::raft::Node::restore) takes it.
+    /// The log must start at or before the snapshot's last entry and contain that entry. No entry's term may
+    /// exceed the stored term. [`Node::restore`](crate::raft::Node::restore) accepts any such state.
     fn decode(reader: &mut Reader<'_>) -> Result<Durable<C>, DecodeError> {
         version(reader)?;
         let hard_state = HardState::decode(reader)?;

@@ -1,6 +1,6 @@
-//! The bytes of what goes into a replica, for recordings ([`recording`](crate::recording)).
+//! The encoding of a replica's inputs, used only by recordings (the `recording` module).
 //!
-//! An input is one tag byte, then its parts. Nothing of this is stored in a member's directory or sent to another one.
+//! An input is a tag byte followed by its fields. The WAL and the peer protocol do not use this encoding.
 
 use alloc::vec::Vec;
 
@@ -191,7 +191,7 @@ impl Wire for Limits {
         out.put_bool(self.eager_commit);
     }
 
-    /// Every limit leaves room for something.
+    /// Rejects a limit of zero.
     fn decode(reader: &mut Reader<'_>) -> Result<Limits, DecodeError> {
         let offset = reader.offset();
         let limits = Limits {
@@ -214,7 +214,7 @@ impl Wire for Limits {
         ];
         let sizes = [limits.append_bytes_max, limits.inflight_bytes_max, limits.unapplied_entries_max];
         let is_possible = !counts.contains(&0) && !sizes.contains(&0);
-        if is_possible { Ok(limits) } else { Err(DecodeError::new(offset, "a limit that allows nothing")) }
+        if is_possible { Ok(limits) } else { Err(DecodeError::new(offset, "a limit is zero")) }
     }
 }
 
@@ -238,10 +238,11 @@ impl Wire for SnapshotPolicy {
     }
 }
 
-/// Hands out the encoding of a disk in pieces of about `piece_bytes`, so that a long log is never held a second time.
+/// Streams the encoding of `disk` to `take` in chunks of about `piece_bytes`, so that a long log is not
+/// duplicated in memory.
 ///
 /// # Errors
-/// That of `take`, after which nothing more is handed out.
+/// The first error from `take`, which ends the stream.
 pub fn write_durable<C: Clone + Wire, E>(
     disk: &Durable<C>,
     piece_bytes: usize,

@@ -1,12 +1,12 @@
-//! Which requests are malformed whatever the state is.
+//! Request validation that does not depend on the store's state.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::command::{Blob, KeyRange, LeaseId, Put, SimpleOp, Txn, TxnOp};
 use super::response::Refusal;
 
-/// How many compares, and how many steps in either list, a transaction may have. What a transaction
-/// uses of it, by its longest list, is no longer free for one nested in it.
+/// The maximum number of compares in a transaction, and of operations in each branch. For a nested
+/// transaction, the limit is reduced by the length of the outer transaction's longest list.
 pub const TXN_OPS_MAX: usize = 128;
 
 /// Refuses a put that contradicts itself.
@@ -21,11 +21,11 @@ pub(super) fn check_put<B: Blob>(put: &Put<B>) -> Result<(), Refusal> {
 }
 
 impl Txn {
-    /// Refuses a transaction that is malformed whatever the state is, by what either list could do:
-    /// first its size, then each step, then keys that are put twice or put and deleted. The steps of
-    /// the two lists of one nested transaction exclude each other and may overlap.
+    /// Validates both branches without reading the store. It checks the size, then each operation, then keys
+    /// that are put twice or both put and deleted. The two branches of a nested transaction are mutually
+    /// exclusive, so they may write the same keys.
     ///
-    /// The store checks every transaction; a server may do so before it proposes one.
+    /// The store validates every transaction. A server may also do so before proposing one.
     pub fn check(&self) -> Result<(), Refusal> {
         let left = self.check_size(TXN_OPS_MAX)?;
         for op in self.then.iter().chain(&self.otherwise) {

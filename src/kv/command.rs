@@ -1,4 +1,4 @@
-//! What a client may ask of the state machine, and the values that requests speak of.
+//! The state machine's commands, and the types that they contain.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -8,13 +8,13 @@ use super::key::Key;
 use super::members::MemberNote;
 use crate::raft::types::Bytes;
 
-/// A point in the history of the store. It grows by one with every command that changed a key and
-/// with nothing else; an empty store stands at [`Revision::FIRST`], so the first change has revision 2.
+/// A point in the store's history. Each command that changes a key increments it, and nothing else does. A
+/// new store is at [`Revision::FIRST`], so the first change has revision 2.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// The revision of a store that never changed.
+    /// The revision of a new store.
     pub const FIRST: Revision = Revision(1);
 
     /// The revision of the next change.
@@ -36,7 +36,8 @@ impl fmt::Debug for Revision {
     }
 }
 
-/// Names a client session: the log index of the entry that opened it, hence unique (dissertation §6.3).
+/// Identifies a client session. It is the index of the entry that opened the session, and is therefore unique
+/// (dissertation §6.3).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ClientId(pub u64);
 
@@ -46,8 +47,8 @@ impl fmt::Debug for ClientId {
     }
 }
 
-/// Names a lease that a key is attached to; [`LeaseId::NONE`] for a key without one. Signed because
-/// etcd's clients choose ids from all of `int64`.
+/// Identifies the lease that a key is attached to, or [`LeaseId::NONE`]. It is signed because etcd's clients
+/// may choose any `int64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LeaseId(pub i64);
 
@@ -59,61 +60,61 @@ impl LeaseId {
 /// A request to the state machine: the content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Command {
-    /// The session under which the operation takes effect at most once; without one it takes effect
-    /// as often as it is in the log.
+    /// The session in which the operation takes effect at most once. Without a session, it takes effect each
+    /// time it appears in the log.
     pub session: Option<SessionTag>,
-    /// What to do.
+    /// The operation.
     pub op: Op,
 }
 
 impl Command {
-    /// `op` without a session.
+    /// Creates a command without a session.
     #[must_use]
     pub fn new(op: Op) -> Command {
         Command { session: None, op }
     }
 
-    /// `op` as request `sequence` of `client`.
+    /// Creates a command with sequence number `sequence` in the session `client`.
     #[must_use]
     pub fn tagged(client: ClientId, sequence: u64, op: Op) -> Command {
         Command { session: Some(SessionTag { client, sequence }), op }
     }
 }
 
-/// Names a request within a session. A client has one request outstanding at a time and repeats it
-/// under the same number until it is answered; a new request has a larger number.
+/// Identifies a request within a session. A client has one request outstanding at a time, and retries it with
+/// the same sequence number until it gets a response. Each new request has a higher number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionTag {
     /// The session.
     pub client: ClientId,
-    /// The number of the request; need not be consecutive.
+    /// The request's sequence number. Gaps are allowed.
     pub sequence: u64,
 }
 
 /// An operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Op {
-    /// Changes nothing; still counts as a use of its session.
+    /// Changes no key, but keeps its session alive.
     NoOp,
     /// Sets one key.
     Put(Put),
     /// Removes keys.
     Del(Delete),
-    /// Compares, then does one of two lists, atomically.
+    /// Runs a transaction.
     Txn(Txn),
-    /// Opens a session named after the index of this entry.
+    /// Opens a session whose id is the index of this entry.
     OpenSession,
-    /// Ends a session before it expires; refused if there is none.
+    /// Closes a session. Refused if the session is not open.
     CloseSession {
-        /// The session to end.
+        /// The session to close.
         client: ClientId,
     },
-    /// Notes something of a member. No key changes, and clients do not see it.
+    /// Updates a member's metadata. It changes no key and is invisible to clients.
     Note(MemberNote),
 }
 
 impl Op {
-    /// Whether it may put a key, and so make the store larger.
+    /// Whether the operation may put a key, and so grow the store.
     #[must_use]
     pub fn may_put(&self) -> bool {
         let puts = |op: &SimpleOp| matches!(op, SimpleOp::Put(_));
@@ -129,26 +130,26 @@ impl Op {
     }
 }
 
-/// Sets one key. `B` is [`Bytes`], or `&[u8]` for a request that still lies in its log entry.
+/// Sets one key. `B` is [`Bytes`], or a borrowed [`Blob`] that points into the request's log entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Put<B = Bytes> {
     /// The key.
     pub key: B,
-    /// Its new value; must be empty with `ignore_value`.
+    /// The new value. Must be empty if `ignore_value` is set.
     pub value: B,
-    /// Its new lease. A put without one detaches the key from the lease it had. Must be
-    /// [`LeaseId::NONE`] with `ignore_lease`.
+    /// The new lease. [`LeaseId::NONE`] detaches the key from its current lease. Must be `NONE` if
+    /// `ignore_lease` is set.
     pub lease: LeaseId,
-    /// Keep the value the key has; refused if the key does not exist.
+    /// Keep the current value. The put is refused if the key does not exist.
     pub ignore_value: bool,
-    /// Keep the lease the key has; refused if the key does not exist.
+    /// Keep the current lease. The put is refused if the key does not exist.
     pub ignore_lease: bool,
-    /// Answer with the key as it was before.
+    /// Return the previous key-value pair.
     pub prev_kv: bool,
 }
 
 impl<B> Put<B> {
-    /// A plain put: no lease, nothing kept, no previous value asked for.
+    /// Creates a put with no lease and no flags.
     #[must_use]
     pub fn new(key: impl Into<B>, value: impl Into<B>) -> Put<B> {
         Put {
@@ -162,13 +163,13 @@ impl<B> Put<B> {
     }
 }
 
-/// Bytes of a request that may become bytes of the store.
+/// A key or value in a request, owned or borrowed, that the store may need to keep.
 pub trait Blob {
     /// The bytes.
     fn as_slice(&self) -> &[u8];
-    /// The bytes to keep as a value: shared if they already are, else a copy.
+    /// Converts the bytes to a stored value, sharing the allocation or copying.
     fn to_value(&self) -> Bytes;
-    /// The bytes to keep as a key.
+    /// Converts the bytes to a stored key.
     fn to_key(&self) -> Key;
 }
 
@@ -186,14 +187,14 @@ impl Blob for Bytes {
     }
 }
 
-/// A part of a command's bytes, as it lies in its log entry.
+/// A byte range within an encoded command in the log.
 #[derive(Clone, Copy, Debug)]
 pub struct Part<'a> {
-    /// The command.
+    /// The encoded command.
     pub whole: &'a Bytes,
-    /// Where the part starts in it, in bytes.
+    /// The offset of the first byte.
     pub start: usize,
-    /// Where it ends.
+    /// The offset after the last byte.
     pub end: usize,
 }
 
@@ -202,8 +203,8 @@ impl Blob for Part<'_> {
         &self.whole[self.start..self.end]
     }
 
-    /// Shared with the log entry, so that a value is stored once per node; copied if it is a small part,
-    /// since it would keep the rest alive.
+    /// Shares the log entry's allocation, so that a node stores the value only once. A value smaller than
+    /// half of the command is copied instead, because it would keep the whole entry alive.
     fn to_value(&self) -> Bytes {
         if (self.end - self.start) * 2 >= self.whole.len() {
             self.whole.slice(self.start..self.end)
@@ -231,17 +232,17 @@ impl Blob for &[u8] {
     }
 }
 
-/// Removes keys; those that do not exist are passed over in silence.
+/// Removes keys. Missing keys are ignored.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Delete {
-    /// Which keys.
+    /// The range of keys.
     pub keys: KeyRange,
-    /// Answer with the removed keys as they were.
+    /// Return the removed key-value pairs.
     pub prev_kv: bool,
 }
 
 impl Delete {
-    /// Removes `keys` and does not ask what they were.
+    /// Creates a delete of `keys` that does not return the removed pairs.
     #[must_use]
     pub fn new(keys: KeyRange) -> Delete {
         Delete { keys, prev_kv: false }
@@ -251,30 +252,30 @@ impl Delete {
 /// Reads keys, in ascending order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Range {
-    /// Which keys.
+    /// The range of keys.
     pub keys: KeyRange,
-    /// How many keys the answer holds at most; 0 is no limit.
+    /// The maximum number of keys to return, or 0 for no limit.
     pub limit: u64,
-    /// Answer with the count alone.
+    /// Return only the count.
     pub count_only: bool,
-    /// Leave the values out of the answer.
+    /// Return the keys without their values.
     pub keys_only: bool,
 }
 
 impl Range {
-    /// Reads all of `keys`.
+    /// Creates a read of `keys` with no limit and no flags.
     #[must_use]
     pub fn new(keys: KeyRange) -> Range {
         Range { keys, limit: 0, count_only: false, keys_only: false }
     }
 }
 
-/// A set of neighbouring keys, in the order of their bytes.
+/// A contiguous range of keys in lexicographic byte order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeyRange {
     /// One key.
     One(Bytes),
-    /// The keys from the first on and before the second; none if the second is not the larger.
+    /// The half-open range `[start, end)`. Empty if `end` is not greater than `start`.
     Between(Bytes, Bytes),
     /// This key and all after it.
     From(Bytes),
@@ -287,8 +288,8 @@ impl KeyRange {
         KeyRange::From(Bytes::default())
     }
 
-    /// The range that etcd's pair of `key` and `range_end` means: an empty end is the one key, an end
-    /// of one zero byte is everything from the key on, any other end is exclusive.
+    /// Converts etcd's `key` and `range_end`. An empty end selects the single key, a single zero byte selects
+    /// all keys from `key` on, and any other end is exclusive.
     #[must_use]
     pub fn of_pair(key: Bytes, range_end: Bytes) -> KeyRange {
         match range_end.as_slice() {
@@ -308,7 +309,8 @@ impl KeyRange {
         }
     }
 
-    /// The bounds for the range of an ordered map: never out of order, so no map panics at them.
+    /// The bounds for an ordered map's `range` method. The end is never before the start, which would make
+    /// the map panic.
     #[must_use]
     pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         match self {
@@ -319,29 +321,29 @@ impl KeyRange {
     }
 }
 
-/// Compares, and does `then` if every compare holds, else `otherwise`. All or nothing: a refused part
-/// refuses the whole. `O` is [`TxnOp`], or [`SimpleOp`] for the nested one, which limits the nesting
-/// to one level by type.
+/// A transaction: executes `then` if every compare holds, and `otherwise` if not. It is atomic, so one
+/// refused operation refuses the whole transaction. `O` is [`TxnOp`], or [`SimpleOp`] in a nested
+/// transaction, which limits nesting to one level.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Txn<O = TxnOp> {
-    /// What must hold. They see the store before the whole transaction, nested ones too.
+    /// The conditions. They see the store as it was before the outermost transaction.
     pub compares: Vec<Compare>,
-    /// Done in order if all compares hold. Each sees the effects of those before it.
+    /// Executed in order if all compares hold. Each operation sees the effects of earlier ones.
     pub then: Vec<O>,
-    /// Done in order otherwise.
+    /// Executed in order if any compare fails.
     pub otherwise: Vec<O>,
 }
 
-/// A step of a transaction.
+/// An operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TxnOp {
-    /// A step that touches keys.
+    /// A read, put or delete.
     Simple(SimpleOp),
-    /// A transaction within the transaction.
+    /// A nested transaction.
     Txn(Txn<SimpleOp>),
 }
 
-/// A step of a transaction that touches keys.
+/// A read, put or delete in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SimpleOp {
     /// Reads keys.
@@ -358,49 +360,49 @@ impl From<SimpleOp> for TxnOp {
     }
 }
 
-/// A condition on keys. It holds if it holds of every key in the range; a range without keys counts
-/// as one missing key.
+/// A condition that must hold for every key in a range. A range that contains no keys is treated as one
+/// missing key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Compare {
-    /// Which keys.
+    /// The range of keys.
     pub keys: KeyRange,
-    /// What of the key stands on the left of the relation and, as its content, on the right.
+    /// The field of the key to compare, and the operand to compare it with.
     pub target: Target,
-    /// The relation.
+    /// The comparison operator.
     pub relation: Relation,
 }
 
-/// What is compared, with the operand. Numbers of a missing key are 0; operands are signed as in
-/// etcd. A value of a missing key is in no relation to anything, not even unequal.
+/// The field to compare, with its operand. Operands are signed, as in etcd. The numeric fields of a missing
+/// key are 0. Every comparison with the value of a missing key fails, even `NotEqual`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
-    /// The value, in the order of its bytes.
+    /// The value, compared lexicographically.
     Value(Bytes),
-    /// How often the key was put since it was created.
+    /// The number of puts since the key was created.
     Version(i64),
     /// The revision that created the key.
     CreateRevision(i64),
-    /// The revision that last put the key.
+    /// The revision of the key's last put.
     ModRevision(i64),
     /// The lease.
     Lease(LeaseId),
 }
 
-/// How the key's side must stand to the operand.
+/// A comparison operator, with the key's field on the left and the operand on the right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Relation {
-    /// The same.
+    /// `==`
     Equal,
-    /// Larger.
+    /// `>`
     Greater,
-    /// Smaller.
+    /// `<`
     Less,
-    /// Not the same.
+    /// `!=`
     NotEqual,
 }
 
 impl Relation {
-    /// Whether `ordering`, of the key's side to the operand, satisfies the relation.
+    /// Whether `ordering`, the result of comparing the key's field with the operand, satisfies the operator.
     #[must_use]
     pub fn holds(self, ordering: core::cmp::Ordering) -> bool {
         match self {

@@ -1,8 +1,8 @@
-//! Where keys are kept: the few operations of an ordered map that the store needs.
+//! The storage engine interface, and an in-memory implementation.
 //!
-//! The trait is written for an engine on disk and implemented here by one in memory. Hence reads give
-//! owned values, everything can fail, a command's effects arrive as one atomic batch together with
-//! the position they lead to, and a view can be read on another thread while the engine moves on.
+//! The traits allow for a disk-based engine, though dkv has none. Reads return owned values, and key
+//! operations can fail. A command's effects arrive as one atomic batch with the resulting position. Another
+//! thread can read a view while the engine keeps changing.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -18,8 +18,8 @@ use super::session::{SessionChange, Sessions};
 use super::tree::Tree;
 use crate::raft::types::{Bytes, EntryId, NodeId};
 
-/// The engine cannot do its work. It says nothing about the command: the node must stop, and after a
-/// restart the engine stands at some earlier batch. Never turned into a response.
+/// A storage failure, unrelated to the command being applied. The node must stop, and after a restart the
+/// engine is at some earlier batch. This error is never turned into a response.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EngineError {
     /// What failed, for the operator.
@@ -34,7 +34,7 @@ impl fmt::Display for EngineError {
 
 impl core::error::Error for EngineError {}
 
-/// How far the store has come.
+/// The store's position: its last applied entry and its revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Position {
     /// The last applied entry.
@@ -43,26 +43,26 @@ pub struct Position {
     pub revision: Revision,
 }
 
-/// One state of the store, to be read. The engine is one, of its latest batch.
+/// Read access to one state of the store. An [`Engine`] is a view of its own latest state.
 pub trait View {
-    /// The key with its record, if it exists. The key comes back too, so that a put of an existing
-    /// key shares the stored one.
+    /// Looks up a key. The result includes the stored key, so that a put of an existing key can reuse it.
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError>;
 
-    /// The keys of a range, ascending. After an error the cursor ends.
+    /// Iterates over a range in ascending order. The iterator ends after an error.
     fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>>;
 
-    /// The sessions. Engines keep the whole table in memory; on disk it is one row per session.
+    /// The session table. Engines keep all of it in memory. A disk-based engine would store one row per
+    /// session.
     fn sessions(&self) -> &Sessions;
 
-    /// What is noted of the cluster's members.
+    /// The member metadata.
     fn members(&self) -> &Members;
 
-    /// The position that the state belongs to.
+    /// The position of this state.
     fn position(&self) -> Position;
 
-    /// Answers a read. Takes time in proportion to the keys in the range, whatever the limit, because
-    /// it counts them.
+    /// Answers a read. It counts every key in the range, so its time is proportional to the range regardless
+    /// of the limit.
     fn read(&self, range: &Range) -> Result<RangeOutcome, EngineError> {
         let mut outcome = RangeOutcome::default();
         let no_value = Bytes::default();
@@ -110,37 +110,37 @@ impl<V: View> View for Arc<V> {
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Change {
-    /// The key has this record now.
+    /// Sets the key's record.
     Put(KeyValue),
-    /// The key does not exist now; it need not have existed before.
+    /// Removes the key if it exists.
     Delete(Key),
 }
 
-/// Everything that one entry changes: all of it is in the engine afterwards, or none.
+/// All changes made by one entry. The engine applies them atomically.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Batch<C> {
     /// The changed keys, each at most once.
     pub changes: C,
-    /// The changed sessions, in the order in which they change.
+    /// The session changes, in order.
     pub sessions: Vec<SessionChange>,
-    /// What is noted of a member from now on, if the entry says so.
+    /// New metadata for one member, if the entry changes any.
     pub note: Option<(NodeId, Bytes)>,
-    /// The position that the entry leads to.
+    /// The position after the entry.
     pub position: Position,
 }
 
 /// Storage for one store.
 pub trait Engine: View {
-    /// A state that stays as it is while the engine moves on; copies of it are cheap.
+    /// An immutable view that later batches do not affect. It is cheap to clone.
     type View: View + Clone;
 
-    /// Carries out a batch atomically and moves to its position. It need not be durable on return,
-    /// but a crash keeps a prefix of the batches. After an error the engine must not be used further.
+    /// Applies a batch atomically and advances to its position. The batch need not be durable on return, but
+    /// a crash must preserve a prefix of the batches. The engine must not be used after an error.
     fn commit<C: IntoIterator<Item = Change>>(&mut self, batch: Batch<C>) -> Result<(), EngineError>;
 
-    /// Puts one key, whatever it was, as a batch of its own: the same as to look it up and commit the
-    /// record that follows. Here because most commands are of this kind, and an engine may know a
-    /// shorter way. Ignores the flags of `put`.
+    /// Commits a single put as its own batch, ignoring the flags of `put`. This is equivalent to a lookup
+    /// followed by [`Engine::commit`]. Most commands are plain puts, so an engine may override it with a
+    /// faster path.
     fn commit_put<B: Blob>(
         &mut self,
         put: &Put<B>,
@@ -161,44 +161,45 @@ pub trait Engine: View {
         self.commit(Batch { changes: [Change::Put(kv)], sessions, note: None, position })
     }
 
-    /// The state of the latest batch.
+    /// Returns a view of the latest state.
     fn view(&self) -> Self::View;
 
-    /// The last entry whose batch survives a crash of the machine; [`EntryId::ZERO`] for an engine in
-    /// memory, which starts empty and is restored from a snapshot. The log is kept beyond it.
+    /// The last entry whose batch would survive a machine crash. The log after it must be kept. An in-memory
+    /// engine returns [`EntryId::ZERO`], because it starts empty and is restored from a snapshot.
     fn durable_applied(&self) -> EntryId;
 
-    /// Drops everything, sessions too, and takes the content of `snapshot`. Durable and atomic for an
-    /// engine on disk.
+    /// Replaces all content, including sessions, with `snapshot`. A disk-based engine must do this atomically
+    /// and durably.
     fn replace(&mut self, snapshot: Snapshot) -> Result<(), EngineError>;
 }
 
-/// The whole content of a store in canonical order: equal states have equal snapshots and, by
-/// [`codec::kv`](crate::codec::kv), equal bytes.
+/// The full content of a store in canonical order. Equal states have equal snapshots, which
+/// [`codec::kv`](crate::codec::kv) encodes as equal bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Snapshot {
     /// The position of the state.
     pub position: Position,
-    /// The sessions with their last answers, without which a retry after a restore would be applied
-    /// a second time.
+    /// The sessions with their cached responses. Without them, a retry after a restore would be applied
+    /// twice.
     pub sessions: Sessions,
-    /// What is noted of the cluster's members.
+    /// The member metadata.
     pub members: Members,
     /// Every key, strictly ascending.
     pub keys: Vec<KeyValue>,
 }
 
 impl Snapshot {
-    /// The content of `view`. Keys and values are shared with it and not copied.
+    /// Takes a snapshot of `view`. Keys and values are shared with the view, not copied.
     pub fn of<R: Rules>(view: &impl View) -> Result<Snapshot, EngineError> {
         let keys = view.range(&KeyRange::all()).collect::<Result<Vec<KeyValue>, EngineError>>()?;
-        debug_assert!(keys.is_sorted_by(|a, b| a.key < b.key), "an engine's cursor ascends");
+        debug_assert!(keys.is_sorted_by(|a, b| a.key < b.key), "the engine's keys must ascend");
         let (sessions, members) = (R::snapshot_sessions(view.sessions()), view.members().clone());
         Ok(Snapshot { position: view.position(), sessions, members, keys })
     }
 }
 
-/// The engine in memory, over a B+tree. It is a value: clusters compare and hash it.
+/// An in-memory engine backed by a [`Tree`]. It can be compared and hashed, as the simulated cluster and the
+/// models require. Servers use a different engine, whose views do not copy the map.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BTreeEngine {
     keys: Tree<Record>,
@@ -208,8 +209,8 @@ pub struct BTreeEngine {
 }
 
 impl BTreeEngine {
-    /// An empty store, at the position before the log. For `session_ttl_entries` see
-    /// [`Sessions::new`].
+    /// Creates an empty engine at the position before the first entry. See [`Sessions::new`] for
+    /// `session_ttl_entries`.
     #[must_use]
     pub fn new(session_ttl_entries: u64) -> BTreeEngine {
         BTreeEngine {
@@ -276,7 +277,7 @@ impl Engine for BTreeEngine {
         Ok(())
     }
 
-    /// Searches once for a key that exists.
+    /// Searches the tree only once, even if the key exists.
     fn commit_put<B: Blob>(
         &mut self,
         put: &Put<B>,

@@ -1,4 +1,4 @@
-//! What tests of the state machine share: short names for operations, and a log that feeds a store.
+//! Test fixtures for the state machine: operation builders, a log that drives a store, and random commands.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! Keys as the store keeps them.
+//! The store's key type.
 
 use alloc::sync::Arc;
 use core::borrow::Borrow;
@@ -15,9 +15,9 @@ const SHORT_BYTES_MAX: usize = 22;
 
 const _: () = assert!(size_of::<Key>() == 24);
 
-/// A key. A short one lies in place, so that a search in an ordered map compares neighbours instead of
-/// following a pointer for each of them; a longer one is shared. Order, equality and hash are those of
-/// the content.
+/// A key. Keys of up to 22 bytes are stored inline, so a search in an ordered map compares them without
+/// following pointers. Longer keys are reference-counted. Order, equality and hash depend only on the
+/// content.
 #[derive(Clone)]
 pub struct Key(Form);
 
@@ -36,7 +36,7 @@ impl Key {
         Some(Key(Form::Short(content.len() as u8, padded)))
     }
 
-    /// The content.
+    /// The key's bytes.
     #[must_use]
     #[inline]
     pub fn as_slice(&self) -> &[u8] {

@@ -1,51 +1,52 @@
-//! What the cluster notes of its members: where they are, for example.
+//! Replicated member metadata, such as addresses. The API calls one member's metadata a *note*.
 //!
-//! Notes are replicated as keys are and part of every snapshot, so whoever has the log, or a snapshot and what follows it,
-//! knows them. They are no keys: no client sees them, and a change of them takes no revision. What a note says is for the
-//! server to know (`node/membership/metadata.rs`); who takes part is in the configuration of [consensus](crate::raft) and not here.
+//! Notes are replicated through the log and included in every snapshot. They are not keys: clients cannot
+//! read them, and changing one does not increment the revision. The server defines their content
+//! (`host/metadata.rs`). The membership itself is Raft's [`Configuration`](crate::raft::Configuration).
 //!
-//! A note is never removed: it also says that a member is gone for good, and keeps its id from being given again.
+//! A note is never deleted, because it also records a member's removal and prevents the reuse of its id.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
 use crate::raft::types::{Bytes, NodeId};
 
-/// The notes, by member. Shared until one changes, and nothing at all while there are none: models hold millions of stores.
+/// The metadata of all members. It is copy-on-write and allocates nothing while empty, because the models
+/// hold millions of stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Members(Option<Arc<BTreeMap<NodeId, Bytes>>>);
 
-/// Changes the note of a member, if it still is what whoever asks for that takes it for. So nobody undoes what he has not
-/// seen; whether it was changed, the notes say afterwards.
+/// A compare-and-swap of one member's metadata, so that a writer cannot overwrite an update that it has not
+/// seen. The response does not say whether the swap happened: read the metadata afterwards.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberNote {
-    /// Of whom.
+    /// The member.
     pub member: NodeId,
-    /// What is noted so far; nothing if there is no note.
+    /// The expected current metadata, or `None` if the member is expected to have none.
     pub known: Option<Bytes>,
-    /// What is to be noted.
+    /// The new metadata.
     pub note: Bytes,
 }
 
 impl Members {
-    /// Whether nothing is noted.
+    /// Whether no member has metadata.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The note of a member.
+    /// The metadata of `member`.
     #[must_use]
     pub fn get(&self, member: NodeId) -> Option<&Bytes> {
         self.0.as_ref()?.get(&member)
     }
 
-    /// All notes, by member, ascending.
+    /// The metadata of all members, in ascending order of id.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Bytes)> {
         self.0.iter().flat_map(|notes| notes.iter()).map(|(member, note)| (*member, note))
     }
 
-    /// Notes this of a member, in place of what was noted.
+    /// Sets the metadata of `member`, replacing any previous value.
     pub fn set(&mut self, member: NodeId, note: Bytes) {
         Arc::make_mut(self.0.get_or_insert_default()).insert(member, note);
     }

@@ -1,71 +1,80 @@
-//! The state machine that the log replicates: a key-value store with transactions and sessions.
+//! The replicated state machine: a key-value store with transactions and client sessions.
 //!
-//! # A function of the log
+//! # Determinism
 //!
-//! [`Store`] applies committed entries in order and returns a [`Response`] to each command. Replicas
-//! that applied the same entries are equal values and gave equal responses; nothing else, no clock
-//! and no chance, has a say. It follows that a command that cannot be carried out is answered with a
-//! [`Refusal`], which is replicated like any answer, while an [`EngineError`], which one replica may
-//! have and another not, is never an answer and stops the node.
+//! [`Store`] applies committed entries in order and returns a [`Response`] for each command. It uses no clock
+//! and no randomness, so replicas that applied the same entries are equal and returned the same responses. A
+//! command that cannot be executed gets a [`Refusal`], which is a response like any other. An [`EngineError`]
+//! may occur on one replica only, so it is never a response and stops the node.
 //!
 //! # Revisions
 //!
-//! The store starts at revision 1 and moves to the next with every command that changed a key, so the
-//! first change has revision 2. All changes of one command share a revision. What changes nothing (a
-//! read, a delete of missing keys, a transaction whose taken branch writes nothing, a refused
-//! command, anything about sessions) has none. A put of the value that is already there is a change.
+//! The store starts at revision 1. Each command that changes a key increments the revision, so the first
+//! change has revision 2. All changes of one command share a revision. A put counts as a change even if the
+//! value is the same. Reads, deletes of missing keys, transactions that write nothing, refused commands and
+//! session commands leave the revision unchanged.
 //!
-//! Every key carries the revision that created it, the revision of its last put, the number of puts
-//! since it was created, and its lease. Delete and put again, and it counts from 1 anew.
+//! Each key has a create revision, a mod revision, a version (the number of puts since its creation) and a
+//! lease. A key that is deleted and put again restarts at version 1.
 //!
 //! # Transactions
 //!
-//! A [`Txn`] compares and then does one of two lists, as a whole or not at all. All compares, those of
-//! nested transactions too, see the state before the transaction. Steps see the steps before them. No
-//! list may put a key twice or put a key that it deletes, but for deletes without an end, as in etcd;
-//! that is checked over both lists, whichever is taken. A failed compare is an outcome and not an error.
-//! Transactions nest once, by type.
+//! A [`Txn`] evaluates its compares and then executes one of two branches atomically. All compares, including
+//! those of nested transactions, see the state before the transaction. Each operation sees the effects of
+//! earlier ones. A failed compare is a normal outcome, not an error. The types allow one level of nesting.
+//!
+//! As in etcd, a branch may not put a key twice, or put a key that it also deletes. Deletes of open-ended
+//! ranges are exempt. Both branches are checked, whichever is taken.
 //!
 //! # Sessions
 //!
-//! A client whose request is not answered cannot know whether it took effect, and asks again. Under a
-//! session (dissertation §6.3) the second attempt is answered from memory and not carried out. A
-//! client opens a session, which is named after the log index of that entry, and tags each request
-//! with a number larger than all before; it has one request outstanding at a time. The store keeps the
-//! last number and its answer:
+//! A client that gets no response cannot know whether its request took effect, so it retries. Within a
+//! session (dissertation §6.3), a retry gets the cached response and is not executed again. A session's id is
+//! the index of the entry that opened it. The client gives each request a higher sequence number than the
+//! last, and has one request outstanding at a time. The store keeps the last sequence number and its
+//! response:
 //!
-//! | number | answer |
+//! | sequence number | result |
 //! |---|---|
-//! | larger than the last | carried out, answer kept |
-//! | the last again | the kept answer; nothing is carried out |
-//! | smaller | [`Refusal::SequenceTooOld`] |
-//! | any, session unknown | [`Refusal::SessionExpired`]; nothing is carried out |
+//! | higher than the last | executed, and the response is cached |
+//! | equal to the last | the cached response; not executed |
+//! | lower than the last | [`Refusal::SequenceTooOld`]; not executed |
+//! | any, in an unknown session | [`Refusal::SessionExpired`]; not executed |
 //!
-//! A session expires when no entry named it for more than [`Sessions::ttl_entries`] entries. Sessions
-//! are part of the state and of every snapshot, and never have a revision.
+//! A session expires when it is unused for more than [`Sessions::ttl_entries`] entries. Sessions are part of
+//! the state and of every snapshot.
 //!
-//! # Where things are
+//! # Source layout
 //!
-//! `command`, `key` and `response` are the vocabulary, `store` applies, `check` finds malformed requests,
-//! `txn` evaluates without writing, `session` is the table, `members` what is noted of members, `engine` keeps the keys,
-//! in memory in the ordered map of `tree`, `rules` holds the decisions that a checker may take away one at a time. The bytes of it all are in [`codec::kv`](crate::codec::kv).
+//! | file | content |
+//! |---|---|
+//! | `command`, `key`, `response` | request and response types |
+//! | `store` | applies entries |
+//! | `check`, `txn` | validate requests, and evaluate them without writing |
+//! | `session`, `members` | the session table and member metadata |
+//! | `engine`, `tree` | the storage interface, and an in-memory implementation with its B+tree |
+//! | `rules` | the safety decisions, which a checker overrides one at a time |
+//!
+//! The encodings are in [`codec::kv`](crate::codec::kv).
 //!
 //! # Invariants
 //!
-//! * The position moves by exactly one entry; changes, sessions and position move in one batch.
-//! * A key's create revision ≤ its mod revision ≤ the store's revision, and its version ≥ 1.
-//! * A session was last used at or before the applied entry, and never so long ago that it expired.
-//! * A refused command changes nothing but the position and the use of its session.
+//! * Each entry advances the position by exactly one. Keys, sessions and the position change in one batch.
+//! * For every key, create revision ≤ mod revision ≤ the store's revision, and version ≥ 1.
+//! * Every stored session was last used at or before the applied entry, and has not expired.
+//! * A refused command changes only the position and the session table.
 //! * `restore(snapshot())` is the identity.
 //!
-//! # What this leaves out
+//! # Limitations
 //!
-//! Reads at earlier revisions, compaction of history and watches: only the latest record of a key is
-//! kept. Leases exist as numbers attached to keys; granting, renewal and expiry do not. Limits on the
-//! size of keys, values and requests, and etcd's rule that a key is not empty, belong to whoever
-//! accepts requests. Sorting and filtering of reads by revision is left to the API. A read counts its
-//! whole range, and a snapshot is built in memory at once; engines with cheaper counts and streams
-//! come later. The number of sessions is bounded only by their time to live.
+//! * Only the latest record of each key is kept: there are no historical reads, history compaction or
+//!   watches.
+//! * A lease is only a number attached to a key. Leases are not granted, renewed or expired.
+//! * The layer that accepts requests must enforce size limits and etcd's rule that keys are not empty. It
+//!   must also do any sorting, and any filtering by revision.
+//! * A read counts its whole range, regardless of its limit.
+//! * [`Store::snapshot`] builds the whole snapshot in memory.
+//! * The number of sessions is bounded only by their time to live.
 
 mod check;
 mod command;

@@ -1,6 +1,7 @@
-//! What the state machine answers. Every answer is a function of the log: it is the same on every
-//! replica, so refusals are answers too and are replicated like any other. What is not a function of
-//! the log, such as a failing disk, is an [`EngineError`](super::EngineError) and never found here.
+//! The state machine's responses.
+//!
+//! A response depends only on the log, so it is the same on every replica. That includes refusals. Failures
+//! that do not depend on the log, such as a disk error, are [`EngineError`](super::EngineError)s instead.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -9,29 +10,29 @@ use super::command::{ClientId, LeaseId, Revision};
 use super::key::Key;
 use crate::raft::types::Bytes;
 
-/// A key as the store holds it.
+/// The value and metadata stored for a key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Record {
     /// The value.
     pub value: Bytes,
-    /// The revision at which the key came into being; a new one after it was deleted.
+    /// The revision that created the key. A key that is deleted and put again gets a new one.
     pub create_revision: Revision,
     /// The revision of the last put.
     pub mod_revision: Revision,
-    /// How often the key was put since it came into being, from 1.
+    /// The number of puts since the key was created, starting at 1.
     pub version: u64,
-    /// The lease it is attached to.
+    /// The lease that the key is attached to.
     pub lease: LeaseId,
 }
 
 impl Record {
-    /// The record of a key that comes into being at `revision`.
+    /// The record of a key created at `revision`.
     #[must_use]
     pub fn created(value: Bytes, lease: LeaseId, revision: Revision) -> Record {
         Record { value, create_revision: revision, mod_revision: revision, version: 1, lease }
     }
 
-    /// Puts the key again, at `revision`.
+    /// Updates the record for a put at `revision`. Panics if `revision` is before the last put.
     pub fn put(&mut self, value: Bytes, lease: LeaseId, revision: Revision) {
         assert!(self.mod_revision <= revision, "{revision:?} is before {:?}", self.mod_revision);
         self.value = value;
@@ -46,21 +47,22 @@ impl Record {
 pub struct KeyValue {
     /// The key.
     pub key: Key,
-    /// All that is stored under it.
+    /// The key's value and metadata.
     pub record: Record,
 }
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Response {
-    /// The revision of the store after the command: that of its own change if it changed something.
+    /// The store's revision after the command. If the command changed keys, this is the revision of those
+    /// changes.
     pub revision: Revision,
-    /// What happened.
+    /// The command's result.
     pub outcome: Outcome,
 }
 
 impl Response {
-    /// How many bytes the keys and values in it have.
+    /// The total size of the keys and values in the response, in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         let of = |found: &[KeyValue]| -> u64 {
@@ -86,75 +88,75 @@ impl Response {
     }
 }
 
-/// What a command did.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome {
-    /// Nothing, as asked.
+    /// The result of a no-op or a member metadata update.
     NoOp,
     /// A key was set.
     Put(PutOutcome),
-    /// Keys were removed, maybe none.
+    /// Zero or more keys were removed.
     Deleted(DeleteOutcome),
-    /// A transaction ran. A failed compare is found here, as `succeeded: false`.
+    /// A transaction ran. A failed compare is reported here, as `succeeded: false`.
     Txn(TxnOutcome),
     /// A session was opened.
     SessionOpened {
-        /// Its name: the index of the entry.
+        /// The session's id, which is the index of the entry.
         client: ClientId,
     },
-    /// The session was ended.
+    /// The session was closed.
     SessionClosed,
-    /// The command was not carried out and no key changed.
+    /// The command was not executed, and no key changed.
     Refused(Refusal),
 }
 
-/// What a put found.
+/// The result of a put.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct PutOutcome {
-    /// The key as it was, if that was asked for and it existed.
+    /// The previous key-value pair, if it was requested and the key existed.
     pub prev_kv: Option<KeyValue>,
 }
 
-/// What a delete removed.
+/// The result of a delete.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct DeleteOutcome {
-    /// How many keys were removed.
+    /// The number of keys removed.
     pub deleted: u64,
-    /// The keys as they were, ascending, if that was asked for.
+    /// The removed key-value pairs in ascending order, if they were requested.
     pub prev_kvs: Vec<KeyValue>,
 }
 
-/// What a read found.
+/// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct RangeOutcome {
-    /// The keys, ascending, up to the limit; none if only the count was asked for.
+    /// The key-value pairs in ascending order, up to the limit. Empty if only the count was requested.
     pub kvs: Vec<KeyValue>,
-    /// Whether the limit left keys out.
+    /// Whether the limit excluded any keys.
     pub more: bool,
-    /// How many keys the range holds, whatever the limit.
+    /// The number of keys in the range, regardless of the limit.
     pub count: u64,
 }
 
-/// What a transaction did. `O` mirrors the request: [`TxnOpOutcome`], or [`SimpleOutcome`] for a
-/// nested one.
+/// The result of a transaction. `O` mirrors the request: [`TxnOpOutcome`], or [`SimpleOutcome`] for a nested
+/// transaction.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TxnOutcome<O = TxnOpOutcome> {
-    /// Whether every compare held, so that `then` was done and not `otherwise`.
+    /// Whether every compare held, so that `then` ran rather than `otherwise`.
     pub succeeded: bool,
-    /// One outcome per step of the list that was done, in order.
+    /// One result per operation of the branch that ran, in order.
     pub outcomes: Vec<O>,
 }
 
-/// What a step of a transaction did.
+/// The result of an operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TxnOpOutcome {
-    /// The outcome of a simple step.
+    /// The outcome of a read, put or delete.
     Simple(SimpleOutcome),
     /// The outcome of a nested transaction.
     Txn(TxnOutcome<SimpleOutcome>),
 }
 
-/// What a step of a transaction that touches keys did.
+/// The result of a read, put or delete in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SimpleOutcome {
     /// The outcome of a read.
@@ -165,24 +167,24 @@ pub enum SimpleOutcome {
     Deleted(DeleteOutcome),
 }
 
-/// Why a command was not carried out. Decided before the first change and from the log alone, so it
-/// is the same everywhere, and nothing but the position of the store and its sessions has moved.
+/// The reason why a command was not executed. A refusal depends only on the log, so it is the same on every
+/// replica. A refused command changes only the store's position and its sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Refusal {
     /// A transaction puts a key twice, or puts a key that it also deletes.
     DuplicateKey,
-    /// A transaction has more compares or steps than [`TXN_OPS_MAX`](super::TXN_OPS_MAX).
+    /// A transaction has more compares or operations than [`TXN_OPS_MAX`](super::TXN_OPS_MAX).
     TooManyOperations,
-    /// A put keeps the value or the lease of a key that does not exist.
+    /// A put sets `ignore_value` or `ignore_lease`, but the key does not exist.
     KeyNotFound,
-    /// A put keeps the value and also brings one.
+    /// A put sets `ignore_value` and also provides a value.
     ValueProvided,
-    /// A put keeps the lease and also brings one.
+    /// A put sets `ignore_lease` and also provides a lease.
     LeaseProvided,
-    /// There is no such session: never opened, closed, or unused for too long. Whether an earlier
-    /// attempt at the same request took effect is then unknown.
+    /// The session has expired, was closed or was never opened. It is unknown whether an earlier attempt at
+    /// the same request took effect.
     SessionExpired,
-    /// The session has answered a later request, so the client has given this one up.
+    /// The session has already answered a later request, so the client has abandoned this one.
     SequenceTooOld,
 }
 
@@ -192,10 +194,10 @@ impl fmt::Display for Refusal {
             Refusal::DuplicateKey => "duplicate key in transaction",
             Refusal::TooManyOperations => "too many operations in transaction",
             Refusal::KeyNotFound => "key not found",
-            Refusal::ValueProvided => "value is provided although it is to be kept",
-            Refusal::LeaseProvided => "lease is provided although it is to be kept",
+            Refusal::ValueProvided => "a value is provided together with ignore_value",
+            Refusal::LeaseProvided => "a lease is provided together with ignore_lease",
             Refusal::SessionExpired => "session expired",
-            Refusal::SequenceTooOld => "request is older than the last answered one of its session",
+            Refusal::SequenceTooOld => "sequence number is lower than the session's last one",
         })
     }
 }

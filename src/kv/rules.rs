@@ -1,7 +1,7 @@
-//! The safety decisions of the state machine, each a small function with its source.
+//! The state machine's safety decisions, each a small function that cites its source.
 //!
-//! As in [`raft`](crate::raft), the default bodies are what ships and a checker overrides one at a
-//! time by type to show that its removal is caught.
+//! As in [`raft`](crate::raft), the default methods are the production code. The checkers override one method
+//! at a time to show that they detect the resulting bug.
 
 use core::cmp::Ordering;
 use core::fmt::Debug;
@@ -13,21 +13,21 @@ use super::session::Sessions;
 use super::store::SESSION_TTL_ENTRIES;
 use crate::raft::types::Index;
 
-/// What a request is to its session.
+/// The classification of a request by its sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Verdict {
-    /// Not seen before: to be carried out.
+    /// A new request, which is executed.
     New,
-    /// The last one again: to be answered as before and not carried out.
+    /// A retry of the last request, which gets the cached response and is not executed.
     Retry,
-    /// Older than the last one: to be refused, its answer is no longer known.
+    /// A request older than the last one. It is refused, because its response is no longer cached.
     Old,
 }
 
-/// The safety decisions of kv. Implementations have zero size.
+/// The safety decisions of the state machine. Implementations are zero-sized types.
 pub trait Rules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + Ord + Hash {
-    /// A request takes effect at most once in its session: only a number above the last answered one
-    /// is carried out (dissertation §6.3).
+    /// Classifies a request by its sequence number. Only a number above the last answered one is executed, so
+    /// a request takes effect at most once in its session (dissertation §6.3).
     fn judge(answered: Option<u64>, sequence: u64) -> Verdict {
         match answered.map(|last| sequence.cmp(&last)) {
             Some(Ordering::Less) => Verdict::Old,
@@ -36,43 +36,42 @@ pub trait Rules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + 
         }
     }
 
-    /// A session that was not used for more than `ttl_entries` entries is forgotten at entry `now`; a
-    /// later request under it is refused, because it may have taken effect (dissertation §6.3).
+    /// Whether a session has been unused for more than `ttl_entries` entries at index `now`. Later requests
+    /// in an expired session are refused, because they may already have taken effect (dissertation §6.3).
     fn is_expired(last_used: Index, now: Index, ttl_entries: u64) -> bool {
         last_used.0.saturating_add(ttl_entries) < now.0
     }
 
-    /// For how many entries an unused session stays open in a store that starts empty. Replicas of one
-    /// cluster must agree on it.
+    /// The session time to live of a new store, in entries. All replicas of a cluster must agree on it.
     fn session_ttl_entries() -> u64 {
         SESSION_TTL_ENTRIES
     }
 
-    /// The revision grows by one with a command that changed a key, and with no other (etcd's model).
+    /// Only a command that changes a key increments the revision, as in etcd.
     fn revision_after(revision: Revision, changed: bool) -> Revision {
         if changed { revision.next() } else { revision }
     }
 
-    /// Whether the compares of a nested transaction see the steps before it. They do not: all compares
-    /// of a request see the state before the request (etcd's model).
+    /// Whether the compares of a nested transaction see the effects of earlier operations. As in etcd they do
+    /// not: all compares see the state before the request.
     fn compares_see_earlier_steps() -> bool {
         false
     }
 
-    /// The sessions that go into a snapshot: all, with their answers (dissertation §6.3). Otherwise a
-    /// replica that was restored would carry out a retry that the others answer from memory.
+    /// A snapshot includes all sessions with their cached responses (dissertation §6.3). Otherwise a restored
+    /// replica would execute a retry that the other replicas answer from their caches.
     fn snapshot_sessions(sessions: &Sessions) -> Sessions {
         sessions.clone()
     }
 
-    /// What a store holds after a restore: the snapshot and nothing of what it held before (§7: the
-    /// snapshot replaces the state). A merge would bring deleted keys back.
+    /// The store's content after a restore. The snapshot replaces the previous state entirely (§7), because a
+    /// merge would bring deleted keys back.
     fn restored<V: View>(_before: &V, snapshot: Snapshot) -> Result<Snapshot, EngineError> {
         Ok(snapshot)
     }
 }
 
-/// The rules as they ship.
+/// The production rules: the default implementation of every method of [`Rules`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Shipped;
 

@@ -1,11 +1,9 @@
-//! The session table: what makes a retried request take effect once (dissertation §6.3).
+//! The session table, which makes a retried request take effect only once (dissertation §6.3).
 //!
-//! A session remembers the last request it answered together with the answer. It ends when its client
-//! closes it or when it was not used for a number of log entries. The log position is the clock here:
-//! it is the same on every replica, so all of them forget a session at the same entry.
-//!
-//! The table is ordered twice, by client to find a session and by last use to find the oldest, so
-//! that an entry at which nothing expires costs one look at the front of the second order.
+//! A session caches its last response. It ends when the client closes it or leaves it unused for a number of
+//! log entries. The log index serves as the clock, so all replicas expire a session at the same entry. The
+//! table is indexed by client and by last use, so an entry that expires nothing checks only the oldest
+//! session.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -13,47 +11,47 @@ use super::command::ClientId;
 use super::response::Response;
 use crate::raft::types::Index;
 
-/// What the store remembers of a client.
+/// The state of one client session.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Session {
-    /// The last entry that named the session, or the one that opened it.
+    /// The index of the last entry that opened or used the session.
     pub last_used: Index,
-    /// The last request that was carried out or refused under it; none before the first.
+    /// The last request executed or refused in the session, or `None` before the first.
     pub answered: Option<Answer>,
 }
 
-/// An answered request.
+/// The cached response to a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
-    /// Its number in the session.
+    /// The request's sequence number.
     pub sequence: u64,
-    /// What was answered, and is answered again to a retry.
+    /// The response, which a retry receives again.
     pub response: Response,
 }
 
-/// A change of the table. Each takes effect at the position of the batch it is part of.
+/// A change to the session table. It takes effect at the position of its batch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SessionChange {
-    /// A session begins.
+    /// Opens a session.
     Open {
-        /// Its name.
+        /// The session's id.
         client: ClientId,
     },
-    /// A session is used without a new answer.
+    /// Records a use of a session without changing its cached response.
     Use {
-        /// Its name.
+        /// The session's id.
         client: ClientId,
     },
-    /// A session is used and has a new last answer.
+    /// Records a use of a session and replaces its cached response.
     Answer {
-        /// Its name.
+        /// The session's id.
         client: ClientId,
-        /// The answer.
+        /// The response to cache.
         answer: Answer,
     },
-    /// A session ends.
+    /// Closes a session.
     Close {
-        /// Its name.
+        /// The session's id.
         client: ClientId,
     },
 }
@@ -71,7 +69,7 @@ impl SessionChange {
     }
 }
 
-/// Every open session, and for how long an unused one stays open.
+/// The open sessions and their time to live.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sessions {
     ttl_entries: u64,
@@ -81,21 +79,21 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// A table without sessions. One that is not used for more than `ttl_entries` entries expires; the
-    /// number is part of the replicated state and must be equal on all replicas. Panics at 0.
+    /// Creates an empty table. A session expires when it is unused for more than `ttl_entries` entries. This
+    /// number is part of the replicated state and must be equal on all replicas. Panics if it is 0.
     #[must_use]
     pub fn new(ttl_entries: u64) -> Sessions {
-        assert!(ttl_entries > 0, "a session lives for at least one entry");
+        assert!(ttl_entries > 0, "session time to live must be at least one entry");
         Sessions { ttl_entries, by_client: BTreeMap::new(), by_last_use: BTreeSet::new() }
     }
 
-    /// For how many entries an unused session stays open.
+    /// The number of entries for which an unused session stays open.
     #[must_use]
     pub fn ttl_entries(&self) -> u64 {
         self.ttl_entries
     }
 
-    /// How many sessions are open. At most `ttl_entries + 1`, because an entry opens at most one.
+    /// The number of open sessions. It is at most `ttl_entries + 1`, because an entry opens at most one.
     #[must_use]
     pub fn len(&self) -> usize {
         self.by_client.len()
@@ -113,18 +111,17 @@ impl Sessions {
         self.by_client.get(&client)
     }
 
-    /// Every session, by client.
+    /// All sessions in ascending order of id.
     pub fn iter(&self) -> impl Iterator<Item = (ClientId, &Session)> {
         self.by_client.iter().map(|(client, session)| (*client, session))
     }
 
-    /// Every session with its last use, the least recently used first.
+    /// The last use and id of each session, least recently used first.
     pub fn by_last_use(&self) -> impl Iterator<Item = (Index, ClientId)> {
         self.by_last_use.iter().copied()
     }
 
-    /// Adds a session as a snapshot holds it. Returns false, and changes nothing, if there is one of
-    /// that client already.
+    /// Adds a session from a snapshot. Returns false and changes nothing if `client` already has one.
     pub fn insert(&mut self, client: ClientId, session: Session) -> bool {
         if self.by_client.contains_key(&client) {
             return false;
@@ -134,28 +131,29 @@ impl Sessions {
         true
     }
 
-    /// Carries out `change` at the entry `at`. Called by engines only, as part of a batch. Panics if
-    /// the session that is used is not open, or the one that is opened is: the store never asks so.
+    /// Applies `change` at index `at`. Only engines call this, as part of a batch. Panics if the change opens
+    /// a session that is already open, or uses or closes one that is not. The store never produces such a
+    /// change.
     pub fn apply(&mut self, change: SessionChange, at: Index) {
         match change {
             SessionChange::Open { client } => {
                 let is_new = self.insert(client, Session { last_used: at, answered: None });
-                assert!(is_new, "{client:?} is the index of one entry and is opened once");
+                assert!(is_new, "session {client:?} is already open");
             }
             SessionChange::Use { client } => {
                 self.touch(client, at);
             }
             SessionChange::Answer { client, answer } => self.touch(client, at).answered = Some(answer),
             SessionChange::Close { client } => {
-                let session = self.by_client.remove(&client).expect("a session that ends is open");
+                let session = self.by_client.remove(&client).expect("a session to close must be open");
                 self.by_last_use.remove(&(session.last_used, client));
             }
         }
-        assert_eq!(self.by_client.len(), self.by_last_use.len(), "both orders hold the same sessions");
+        assert_eq!(self.by_client.len(), self.by_last_use.len(), "session indexes differ in size");
     }
 
     fn touch(&mut self, client: ClientId, at: Index) -> &mut Session {
-        let session = self.by_client.get_mut(&client).expect("a session that is used is open");
+        let session = self.by_client.get_mut(&client).expect("a session to use must be open");
         assert!(session.last_used <= at, "{client:?} was last used at {}, after {at}", session.last_used);
         self.by_last_use.remove(&(session.last_used, client));
         self.by_last_use.insert((at, client));

@@ -1,4 +1,4 @@
-//! The state machine: entries in, responses out.
+//! The state machine, which applies log entries and returns responses.
 
 use alloc::vec::Vec;
 use core::iter;
@@ -13,17 +13,17 @@ use super::session::{Answer, Session, SessionChange, Sessions};
 use super::txn::{self, Changes, Evaluation, Halt};
 use crate::raft::types::EntryId;
 
-/// For how many entries an unused session stays open unless a cluster is created with another number.
+/// The default number of entries for which an unused session stays open.
 pub const SESSION_TTL_ENTRIES: u64 = 1 << 20;
 
 /// The changes of an operation that changes no key.
 const UNCHANGED: Option<iter::Empty<Change>> = None;
 
-/// A replicated key-value store over an engine. It is a function of the entries it was given: equal
-/// logs give equal stores and equal responses.
+/// A key-value store on top of a storage engine. It is deterministic: equal logs produce equal stores and
+/// equal responses.
 ///
-/// Every entry of the log passes through it once and in order, either by [`Store::apply`] or, if it
-/// carries no command, by [`Store::advance`]. After an [`EngineError`] it must not be used further.
+/// Pass every log entry to it once and in order: to [`Store::apply`] if the entry has a command, and to
+/// [`Store::advance`] if not. The store must not be used after an [`EngineError`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Store<E = BTreeEngine, R = Shipped> {
     engine: E,
@@ -37,13 +37,14 @@ impl<R: Rules> Default for Store<BTreeEngine, R> {
 }
 
 impl<E: Engine, R: Rules> Store<E, R> {
-    /// The store as `engine` holds it. The next entry is the one after [`Store::applied`].
+    /// Opens a store with the content of `engine`. The next entry to apply is the one after
+    /// [`Store::applied`].
     #[must_use]
     pub fn open(engine: E) -> Store<E, R> {
         Store { engine, rules: PhantomData }
     }
 
-    /// The last entry that was applied or passed over.
+    /// The last entry applied or skipped.
     #[must_use]
     pub fn applied(&self) -> EntryId {
         self.engine.position().applied
@@ -61,13 +62,13 @@ impl<E: Engine, R: Rules> Store<E, R> {
         self.engine.sessions()
     }
 
-    /// What is noted of the cluster's members.
+    /// The member metadata.
     #[must_use]
     pub fn members(&self) -> &Members {
         self.engine.members()
     }
 
-    /// The engine, to take a view of it or ask how much of it is durable.
+    /// The storage engine, for example to take a view or to get its durable position.
     #[must_use]
     pub fn engine(&self) -> &E {
         &self.engine
@@ -83,37 +84,37 @@ impl<E: Engine, R: Rules> Store<E, R> {
         self.engine.read(range)
     }
 
-    /// The whole content.
+    /// Takes a snapshot of the whole store.
     pub fn snapshot(&self) -> Result<Snapshot, EngineError> {
         Snapshot::of::<R>(&self.engine)
     }
 
-    /// Takes the content of `snapshot` in place of its own. The next entry is the one after the
-    /// snapshot's position. Panics if that is before [`Store::applied`]: what was applied is committed
-    /// and is never taken back.
+    /// Replaces the store's content with `snapshot`. The next entry to apply is the one after the snapshot's
+    /// position. Panics if that position is before [`Store::applied`], because applied entries are committed
+    /// and must never be rolled back.
     pub fn restore(&mut self, snapshot: Snapshot) -> Result<(), EngineError> {
         let position = snapshot.position;
         assert!(
             position.applied.index >= self.applied().index,
-            "a snapshot at {} cannot take back {}",
+            "cannot restore a snapshot at {}: the store has already applied {}",
             position.applied,
             self.applied()
         );
         let content = R::restored(&self.engine, snapshot)?;
         self.engine.replace(content)?;
-        assert_eq!(self.engine.position().applied, position.applied, "the engine stands at the snapshot");
+        assert_eq!(self.engine.position().applied, position.applied, "engine is not at the snapshot");
         Ok(())
     }
 
-    /// Passes over entry `id`, which has no command (a no-op of consensus or a configuration). It
-    /// changes no key, but time passes for the sessions. Panics as [`Store::apply`] does.
+    /// Skips entry `id`, which has no command (a Raft no-op or a configuration). No key changes, but sessions
+    /// may expire. Panics as [`Store::apply`] does.
     pub fn advance(&mut self, id: EntryId) -> Result<(), EngineError> {
         let sessions = self.expirations(id);
         self.commit(id, iter::empty(), sessions, self.revision())
     }
 
-    /// Applies the command of entry `id` and returns the answer to whoever proposed it. Panics unless
-    /// `id` is the entry after [`Store::applied`]: a skipped or doubled entry must never be survived.
+    /// Applies the command of entry `id` and returns its response. Panics unless `id` is the entry after
+    /// [`Store::applied`], because a replica must not continue after a missed or repeated entry.
     pub fn apply(&mut self, id: EntryId, command: &Command) -> Result<Response, EngineError> {
         let tag = command.session;
         match &command.op {
@@ -159,8 +160,8 @@ impl<E: Engine, R: Rules> Store<E, R> {
         Ok(response)
     }
 
-    /// Applies a put that may still lie, borrowed, in its log entry; otherwise as [`Store::apply`].
-    /// This is the hot path: without a session it allocates what is kept and nothing else.
+    /// Like [`Store::apply`], for a put that may borrow from its log entry. This is the hot path: without a
+    /// session, it allocates only what the store keeps.
     pub fn apply_put<B: Blob>(
         &mut self,
         id: EntryId,
@@ -184,7 +185,7 @@ impl<E: Engine, R: Rules> Store<E, R> {
         remember(session, &response, &mut sessions);
         let position = Position { applied: id, revision: response.revision };
         self.engine.commit_put(put, sessions, position)?;
-        assert_eq!(self.engine.position(), position, "a batch moves the engine to its position");
+        assert_eq!(self.engine.position(), position, "engine is not at the batch's position");
         Ok(response)
     }
 
@@ -234,7 +235,7 @@ impl<E: Engine, R: Rules> Store<E, R> {
     fn expirations(&self, id: EntryId) -> Vec<SessionChange> {
         let applied = self.applied();
         assert_eq!(id.index, applied.index.next(), "entry {id} does not follow {applied}");
-        assert!(id.term >= applied.term, "entry {id} is of an older term than {applied}");
+        assert!(id.term >= applied.term, "entry {id} has an older term than {applied}");
         let sessions = self.engine.sessions();
         sessions
             .by_last_use()
@@ -280,7 +281,7 @@ impl<E: Engine, R: Rules> Store<E, R> {
     ) -> Result<(), EngineError> {
         let position = Position { applied: id, revision };
         self.engine.commit(Batch { changes, sessions, note: None, position })?;
-        assert_eq!(self.engine.position(), position, "a batch moves the engine to its position");
+        assert_eq!(self.engine.position(), position, "engine is not at the batch's position");
         Ok(())
     }
 }

@@ -1,40 +1,38 @@
-//! An ordered map for many small keys: a B+tree whose nodes are wide and whose searches touch little memory.
+//! An ordered map for many small keys: a B+tree with wide nodes, designed to minimize cache misses.
 //!
-//! # Why not the standard one
+//! # Why not `BTreeMap`
 //!
-//! A store of a million keys does not fit into any cache, so a lookup costs what it touches. A node of
-//! [`alloc::collections::BTreeMap`] holds at most eleven keys, and at random on average eight; a lookup
-//! visits seven nodes, the last three of them cold, several lines of each. Here a node holds up to 64
-//! entries and a lookup at a million keys visits four nodes, of which only the leaf is cold.
+//! A million keys do not fit in the CPU cache, so cache misses dominate a lookup. A node of
+//! [`alloc::collections::BTreeMap`] holds at most eleven keys, and about eight after random inserts. A lookup
+//! visits seven nodes and reads several cache lines of each, and the last three nodes are cold. A node of
+//! this tree holds up to 64 entries, so a lookup visits four nodes and only the leaf is cold.
 //!
 //! # Heads
 //!
-//! What a search reads of a node is dense: the *heads* of its entries, eight bytes each. All keys below
-//! a node share a prefix; a head is the eight bytes that follow it, padded with zeros, as a big-endian
-//! number. If two heads differ, so do their keys, and in the same direction; if they are equal, the keys
-//! themselves decide, which is rare, because the prefix takes away what neighbours have in common. The
-//! search counts the heads below the one it looks for, over all of the node: unlike a binary search it
-//! does not wait for one line of memory to know which one it needs next.
+//! A search reads a dense array of *heads* (abbreviated keys). All keys below a node share a prefix. A key's
+//! head is the next eight bytes, zero-padded, as a big-endian integer. Different heads order like their keys.
+//! Equal heads require a full key comparison, which is rare because the common prefix is excluded. The search
+//! counts the smaller heads across the whole node. Unlike a binary search, it never waits for one cache line
+//! to learn which to load next.
 //!
-//! # Where things are
+//! # Layout
 //!
-//! Nodes lie in one vector and name each other by their position in it. Keys and values lie in another,
-//! in no order and without gaps; a leaf says where. So a split or a merge moves twelve bytes per entry.
-//! The last pair takes the place of a removed one.
+//! Nodes are stored in one vector and refer to each other by index. Key-value pairs are stored in a second
+//! vector, unordered and without gaps, and leaves hold their indexes. A split or merge therefore moves twelve
+//! bytes per entry. Removing a pair moves the last pair into its slot.
 //!
 //! # Invariants
 //!
-//! * A node's `low` is at most every key below it and begins with the prefix; that of the first child is
-//!   its parent's. Every key below a node is less than the `low` of the next node of its level.
-//! * An inner node has a child. All leaves are equally far from the root, and `next` connects them.
-//! * Of two neighbours under one parent at least one is more than a quarter full, so what the nodes take
-//!   is in proportion to the keys.
+//! * A node's `low` starts with the node's prefix and is at most every key below the node. A first child has
+//!   its parent's `low`. Every key below a node is less than the `low` of the next node on its level.
+//! * Every inner node has a child. All leaves are at the same depth and are linked by `next`.
+//! * Of two adjacent siblings, at least one is more than a quarter full, so node memory is proportional to
+//!   the number of keys.
 //!
-//! # What this leaves out
+//! # Limitations
 //!
-//! Iteration backwards and mutable iteration, which nobody needs; the shape of a tree as part of its
-//! value: equality, order and hash are those of the pairs in order. Vectors do not shrink when keys are
-//! removed, their room is used again.
+//! There is no reverse or mutable iteration. Equality, order and hash depend on the sorted pairs, not on the
+//! tree's shape. The vectors do not shrink when keys are removed, but their space is reused.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -186,25 +184,25 @@ impl<V> Default for Tree<V> {
 }
 
 impl<V> Tree<V> {
-    /// The empty map. It takes no memory besides itself.
+    /// Creates an empty map without allocating.
     #[must_use]
     pub const fn new() -> Tree<V> {
         Tree { pairs: Vec::new(), nodes: Vec::new(), free: Vec::new(), root: NONE, height: 0 }
     }
 
-    /// How many pairs there are.
+    /// The number of key-value pairs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.pairs.len()
     }
 
-    /// Whether there is no pair.
+    /// Whether the map is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pairs.is_empty()
     }
 
-    /// The key as it is stored, and its value.
+    /// Looks up a key and returns the stored key with its value.
     #[must_use]
     pub fn get_key_value(&self, key: &[u8]) -> Option<(&Key, &V)> {
         let (leaf, at) = self.seek(key)?;
@@ -219,13 +217,13 @@ impl<V> Tree<V> {
         self.get_key_value(key).map(|(_, value)| value)
     }
 
-    /// Sets the value of a key, whether or not it has one.
+    /// Inserts a key, replacing any existing value.
     pub fn insert(&mut self, key: Key, value: V) {
         self.merge(key, value, |old, new| *old = new);
     }
 
-    /// Sets the value of a key that has none; lets `combine` change the value of one that has. Searches
-    /// once. Panics at more than 2³² − 1 pairs.
+    /// Inserts `value` if the key is absent. Otherwise calls `combine` with the existing value and `value`.
+    /// Searches the tree once. Panics above 2³² − 1 pairs.
     pub fn merge(&mut self, key: Key, value: V, combine: impl FnOnce(&mut V, V)) {
         if self.root == NONE {
             self.root = self.keep(Node::new(key.clone(), NONE));
@@ -243,7 +241,7 @@ impl<V> Tree<V> {
         }
     }
 
-    /// Removes a key and gives its value.
+    /// Removes a key and returns its value.
     pub fn remove(&mut self, key: &[u8]) -> Option<V> {
         if self.root == NONE {
             return None;
@@ -259,7 +257,7 @@ impl<V> Tree<V> {
             *self = Tree { pairs: core::mem::take(&mut self.pairs), ..Tree::new() };
         }
         // The last pair will lie where the removed one lies. If it is the removed one, no leaf has it.
-        let (last, _) = self.pairs.last().expect("the removed one is still there");
+        let (last, _) = self.pairs.last().expect("the removed pair is still stored");
         if let Some((leaf, Ok(at))) = self.seek(last) {
             self.nodes[leaf as usize].places[at] = pair;
         }
@@ -271,7 +269,7 @@ impl<V> Tree<V> {
         self.range((Bound::Unbounded, Bound::Unbounded))
     }
 
-    /// The pairs whose keys lie within the bounds, ascending. The lower bound must not lie above the upper.
+    /// The pairs within the bounds, in ascending order. The lower bound must not exceed the upper bound.
     pub fn range(&self, (from, to): (Bound<&[u8]>, Bound<&[u8]>)) -> impl Iterator<Item = (&Key, &V)> {
         let (mut leaf, mut at) = match from {
             Bound::Unbounded => self.after(b"", false),
@@ -355,7 +353,7 @@ impl<V> Tree<V> {
             return match self.search(here, 0, key) {
                 Ok(at) => Ok(here.places[at]),
                 Err(at) => {
-                    let pair = u32::try_from(self.pairs.len()).expect("a store in memory has fewer keys");
+                    let pair = u32::try_from(self.pairs.len()).expect("key count must fit in u32");
                     Err(self.enter(node, 0, at, key, pair, is_last))
                 }
             };
@@ -451,7 +449,7 @@ impl<V> Tree<V> {
             return place;
         }
         self.nodes.push(node);
-        u32::try_from(self.nodes.len() - 1).expect("there are fewer nodes than pairs")
+        u32::try_from(self.nodes.len() - 1).expect("node count must fit in u32")
     }
 
     // --- removing ------------------------------------------------------------------------------
@@ -503,7 +501,7 @@ impl<V> Tree<V> {
 }
 
 impl<V> Tree<V> {
-    /// Asserts the invariants. For tests: it takes time in proportion to the keys.
+    /// Asserts the tree's invariants. Intended for tests, because it visits every key.
     pub fn check(&self) {
         if self.root == NONE {
             return assert!(self.pairs.is_empty() && self.nodes.is_empty() && self.free.is_empty());
@@ -516,40 +514,40 @@ impl<V> Tree<V> {
             for (at, place) in level_nodes.iter().enumerate() {
                 let node = self.node(*place);
                 let after = level_nodes.get(at + 1).copied();
-                assert_eq!(node.next, after.unwrap_or(NONE), "nodes of a level are in a row");
+                assert_eq!(node.next, after.unwrap_or(NONE), "`next` must link the nodes of a level");
                 self.check_node(node, level, after.map(|after| &self.node(after).low));
                 below.extend_from_slice(&node.places[..node.len()]);
             }
             level_nodes = below;
         }
-        assert_eq!(in_use + self.free.len(), self.nodes.len(), "what is not in use can be used again");
+        assert_eq!(in_use + self.free.len(), self.nodes.len(), "unused nodes must be on the free list");
         level_nodes.sort_unstable();
-        assert!(level_nodes.iter().copied().eq(0..self.pairs.len() as u32), "every pair is in one leaf");
+        assert!(level_nodes.iter().copied().eq(0..self.pairs.len() as u32), "each pair must be in one leaf");
     }
 
     fn check_node(&self, node: &Node, level: u32, after: Option<&Key>) {
         let prefix = &node.low[..node.prefix as usize];
         let keys: Vec<&Key> =
             node.places[..node.len()].iter().map(|place| self.full(level, *place)).collect();
-        assert!(keys.is_sorted_by(|a, b| a < b), "entries ascend");
-        assert!(keys.first().is_none_or(|first| node.low <= **first), "no key is below the low one");
+        assert!(keys.is_sorted_by(|a, b| a < b), "entries must ascend");
+        assert!(keys.first().is_none_or(|first| node.low <= **first), "key is less than `low`");
         assert!(
             keys.last().is_none_or(|last| after.is_none_or(|after| *last < after)),
-            "nodes do not overlap"
+            "nodes must not overlap"
         );
         for (key, found) in keys.iter().zip(node.heads) {
-            assert!(key.starts_with(prefix) && head(key, prefix.len()) == found, "a head is that of its key");
+            assert!(key.starts_with(prefix) && head(key, prefix.len()) == found, "head does not match key");
         }
         if level > 0 {
             assert!(
                 keys.first().is_some_and(|first| **first == node.low),
-                "the first child begins its parent"
+                "the first child must have its parent's `low`"
             );
             let sizes: Vec<usize> =
                 node.places[..node.len()].iter().map(|child| self.node(*child).len()).collect();
             assert!(
                 sizes.windows(2).all(|pair| pair[0].max(pair[1]) > SPARSE),
-                "neighbours are not both sparse"
+                "adjacent siblings are both sparse"
             );
         }
     }

@@ -1,8 +1,8 @@
-//! How operations are evaluated: what they find, what they would change, whether they are refused.
+//! Evaluates operations without writing to the engine.
 //!
-//! Nothing here writes. Steps put their changes into an [`Overlay`] over the state before the
-//! command; the store commits it as one batch, or drops it if a step is refused. So a refusal leaves
-//! no trace, later steps see earlier ones, and compares, which read below the overlay, do not.
+//! Operations record their changes in an `Overlay` on top of the state before the command. The store commits
+//! the overlay as one batch, or discards it if an operation is refused. Later operations see earlier changes
+//! through the overlay. Compares read the state beneath it and do not.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -130,7 +130,7 @@ impl<'a, V: View, R: Rules> Evaluation<'a, V, R> {
 
     /// Ends: the changes by ascending key, if something changed.
     pub(super) fn finish(self) -> Option<Changes> {
-        assert!(self.changed || self.overlay.changes.is_empty(), "a change was not counted");
+        assert!(self.changed || self.overlay.changes.is_empty(), "overlay changed without `changed`");
         self.changed.then_some(Changes(self.overlay.changes))
     }
 

@@ -1,10 +1,9 @@
-//! Which changes of members a leader had better not begin, and who is to lead when it leaves.
+//! Availability checks for membership changes, and the choice of a leadership transfer target.
 //!
-//! Consensus takes any change that makes sense, and keeps its promises. But a change that the cluster cannot carry leaves it
-//! without a quorum, and then there is no way back. So whoever has operators asks first. Who is there, only a clock can tell:
-//! the executor says whom it has heard lately.
-//!
-//! Left out: the answer to the change itself, which is [`Reply::MembersChanged`](super::Reply::MembersChanged).
+//! Raft accepts any valid change and stays safe. However, a change that adds too many unreachable voters, or
+//! removes too many reachable ones, leaves the cluster without the quorum to undo it. A server therefore runs
+//! these checks first. Reachability needs a clock, so the executor supplies it. The result of the change
+//! itself is [`Reply::MembersChanged`](super::Reply::MembersChanged).
 
 use core::cmp::Reverse;
 
@@ -16,22 +15,26 @@ use crate::raft::{Command, Configuration, Index, MemberChange, NodeId};
 /// A member that lacks no more entries than that is about to have what was just committed.
 const IN_SYNC_ENTRIES: u64 = 1_000;
 
-/// Why a change of members should not begin.
+/// The reason to reject a membership change before proposing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Objection {
-    /// There is no such member.
+    /// The node to remove is not a member.
     NotFound,
-    /// It votes already.
+    /// The member to promote is already a voter.
     NotLearner,
-    /// The learner has not caught up with the leader, or was not heard lately.
+    /// The learner to promote has not caught up with the leader, or is unreachable.
     NotInSync,
-    /// Half or more of those who would vote are not there, or nobody would be left.
+    /// Half or more of the new voters are unreachable, or the change is invalid (for example, it leaves no
+    /// voter).
     TooFewStarted,
 }
 
 impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
-    /// Why these changes should not begin now, if this replica leads and would take them. `is_there` says whether another
-    /// member was heard lately.
+    /// Checks whether `changes` should be proposed now. `is_there` returns whether this replica has recently
+    /// heard from another member.
+    ///
+    /// Returns `None` if the checks pass. Also returns `None` if this replica is not the leader or its
+    /// configuration is joint, because the node then refuses the change itself.
     #[must_use]
     pub fn objection(
         &self,
@@ -62,8 +65,9 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
         of_one.or_else(|| (!next.is_ok_and(is_carried)).then_some(Objection::TooFewStarted))
     }
 
-    /// The other voter that has come furthest, of those that are there: who takes over from a leader that leaves, so that
-    /// nobody waits for an election.
+    /// The best leadership transfer target: the other voter with the highest match index among those that
+    /// `is_there` reports as reachable. A departing leader transfers to it to avoid an election timeout.
+    /// Voters that need a snapshot or have acknowledged nothing are excluded.
     #[must_use]
     pub fn heir(&self, is_there: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let own = self.node.id();

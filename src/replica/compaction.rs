@@ -1,11 +1,12 @@
-//! When a replica asks for a snapshot of its state machine.
+//! Decides when a replica takes a snapshot and how much of the log it purges.
 
 use super::{Replica, Rules, SnapshotPolicy};
 use crate::raft::progress::Flow;
 use crate::raft::{Command, Entry, Index, Payload};
 
 impl SnapshotPolicy {
-    /// A snapshot waits for transfers until so many times as much is applied as makes it due.
+    /// A snapshot transfer postpones a due snapshot only until the log has grown to this multiple of the
+    /// threshold.
     pub const OVERDUE_FACTOR: u64 = 4;
 }
 
@@ -21,19 +22,19 @@ pub(super) struct Growth {
 }
 
 impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
-    /// When it takes snapshots by itself.
+    /// The policy for automatic snapshots.
     #[must_use]
     pub fn snapshot_policy(&self) -> SnapshotPolicy {
         self.policy
     }
 
-    /// Whether an operator has asked for a snapshot that has to wait.
+    /// Whether a snapshot requested with [`Input::Compact`](super::Input::Compact) has yet to start.
     #[must_use]
     pub fn is_asked_for_snapshot(&self) -> bool {
         self.compact
     }
 
-    /// Whether it has asked for a snapshot of its state machine that is not written yet. It asks for no other meanwhile.
+    /// Whether the executor is writing a snapshot. The replica requests only one at a time.
     #[must_use]
     pub fn is_taking_snapshot(&self) -> bool {
         self.taking_snapshot

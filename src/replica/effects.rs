@@ -1,4 +1,4 @@
-//! What goes into a replica and what comes out of it: packets, requests, inputs, effects, answers.
+//! The inputs and outputs of a replica: packets, client requests, effects and answers.
 
 use alloc::vec::Vec;
 
@@ -8,29 +8,29 @@ use crate::raft::{
     RequestId, SnapshotMeta, Term, Timer, TimerSet, Write,
 };
 
-/// What travels between replicas: consensus messages, and requests that the leader must take.
+/// A packet between replicas: a Raft message, or a forwarded proposal or its response.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Packet<C, A> {
-    /// A message of consensus, with the bytes of the chunk if it is one.
+    /// A Raft message.
     Raft {
         /// The message.
         envelope: Envelope<C>,
-        /// The chunk's bytes of an `InstallSnapshot`; otherwise none.
+        /// The chunk's bytes if the message is an `InstallSnapshot`, otherwise `None`.
         chunk: Option<Bytes>,
     },
-    /// A request between clients' replicas.
+    /// A forwarded proposal or its response.
     Forward {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
-        /// Whom it is for.
+        /// The recipient.
         to: NodeId,
-        /// What it says.
+        /// The proposal or response.
         forward: Forward<C, A>,
     },
 }
 
 impl<C, A> Packet<C, A> {
-    /// Who sent it.
+    /// The sender.
     #[must_use]
     pub fn from(&self) -> NodeId {
         match self {
@@ -39,7 +39,7 @@ impl<C, A> Packet<C, A> {
         }
     }
 
-    /// Whom it is for.
+    /// The recipient.
     #[must_use]
     pub fn to(&self) -> NodeId {
         match self {
@@ -49,110 +49,112 @@ impl<C, A> Packet<C, A> {
     }
 }
 
-/// A client's request on its way to the leader, and back.
+/// A proposal that a follower forwards to the leader, or the leader's response.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Forward<C, A> {
-    /// "Propose this for my client."
+    /// Asks the leader to propose a command for one of the sender's clients.
     Propose {
-        /// Names the request.
+        /// The id of the request on the forwarding replica.
         request: RequestId,
-        /// The term in which the receiver leads, as far as the sender knows. It is proposed in this
-        /// term or not at all.
+        /// The term in which the sender believes the receiver to be the leader. The command is proposed in
+        /// this term or not at all.
         term: Term,
         /// The command.
         command: C,
     },
-    /// The answer: the entry and its response, or why there is none.
+    /// The response to a forwarded proposal.
     Answer {
-        /// Names the request.
+        /// The id of the request on the forwarding replica.
         request: RequestId,
-        /// What became of it.
+        /// The result of the request.
         outcome: Result<(EntryId, A), Failure>,
     },
 }
 
-/// What a client asks of a replica.
+/// A client's request to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Request<C> {
-    /// Apply these commands in this order, each under its own request. A leader appends them together
-    /// or refuses them together; another replica forwards them one by one.
+    /// Proposes commands in order, each with its own request id. A leader appends or refuses all of them
+    /// together. A follower forwards them individually.
     Propose(Vec<(RequestId, C)>),
-    /// Read linearizably: learn when the executor may run the read on the state machine.
+    /// Requests a linearizable read. The answer tells the executor when it may query the state machine.
     Read(RequestId),
-    /// Change who takes part.
+    /// Requests a membership change.
     ChangeMembers(RequestId, Vec<MemberChange>),
-    /// Hand leadership over.
+    /// Requests a leadership transfer to the given voter.
     TransferLeadership(RequestId, NodeId),
 }
 
-/// Everything that can happen to a replica.
+/// An event for [`Replica::step`](super::Replica::step).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Input<C, A> {
     /// A packet arrived.
     Packet(Packet<C, A>),
     /// A timer fired.
     Timeout(Timer),
-    /// The `n` oldest writes without a receipt are durable.
+    /// A receipt: the given number of outstanding writes, oldest first, are now durable.
     Persisted(u32),
     /// A client's request.
     Request(Request<C>),
-    /// A client gave up: its outcome stays unknown.
+    /// Cancels a pending request, which fails as [`Failure::Unknown`]. It may still take effect.
     Cancel(RequestId),
-    /// The state machine applied everything up to `last`. `responses` holds those of the commands among
-    /// the entries, if they were asked for, in order.
+    /// The state machine has applied all entries up to `last`.
     Applied {
-        /// The last entry applied.
+        /// The index of the last applied entry.
         last: Index,
-        /// The entries' responses.
+        /// The responses to the commands among these entries, in order. Required only if
+        /// [`Effects::wants_responses`] was set.
         responses: Vec<(EntryId, A)>,
     },
-    /// An operator wants a snapshot now.
+    /// Requests a snapshot even if none is due.
     Compact,
-    /// The snapshot that was asked for is durable.
+    /// The snapshot requested by [`Effects::take_snapshot`] is durable.
     SnapshotWritten {
-        /// The last entry in it.
+        /// The last entry that the snapshot includes.
         last: EntryId,
-        /// Its size, in bytes.
+        /// The snapshot's size in bytes.
         size_bytes: u64,
-        /// Its CRC-32C.
+        /// The snapshot's CRC-32C.
         checksum: u32,
     },
     /// The staged snapshot is verified and durable.
     SnapshotInstalled(EntryId),
-    /// The staged snapshot is damaged.
+    /// The staged snapshot is corrupt or could not be stored.
     SnapshotRejected(EntryId),
 }
 
-/// What a replica asks of its executor after one step, in the order in which to do it. The first
-/// fields are those of [`Ready`](crate::raft::Ready), which see.
+/// The work that one step requires of the executor, in the order in which to do it. See
+/// [`Ready`](crate::raft::Ready) for the fields that both types have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "dropping effects loses writes, messages and answers"]
 pub struct Effects<C, A> {
-    /// One atomic record for the disk.
+    /// A record to persist atomically.
     pub write: Option<Write<C>>,
-    /// Messages that may leave now. The executor attaches the bytes of chunks.
+    /// Messages to send now. The executor attaches the bytes of snapshot chunks.
     pub messages: Vec<Envelope<C>>,
-    /// Forwarded requests and answers, with whom they are for; they may leave now.
+    /// Forwarded proposals and responses to send now, each with its recipient.
     pub forwards: Vec<(NodeId, Forward<C, A>)>,
-    /// Put these bytes into the staging area.
+    /// Write this snapshot chunk to the staging area.
     pub stage: Option<(Stage, Bytes)>,
-    /// Verify the staged snapshot, make it durable, report.
+    /// Verify the staged snapshot and make it durable. Then report [`Input::SnapshotInstalled`] or
+    /// [`Input::SnapshotRejected`].
     pub install: Option<SnapshotMeta>,
-    /// Replace the state machine by the installed snapshot, and report `Applied` of its last index.
+    /// Replace the state machine's content with the installed snapshot. Then report [`Input::Applied`] with
+    /// the snapshot's last index.
     pub load: Option<SnapshotMeta>,
-    /// Apply these entries, and report.
+    /// Apply these entries. Then report [`Input::Applied`].
     pub apply: Committed,
-    /// Somebody waits for the responses of `apply`.
+    /// Whether [`Input::Applied`] must include the responses for `apply`, because proposals are pending.
     pub wants_responses: bool,
-    /// Write a snapshot of the state machine once `apply` is done, and report.
+    /// Write a snapshot of the state machine after `apply`. Then report [`Input::SnapshotWritten`].
     pub take_snapshot: bool,
-    /// Answer clients.
+    /// Answers to deliver to clients.
     pub answers: Vec<Answer<A>>,
     /// Timers to restart.
     pub set: TimerSet,
     /// Timers to cancel.
     pub cancelled: TimerSet,
-    /// Leadership of this node began or ended.
+    /// Set if this node's leadership began or ended in this step.
     pub leadership: Option<Leadership>,
     /// A confirmed read round.
     pub confirmed_round: Option<u64>,
@@ -161,56 +163,59 @@ pub struct Effects<C, A> {
 /// The answer to one request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer<A> {
-    /// Which request.
+    /// The id of the request.
     pub request: RequestId,
-    /// What became of it.
+    /// The result of the request.
     pub outcome: Result<Reply<A>, Failure>,
 }
 
-/// A request that succeeded.
+/// The result of a successful request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reply<A> {
-    /// The command is committed and applied here.
+    /// The command is committed and applied on this replica. A removed replica may report this without having
+    /// applied it.
     Applied {
-        /// Its entry.
+        /// The id of the command's entry.
         id: EntryId,
         /// The state machine's response.
         response: A,
     },
     /// Run the read on the state machine now.
     Read {
-        /// The read index, which is applied.
+        /// The read index, which this replica has applied.
         index: Index,
     },
     /// The new configuration is committed and no longer joint.
     MembersChanged(Configuration),
-    /// The node that was asked for leads.
+    /// The transfer target is now the leader.
     Transferred,
 }
 
-/// A request that did not succeed, by what that says of its effect.
+/// The failure of a request, classified by whether the request can still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Failure {
-    /// Not taken: it has no effect and never will.
+    /// The request was refused. It had no effect and never will.
     Refused(Refusal),
-    /// Taken, and lost to another leader's entry: it has no effect and never will.
+    /// The request was accepted, but another leader's entries replaced it. It had no effect and never will.
     Lost,
-    /// Taken, and nothing more is known: it may or may not take effect.
+    /// The outcome is unknown. The request may or may not take effect.
     Unknown,
 }
 
-/// When to take snapshots, and what to keep in the log.
+/// When to take snapshots, and how much of the log to keep afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct SnapshotPolicy {
-    /// Take one after this many applied entries; 0 takes them only when told to.
+    /// Take a snapshot after this many applied entries. 0 disables this trigger.
     pub every_entries: u64,
-    /// Keep this many entries before the snapshot for followers that lag a little.
+    /// Keep this many of the entries that the snapshot covers, for slightly lagging followers.
     pub keep_entries: u64,
-    /// Take none before the entries since the last one are as large as it is, so that no more is written for snapshots than
-    /// for the log. Looked at after every `every_entries`.
+    /// Delay the `every_entries` trigger until the entries since the last snapshot are at least as large as
+    /// that snapshot. Snapshots then cause no more writes than the log does. The size is checked once every
+    /// `every_entries` entries.
     pub by_size: bool,
-    /// Take one also when the entries since the last one have so many bytes and are as large as it is, however few they are, and
-    /// keep no more than so many before it; 0 counts entries only.
+    /// Also take a snapshot once the entries since the last one reach both this many bytes and that
+    /// snapshot's size, and keep at most this many bytes of the entries that it covers. This bounds the log's
+    /// memory when entries are large. 0 disables both.
     pub log_bytes: u64,
 }
 

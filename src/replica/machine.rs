@@ -1,4 +1,4 @@
-//! What a replica replicates: any deterministic state machine. The store of [`kv`](crate::kv) is one.
+//! The interface of a replicated state machine. [`kv::Store`](crate::kv::Store) is one implementation.
 
 use alloc::vec::Vec;
 use core::fmt::{Debug, Display};
@@ -7,48 +7,49 @@ use core::hash::Hash;
 use crate::codec::Wire;
 use crate::raft::{Command, EntryId};
 
-/// A deterministic state machine: equal entries in equal order leave equal states and give equal
-/// responses, on every replica. It never reads a clock, a generator or the outside.
+/// A deterministic state machine: the same entries in the same order must produce the same state and the same
+/// responses on every replica. It must not read a clock, a random number generator or any external state.
 pub trait StateMachine: Clone + Eq + Ord + Hash + Debug + Default {
-    /// What a client asks for.
+    /// A client's command.
     type Command: Command + Wire;
-    /// What applying a command returns. A refusal that depends on the state (a failed compare) is a
-    /// response: every replica gives the same one.
+    /// The result of a command. A rejection that depends on the state, such as a failed compare, is a
+    /// response, because every replica produces the same one.
     type Response: Clone + Eq + Ord + Hash + Debug + Wire;
-    /// A read that goes past the log.
+    /// A read, which bypasses the log.
     type Query: Clone + Eq + Ord + Hash + Debug;
-    /// What a read returns.
+    /// The result of a read.
     type View: Clone + Eq + Ord + Hash + Debug;
-    /// What stops the replica: a broken engine, an entry this version does not know. Never a response.
+    /// A fatal error, such as a storage failure or an entry that this version cannot decode. It stops the
+    /// replica and is never returned as a response.
     type Fault: Debug + Display;
 
-    /// Applies the entry after the last applied one.
+    /// Applies the command of entry `id`, which must follow the last applied entry.
     ///
     /// # Errors
-    /// A fault stops the replica; the state machine must not be used any further.
+    /// A fault stops the replica. The state machine must not be used afterwards.
     fn apply(&mut self, id: EntryId, command: &Self::Command) -> Result<Self::Response, Self::Fault>;
 
-    /// Passes over an entry that is not for the state machine: a no-op or a configuration.
+    /// Skips an entry without a command: a no-op or a configuration.
     ///
     /// # Errors
     /// As for [`apply`](StateMachine::apply).
     fn skip(&mut self, id: EntryId) -> Result<(), Self::Fault>;
 
-    /// The last entry applied or passed over.
+    /// The last entry applied or skipped.
     fn applied(&self) -> EntryId;
 
-    /// Answers a read from the present state, which it does not change.
+    /// Answers a read from the current state.
     fn query(&self, query: &Self::Query) -> Self::View;
 
-    /// The whole state in canonical bytes: equal states, equal bytes.
+    /// Encodes the whole state. Equal states must produce equal bytes.
     ///
     /// # Errors
     /// As for [`apply`](StateMachine::apply).
     fn snapshot(&self) -> Result<Vec<u8>, Self::Fault>;
 
-    /// Replaces the whole state, nothing of the old one stays.
+    /// Replaces the whole state with a snapshot. Nothing of the old state may remain.
     ///
     /// # Errors
-    /// The bytes are not a snapshot; the state is unchanged.
+    /// The bytes are not a valid snapshot. The state is then unchanged.
     fn restore(&mut self, bytes: &[u8]) -> Result<(), Self::Fault>;
 }

@@ -1,8 +1,8 @@
-//! A replica: a node, its waiting clients and its snapshot policy as one pure value.
+//! A replica: a Raft node, its pending client requests and its snapshot policy, as one value without I/O.
 //!
-//! The executor around it carries out [`Effects`] and reports what happened as [`Input`]s. The simulated
-//! cluster and the models step it directly. A server steps it through `host`, which adds the decisions that
-//! need a clock.
+//! The caller, here called the *executor*, carries out [`Effects`] and reports events as [`Input`]s. The
+//! simulated cluster and the models step a replica directly. A server steps it through `host`, which adds the
+//! decisions that need a clock.
 //!
 //! ```text
 //!        Packet, Timeout, Persisted, Request, Applied, SnapshotWritten, …
@@ -14,24 +14,28 @@
 //!        write, messages, forwards, stage/install/load, apply, answers, timers
 //! ```
 //!
-//! **Clients.** A request is answered exactly once by each replica that took it, unless that replica
-//! crashes. A proposal is answered when its entry is applied *here*; at a follower it is forwarded to
-//! the leader, whose answer waits until this replica has applied the entry too, so that a client that
-//! stays with one replica reads its own writes. When another entry is applied at the index, the
-//! proposal is known to be lost and had no effect. A client that gives up sends
-//! [`Input::Cancel`] and is told that the outcome is unknown. So are those whom a leader leaves behind that
-//! has been removed: nobody tells it what becomes of its entries. A replica outside the configuration does
-//! not wait for its own state machine either: what the leader told it is passed on before it is applied
-//! here, and a read of entries that it will not see is refused.
+//! # Client requests
 //!
-//! **Snapshots.** After every `every_entries` applied entries the executor is asked for a snapshot; the
-//! log is then purged but for the last `keep_entries`. While a snapshot is being received or sent, the
-//! next one waits, since it would start the transfer over, until it is overdue several times. A large state machine is not written
-//! anew for a few entries: with `by_size` they must have grown as large as its last snapshot. Nor does the log outgrow the memory if
-//! entries are large: `log_bytes` of them make a snapshot due as well, and no more stay behind it.
+//! A replica answers each request that it receives exactly once, unless it crashes. A proposal succeeds when
+//! its entry is applied on *this* replica. A follower forwards the proposal to the leader and holds the
+//! leader's response until it has applied the entry too, so a client that stays with one replica reads its
+//! own writes. If a different entry is applied at the proposal's index, the proposal fails as
+//! [`Failure::Lost`]. A request that is cancelled with [`Input::Cancel`] fails as [`Failure::Unknown`].
 //!
-//! Left out: request time-outs (the executor's clock sends `Cancel`), read levels, and batching of
-//! requests (a request may carry several commands).
+//! A removed replica receives no more entries, so it resolves the requests that wait for uncommitted ones.
+//! Proposals that it accepted as leader fail as `Unknown`, responses from the leader are passed on without
+//! waiting for the local state machine, and reads are refused.
+//!
+//! # Snapshots
+//!
+//! The replica asks the executor for a snapshot when the [`SnapshotPolicy`] makes one due, and then purges
+//! the log. While a snapshot is being sent or received, a new one would restart the transfer. It is therefore
+//! postponed, up to [`SnapshotPolicy::OVERDUE_FACTOR`].
+//!
+//! # Not included
+//!
+//! Request timeouts (the executor sends `Cancel`), read consistency levels, and batching (though one request
+//! may carry several commands).
 
 mod changes;
 mod compaction;
@@ -95,7 +99,8 @@ impl TakenForwards {
     }
 }
 
-/// A node, its waiting clients and its snapshot policy.
+/// A Raft node with its pending client requests and its snapshot policy. `C` is the command type and `A` is
+/// the response type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Replica<C, A, R = Raft> {
     node: Node<C, R>,
@@ -122,7 +127,7 @@ pub struct Replica<C, A, R = Raft> {
 }
 
 impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
-    /// Starts from a disk, as a follower. `applied` as for [`Node::restore`].
+    /// Starts a follower from its persistent state. See [`Node::restore`] for `applied` and for panics.
     pub fn restore(
         id: NodeId,
         limits: Limits,
@@ -134,7 +139,7 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
         Self::around(node, policy, ready)
     }
 
-    /// Starts a founding member of a fixed cluster, as for [`Node::bootstrap`].
+    /// Starts an initial member of a new cluster. See [`Node::bootstrap`].
     pub fn bootstrap(
         id: NodeId,
         limits: Limits,
@@ -170,13 +175,13 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
         (replica, effects)
     }
 
-    /// The node.
+    /// The Raft node.
     #[must_use]
     pub fn node(&self) -> &Node<C, R> {
         &self.node
     }
 
-    /// How many requests wait here, of clients and of other replicas.
+    /// The number of pending requests, from local clients and from other replicas.
     #[must_use]
     pub fn waiting_requests(&self) -> usize {
         self.proposals.len()
@@ -188,8 +193,8 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
             + usize::from(self.transfer.is_some())
     }
 
-    /// Who waits here, by the replica whose client it is and its request: for what becomes of an entry of this log, or,
-    /// for own clients alone, for anything else. Requests of different replicas may have the same number.
+    /// All pending requests, each with the replica that received it from the client. Requests from other
+    /// replicas are always proposals in this log. Request ids are unique only per replica.
     pub fn waiting(&self) -> impl Iterator<Item = (NodeId, RequestId)> + '_ {
         let at_others = self.forwarded.iter().chain(&self.asking).copied();
         let on_entries = self.answered.keys().chain(&self.reads).map(|(_, request)| *request);
@@ -199,37 +204,37 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
         self.proposals.values().map(|waiting| (waiting.origin, waiting.request)).chain(own)
     }
 
-    /// Own clients' reads that wait until what they are to see is applied here, each with the index of that.
+    /// Local reads that have a read index and wait for it to be applied, each with that index.
     pub fn promised_reads(&self) -> impl Iterator<Item = (Index, RequestId)> + '_ {
         self.reads.iter().copied()
     }
 
-    /// How many requests wait for what others tell: that a leader took them, or how far a read must see. A leader's own
-    /// reads are among them, which wait for a round of heartbeats ([`Node::waiting_reads`]).
+    /// The number of requests that wait for other replicas: forwarded proposals, and reads without a read
+    /// index. This includes a leader's own reads, which wait for a heartbeat round ([`Node::waiting_reads`]).
     #[must_use]
     pub fn requests_with_others(&self) -> usize {
         self.forwarded.len() + self.asking.len()
     }
 
-    /// How many forwarded requests it remembers of the origin of which it remembers most.
+    /// The largest number of forwarded requests remembered for any one replica.
     #[must_use]
     pub fn remembered_forwards(&self) -> usize {
         self.taken.by_origin.values().map(|(taken, _)| taken.len()).max().unwrap_or(0)
     }
 
-    /// How many reads of own clients wait for what another replica tells, or for nothing.
+    /// The number of local reads that lack a read index and that this node is not confirming as leader.
     #[must_use]
     pub fn reads_elsewhere(&self) -> usize {
         self.asking.iter().filter(|request| !self.node.holds_read(**request)).count()
     }
 
-    /// Whether nobody has said yet up to where this read must wait.
+    /// Whether this read is still waiting for its read index.
     #[must_use]
     pub fn is_asking(&self, request: RequestId) -> bool {
         self.asking.contains(&request)
     }
 
-    /// Takes one input and says what to do about it. The only mutator.
+    /// Processes one input and returns the work for the executor. No other public method changes the replica.
     pub fn step(&mut self, input: Input<C, A>) -> Effects<C, A> {
         use crate::raft::Input as NodeInput;
         let mut effects = Effects::default();
@@ -284,7 +289,7 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
 
     /// Passes on what the node wants, and looks after reads.
     fn take_ready(&mut self, ready: crate::raft::Ready<C>, effects: &mut Effects<C, A>) {
-        assert!(effects.write.is_none() && effects.messages.is_empty(), "the node steps once in a step");
+        assert!(effects.write.is_none() && effects.messages.is_empty(), "the node was stepped twice");
         effects.write = ready.write;
         effects.messages = ready.messages;
         effects.install = ready.install;
@@ -389,7 +394,7 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
         let ready = self.node.step(input);
         match ready.outcome {
             Some(Ok(Accepted::Proposed { first, count })) => {
-                assert_eq!(count as usize, requests.len(), "proposals are taken as a whole");
+                assert_eq!(count as usize, requests.len(), "proposal was only partly accepted");
                 for (offset, request) in requests.into_iter().enumerate() {
                     let place = (first.index.plus(offset as u64), first.term);
                     self.proposals.insert(place, Waiting { origin, request });
@@ -589,6 +594,6 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
 fn refusal_of(outcome: Option<Result<Accepted, Refusal>>) -> Failure {
     match outcome {
         Some(Err(refusal)) => Failure::Refused(refusal),
-        Some(Ok(_)) | None => unreachable!("a node answers a request with its own kind of outcome"),
+        Some(Ok(_)) | None => unreachable!("the node's outcome does not match the request"),
     }
 }

@@ -1,20 +1,20 @@
-//! The safety decisions of a replica beyond consensus: when a client may be answered.
+//! The safety decisions that a replica adds to Raft's: when and how a client request may be answered.
 
 use alloc::collections::BTreeSet;
 
 use crate::raft::rules::{self, Raft};
 use crate::raft::{EntryId, Index, RequestId, Term};
 
-/// The rules of consensus and those of answering clients.
+/// Extends Raft's rules with the rules for answering clients.
 pub trait Rules: rules::Rules {
-    /// A waiting proposal is answered by the entry that was applied at its index only if that is the
-    /// very entry: another leader's may stand there.
+    /// A pending proposal gets the response of the entry applied at its index only if the entry ids match.
+    /// Another leader's entry may have replaced it.
     fn is_answered_by(proposed: EntryId, applied: EntryId) -> bool {
         proposed == applied
     }
 
-    /// The waiting read that an answer is for: the one that it names. An answer may be to a read that was
-    /// cancelled, or made before a restart (dissertation §6.4).
+    /// Removes and returns the pending read whose id matches a response. There may be none, because the read
+    /// may have been cancelled or may predate a restart (dissertation §6.4).
     fn take_asking(asking: &mut BTreeSet<RequestId>, answered: RequestId) -> Option<RequestId> {
         asking.take(&answered)
     }
@@ -25,14 +25,16 @@ pub trait Rules: rules::Rules {
         read_index <= applied
     }
 
-    /// A forwarded proposal is taken once: a copy that the network made could take effect after its
-    /// client was told that the request has none. `taken` are the requests taken in this leadership.
+    /// A leader handles each forwarded proposal only once. Otherwise a duplicated packet could take effect
+    /// after the client was told that the request was refused. `taken` holds the requests handled in this
+    /// term.
     fn is_new_forward(taken: &BTreeSet<RequestId>, request: RequestId) -> bool {
         !taken.contains(&request)
     }
 
-    /// A forwarded proposal is judged only by the leader of the term in which it was sent. Any other may
-    /// have taken a copy before it stepped down or restarted, so it can say neither yes nor no.
+    /// Only the leader of the term in which a proposal was forwarded may accept or refuse it. Any other node
+    /// may have accepted a duplicate before it stepped down or restarted, so it must report the outcome as
+    /// unknown.
     fn may_judge_forward(sent_in: Term, leads: Option<Term>) -> bool {
         leads == Some(sent_in)
     }

@@ -1,5 +1,5 @@
-//! The key-value store as the state machine of a replica. Its commands are the encoded bytes of
-//! [`kv::Command`](crate::kv::Command), shared from the message they came in to the log.
+//! Implements [`StateMachine`] for the key-value store. A command is an encoded
+//! [`kv::Command`](crate::kv::Command), whose bytes are shared between the incoming message and the log.
 
 use alloc::vec::Vec;
 
