@@ -30,7 +30,7 @@ use crate::cli::{figures, names};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Explores the consensus code that ships: every order of events within stated bounds.
+/// Model-checks the production consensus code: every order of events within stated bounds.
 #[derive(Parser)]
 #[command(name = "cargo model", bin_name = "cargo model", version)]
 struct Arguments {
@@ -40,109 +40,119 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Visits every reachable state. Exit status: 0 all holds, 1 something does not, 2 bad arguments, 3
-    /// truncated.
+    /// Checks every reachable state of the selected configurations.
+    ///
+    /// Exit status: 0 all properties hold; 1 a violation, a missed witness or changed counts; 2 bad
+    /// arguments; 3 truncated.
     Check {
         #[command(flatten)]
         selection: Selection,
         /// Print one JSON object with the reports.
         #[arg(long)]
         json: bool,
-        /// Stop a configuration after this many generated states, one for each transition; it is then truncated.
+        /// Stop each configuration after this many transitions, and report it as truncated.
         #[arg(long, value_name = "COUNT", value_parser = names::count)]
         states_max: Option<NonZeroUsize>,
-        /// Keep the path to each violation of the direct model in this folder, as CONFIG.trace, for `replay`.
+        /// Save each counterexample of the direct model as FOLDER/CONFIG.trace, for `replay`.
         #[arg(long, value_name = "FOLDER")]
         save: Option<PathBuf>,
     },
-    /// Finds the nearest state that this code reaches, and the code that wrote FILE did not. Exit status: 0 there is none, 1 the
-    /// path there is printed, as a file for `replay`, 2 bad arguments, 3 interrupted or something is broken.
+    /// Finds the nearest state that this code reaches and the code that wrote FILE did not.
+    ///
+    /// Exit status: 0 no new state; 1 a trace to a new state was printed; 2 bad arguments; 3 interrupted, or
+    /// a property is violated.
     Difference {
-        /// The configuration.
+        /// The configuration to compare.
         #[arg(value_name = "CONFIG", value_parser = names::direct)]
         configuration: &'static str,
-        /// The states that some code reaches, eight bytes for each.
+        /// The fingerprints of the old states, as written by --write.
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// Write FILE, and compare nothing.
+        /// Write the reachable states to FILE instead of comparing.
         #[arg(long)]
         write: bool,
         #[command(flatten)]
         budgets: Budgets,
     },
-    /// Walks at random through what is too large to be exhausted. Exit status: 0 nothing broke, 1 something did or
-    /// what is to be met was not, 2 bad arguments, 3 interrupted.
+    /// Takes random walks through configurations that are too large to exhaust.
+    ///
+    /// Exit status: 0 no violation; 1 a violation or a missed witness; 2 bad arguments; 3 interrupted.
     Simulate(Simulation),
-    /// Looks for every injected bug. Exit status: 0 all found, 1 not all, 2 bad arguments, 3 interrupted.
+    /// Searches for every injected bug.
+    ///
+    /// Exit status: 0 all were found; 1 some were not; 2 bad arguments; 3 interrupted.
     Bugs {
-        /// Only these bugs.
+        /// Search for these bugs only.
         #[arg(value_name = "NAME", value_parser = names::bug)]
         bugs: Vec<Bug>,
         /// Print one JSON object.
         #[arg(long)]
         json: bool,
-        /// Keep what is found in this folder: paths as NAME.trace, simulated worlds as NAME.scn.
+        /// Save counterexamples in this folder: traces as NAME.trace, simulation runs as NAME.scn.
         #[arg(long, value_name = "FOLDER")]
         save: Option<PathBuf>,
-        /// How many bugs are looked for side by side; as many as there are cores unless told.
+        /// Number of parallel searches. The default is the number of cores.
         #[arg(long, value_name = "COUNT", value_parser = names::threads)]
         threads: Option<NonZeroUsize>,
     },
-    /// Serves stateright's Explorer, and says where a bug's saved path is.
+    /// Serves stateright's Explorer and prints links to saved counterexamples.
     Explore {
-        /// The configuration to look at, or `actors` for the actor model; unless told that of the bug's saved path, or `replication`.
+        /// The configuration to show, or `actors` for the actor model. The default is the configuration of
+        /// the bug's saved trace, or else `replication`.
         #[arg(value_name = "CONFIG", value_parser = names::explorable)]
         configuration: Option<&'static str>,
-        /// The replicas have this bug.
+        /// Inject this bug.
         #[arg(long, value_name = "NAME", value_parser = names::bug)]
         bug: Option<Bug>,
         #[command(flatten)]
         budgets: Budgets,
-        /// Where to listen; port 0 is any that is free.
+        /// Address to listen on. Port 0 picks a free port.
         #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:3000")]
         address: String,
     },
-    /// Tells a saved path or scenario step by step, and where the Explorer shows a path; or what the members of a
-    /// cluster recorded. Exit status: 0 all holds, or the bug with which it is played breaks what it says, 1 otherwise, 2 it
-    /// cannot be read, 3 one of its steps has become impossible.
+    /// Replays a trace, a scenario or the recordings of a cluster's members, step by step.
+    ///
+    /// Exit status: 0 all properties hold, or the injected bug causes its expected violation; 1 otherwise; 2
+    /// unreadable input; 3 a step is no longer enabled, or the search of a recording was truncated.
     Replay {
-        /// A file that `bugs --save` wrote; or the name of a bug; or the files that `dkv serve --record` wrote, of all
-        /// members.
+        /// A saved trace or scenario, the name of a bug, or every member's file from `dkv serve --record`.
         #[arg(value_name = "TRACE", required = true)]
         files: Vec<PathBuf>,
         #[command(flatten)]
         window: Window,
-        /// Play it with the rules that ship, under which every property must hold.
+        /// Replay without the injected bug. Every property must then hold.
         #[arg(long)]
         shipped: bool,
         /// Print the state after every step.
         #[arg(long)]
         states: bool,
     },
-    /// Checks the model of the host, which makes a server's decisions beyond Raft. Exit status: 0 all properties hold or
-    /// all bugs are found, 1 otherwise, 2 bad arguments, 3 interrupted.
+    /// Checks the model of the host, which makes a server's decisions outside Raft.
+    ///
+    /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
+    /// interrupted.
     Host(cli::host::Arguments),
     /// Lists the configurations.
     List {
-        /// The injected bugs instead.
+        /// List the injected bugs instead.
         #[arg(long)]
         bugs: bool,
     },
-    /// Takes over what a run counts as what is expected, after a change that was meant to change it: into models/counts.txt and the
-    /// tables of models/README.md. Exit status: 0 everything holds, 2 something does not or cannot be written; then nothing is
-    /// taken over.
+    /// Pins new state counts in models/counts.txt and models/RESULTS.md after an intended change.
+    ///
+    /// Exit status: 0 success; 2 a check failed (no file is changed) or a file cannot be written.
     Accept {
-        /// These configurations; those of every merge if there are none.
+        /// The configurations to run. The default is the CI set.
         #[arg(value_name = "CONFIG", value_parser = names::exhaustible_direct)]
         configurations: Vec<&'static str>,
     },
-    /// Prints the rows of the tables in models/README.md, from a process for each configuration.
+    /// Prints table rows for models/RESULTS.md, running each configuration in its own process.
     Figures {
-        /// These configurations; those of every merge if there are none.
+        /// The configurations to run. The default is the CI set.
         #[arg(value_name = "CONFIG", value_parser = names::exhaustible_direct)]
         configurations: Vec<&'static str>,
     },
-    /// Measures the speed of a set against that of the checker with a model that computes nothing.
+    /// Compares a set's speed with that of a baseline model that computes nothing.
     Bench {
         #[command(flatten)]
         selection: Selection,

@@ -1,7 +1,7 @@
-//! States and actions of the actor model as people read them: in the words of the direct model, with the abstract cluster beside
-//! the replicas that refine it.
+//! Renders states and actions of the actor model in the direct model's notation, with the abstract cluster
+//! below the replicas.
 //!
-//! Left out: timers that are set. Those that may fire are among the next actions.
+//! Timers are not shown. Those that may fire appear among the next actions.
 
 use std::fmt;
 
@@ -63,7 +63,7 @@ impl<R: Rules> fmt::Debug for State<R> {
         match violated {
             None => write!(f, "every property holds:\n  {REFINES}, {NO_PANIC}"),
             Some((NO_PANIC, detail)) => {
-                write!(f, "VIOLATED {NO_PANIC}: {detail}\nnot judged beyond that:\n  {REFINES}")
+                write!(f, "VIOLATED {NO_PANIC}: {detail}\nnot checked after the violation:\n  {REFINES}")
             }
             Some((broken, detail)) => {
                 write!(f, "VIOLATED {broken}: {detail}\nevery other property holds:\n  {NO_PANIC}")
@@ -81,7 +81,7 @@ impl<R: Rules> Drawn for State<R> {
     }
 
     fn flights(&self) -> Vec<Flight<Response>> {
-        let Network::Ordered(links) = &self.network else { unreachable!("links keep the order") };
+        let Network::Ordered(links) = &self.network else { unreachable!("links are FIFO") };
         let flights = links.iter().flat_map(|(&(from, to), queue)| {
             queue.iter().map(move |packet| Flight {
                 from: from.into(),

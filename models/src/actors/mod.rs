@@ -1,20 +1,19 @@
-//! The actor model of propose, partition and heal: the replicas that ship as stateright actors.
+//! The actor model of propose, partition and heal: production replicas as stateright actors.
 //!
-//! Each [`Member`] is an [`Actor`] around one [`Replica`]: a packet is a message, a timer a timer, and what a client
-//! asks for is a choice of the actor. What it writes is durable at once and what is committed is applied at once,
-//! so a step is over when the replica has nothing left to report. An [`ActorModel`] of them with ordered links does
-//! the moving; [`Actors`] wraps it and adds what it lacks: clients, partitions that lose what is on the links, healing,
-//! and budgets for timers, which are part of the state.
+//! Each [`Member`] is an [`Actor`] around one [`Replica`]. Writes are durable and committed entries are
+//! applied within the step. An [`ActorModel`] with ordered links delivers the messages. [`Actors`] wraps it
+//! and adds clients, partitions that drop messages in flight, healing, and timer budgets.
 //!
-//! Every transition is [observed](crate::refinement) on the abstract cluster, which is part of the state too: a
-//! step that it does not have leads to a state that says so and has no successors.
+//! The state includes the abstract cluster, and every transition is [checked against it](crate::refinement).
+//! A step that it does not allow leads to a violating state without successors.
 //!
-//! Unless it is [told to remember](Actors::remembering), as the longest run is, every transition runs the shipped code anew. That
-//! is the point, since the [direct model](crate::direct::model) looks its steps up, and a test compares the two. Only what a step leaves
-//! alone is [not hashed again](crate::support::hashed).
+//! Every transition runs the production code again, so a test can compare this model with the [direct
+//! model](crate::direct::model), which caches its steps. Only the longest run [uses a
+//! cache](Actors::remembering). The parts that a step leaves unchanged are [not hashed
+//! again](crate::support::hashed).
 //!
-//! Left out: crashes and disks (an actor's storage and messages leave it together, so nothing can come between
-//! them), one-way cuts, answers to clients, reads, changes of members; the direct model has those.
+//! Left to the direct model: one-way cuts, client answers, reads, membership changes, crashes and disks. An
+//! actor emits its writes and messages atomically, so no crash could fall between them.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;

@@ -77,7 +77,7 @@ pub enum Method {
 impl fmt::Display for Method {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Method::Exhaustive(name) => write!(f, "exhausting {name}"),
+            Method::Exhaustive(name) => write!(f, "checking {name}"),
             Method::Simulation(seed) => write!(f, "simulating seed {seed}"),
         }
     }
@@ -359,7 +359,7 @@ fn shrunk(bug: Bug, seed: u64, failure: &Failure) -> Result<String, String> {
             shrunk = shrink(&plan, rounds, fails, TRIES_MAX);
         }
         let Some(actions) = shrunk.actions else {
-            return Err(format!("seed {seed}: its actions alone do not fail"));
+            return Err(format!("seed {seed}: replaying its actions does not reproduce the failure"));
         };
         let shown = guarded(|| replay::<Injected, Rules>(&shrunk.plan, &actions).failure().cloned());
         let shown = shown.ok().flatten().filter(|shown| shown.name == failure.name);
@@ -372,6 +372,8 @@ fn shrunk(bug: Bug, seed: u64, failure: &Failure) -> Result<String, String> {
         // A panic shows in the last line; anything else in a run to the end.
         let is_shown =
             failure.name == NO_PANIC || Scenario::parse(&text).is_ok_and(|scenario| plays(&scenario));
-        is_shown.then_some(text).ok_or_else(|| format!("seed {seed}: no scenario shows it"))
+        is_shown
+            .then_some(text)
+            .ok_or_else(|| format!("seed {seed}: the shrunk scenario does not reproduce the failure"))
     })
 }

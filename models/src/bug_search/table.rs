@@ -25,7 +25,7 @@ pub fn line(bug: Bug, verdict: &Verdict) -> String {
     let seen_in = if bug.seen_in().is_empty() { "–".to_owned() } else { bug.seen_in().join(", ") };
     match verdict {
         Verdict::NotFound => format!("{:<36} NOT FOUND", bug.name()),
-        Verdict::Unknown => format!("{:<36} not tried to the end", bug.name()),
+        Verdict::Unknown => format!("{:<36} search incomplete", bug.name()),
         Verdict::Found(found) => format!(
             "{:<36} {:<28} {:<30} {:>10} {:>6} {:>8.3}  {seen_in}",
             bug.name(),
@@ -50,11 +50,11 @@ pub fn summary(verdicts: &[(Bug, Verdict)], seconds: f64) -> String {
     let tried = verdicts.len() - unknown;
     let mut text = format!("{} of {tried} bugs found in {seconds:.0} s", durations.len());
     if unknown > 0 {
-        let _ = write!(text, ", interrupted: {unknown} more were not tried to the end");
+        let _ = write!(text, ", interrupted: {unknown} more searches are incomplete");
     }
     if let (Some(median), Some(most)) = (durations.get(durations.len() / 2), durations.last()) {
         let _ =
-            write!(text, "; the search that found one took {median:.3} s in the median, at most {most:.3} s");
+            write!(text, "; the successful searches took {median:.3} s (median) and {most:.3} s (maximum)");
     }
     text
 }

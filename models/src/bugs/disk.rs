@@ -1,7 +1,7 @@
-//! The promises of disks and links, each broken where a bug is active.
+//! Injected bugs of disks and links.
 //!
-//! A disk that breaks a promise does so the same way every time, so that a run can be repeated. Left out:
-//! bits that flip, and files that are gone; what reads them must notice by a checksum, not by a rule.
+//! Each is deterministic, so a run can be repeated. Left out: bit flips and missing files, which checksums
+//! must detect and no rule can.
 
 use std::collections::VecDeque;
 

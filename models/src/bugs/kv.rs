@@ -1,7 +1,7 @@
-//! The rules of the store, each wrong where a bug is active.
+//! Injected bugs of the store's rules.
 //!
-//! All of them are functions of the log, so replicas with the same bug agree, unless a snapshot was loaded.
-//! Left out: stores that differ between replicas for reasons of their own, such as a local clock.
+//! Each is a function of the log, so replicas with the same bug agree unless one loads a snapshot. Left out:
+//! stores that diverge for local reasons, such as a clock.
 
 use dkv::kv::{EngineError, KeyRange, Revision, Rules, Sessions, Shipped, Snapshot, Verdict, View};
 use dkv::raft::Index;

@@ -1,23 +1,15 @@
-//! Injected bugs: mistakes that replicated logs really had, and others of their kind, for whatever claims
-//! to find mistakes.
+//! The catalogue of injected bugs, which show that the checks can fail. Many occurred in published systems.
+//! The model tests, the reference test, the scenarios and the simulation all use this list.
 //!
-//! A property that cannot fail says nothing. Here is one place for the mistakes that are planted to see it
-//! fail: the tests of the models, the reference test, the scenarios and the simulation all take theirs
-//! from this list, by name.
+//! Production code delegates its decisions to rule traits ([`dkv::raft::Rules`], [`dkv::replica::Rules`],
+//! [`dkv::kv::Rules`], [`dkv::cluster::disk::DiskRules`], [`dkv::cluster::links::LinkRules`]) and contains no
+//! injected bug. [`Injected`] implements them like production, except for the bug that [`with_bug`] has
+//! activated in this thread. One type serves all bugs, because each further type would compile the cluster
+//! again. Code that starts threads must pass [`active`] on to them.
 //!
-//! **How.** The code that ships asks its decisions of rules ([`dkv::raft::Rules`],
-//! [`dkv::replica::Rules`], [`dkv::kv::Rules`], [`dkv::cluster::disk::DiskRules`],
-//! [`dkv::cluster::links::LinkRules`]), and it names no bug. [`Injected`] implements them all by what
-//! ships, but for the bug that [`with_bug`] has made active in this thread. One type for all bugs, because
-//! every further type would compile the whole cluster once more. Whoever starts threads hands
-//! [`active`] on to them.
-//!
-//! **The table.** Of each bug: its name; what goes wrong, in a sentence; published systems in which it was
-//! found; the rules whose answers it changes (a test asks every rule and compares); and the invariants of
-//! which at least one is expected to notice. A bug that no invariant can notice is listed with none: it
-//! costs time, or another rule covers for it.
-//!
-//! Left out: who finds which bug in what time. That is for the tests that use the list.
+//! Each row gives a bug's name, its description, the systems that had it, the rules that it changes (a test
+//! verifies these) and the invariants expected to detect it. A bug lists no invariant if it only costs time
+//! or another rule masks it.
 
 mod disk;
 mod kv;
@@ -320,7 +312,7 @@ bugs! {
         "A follower acknowledges a snapshot before its mark is on disk."
         seen [] rules ["route"] by [CQ, LOST, LC]
     StaleAcknowledgement "stale-acknowledgement"
-        "An acknowledgement that waited for the disk leaves although the term has moved."
+        "An acknowledgement that waited for the disk is sent although the term has changed."
         seen [] rules ["outlives_sync"] by [CQ, LC]
     TruncationNotNoticed "truncation-not-noticed"
         "A receipt for entries that were cut off counts for those that took their place."
@@ -335,7 +327,7 @@ bugs! {
         "Entries are applied when they are on the own disk, committed or not."
         seen [] rules ["may_apply"] by [PANIC, SM]
     DirectoryUnchecked "directory-unchecked"
-        "A member starts from a directory that is empty or older than what it swore, as if nothing had happened."
+        "A member starts from an empty or stale data directory without any check."
         seen [] rules ["admits"] by [TM, VS, LOST, CQ, LC, ES, PANIC]
     SyncedEntryLost "synced-entry-lost"
         "A crash takes the last entry that was acknowledged as synced."
@@ -431,7 +423,7 @@ bugs! {
         "A change of members starts while another is under way."
         seen [] rules ["may_change_configuration"] by [ES, CQ, PANIC]
     ChangesBeforeOwnCommit "changes-before-own-commit"
-        "A leader changes members before it has committed in its term; joint phases forgive that."
+        "A leader changes the membership before it has committed in its term. Joint consensus makes this harmless."
         seen [] rules ["may_change_configuration"] by []
     SingleStepBeforeOwnCommit "single-step-before-own-commit"
         "One voter changes without a joint phase, and before the leader has committed in its term."
@@ -530,6 +522,6 @@ bugs! {
     // The world's own.
 
     CutLinksCarry "cut-links-carry"
-        "A link that is cut carries messages: a mistake of the network, to see the checks of it fail."
+        "A cut link still delivers messages. This bug tests the checks of the simulated network."
         seen [] rules ["carries"] by []
 }

@@ -285,7 +285,8 @@ fn endless<P: Subject>(
     last: Action,
 ) -> Verdict {
     let detail =
-        "members can keep each other busy for ever: the last step leads to an earlier state".to_owned();
+        "livelock: the last step returns to an earlier state, so members can exchange messages forever"
+            .to_owned();
     let path = actions.iter().chain([&last]).map(Action::to_string).collect();
     let trace = converge::healed(&mut Memo::new(Stepping::Plain), state).err().map(|broken| {
         let (configuration, property) = (configuration.clone(), broken.property.to_owned());
@@ -324,7 +325,7 @@ fn explain<P: Subject>(configuration: &Configuration, state: &State<P>) -> Broke
     }
     let rounds = converge::healed(&mut Memo::new(Stepping::Plain), state);
     // If it converges by itself, its images do something else on the way.
-    let asymmetric = || configuration.symmetry.then(|| symmetry::asymmetric("a step does something else"));
+    let asymmetric = || configuration.symmetry.then(|| symmetry::asymmetric("a step has a different result"));
     let unknown = || Broken { property: HOLDS, detail: format!("in configuration {}", configuration.name) };
     rounds.err().or_else(asymmetric).unwrap_or_else(unknown)
 }

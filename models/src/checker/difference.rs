@@ -93,10 +93,12 @@ impl States {
         let count =
             head.strip_prefix(&title).and_then(|rest| rest.strip_prefix(": ")?.trim_end().parse().ok());
         let Some(count) = count else {
-            return Err(io::Error::other(format!("it does not have the {title}")));
+            return Err(io::Error::other(format!("the file does not hold the {title}")));
         };
         if bytes.checked_sub(head.len() as u64) != u64::checked_mul(count, size_of::<u64>() as u64) {
-            return Err(io::Error::other(format!("it does not have all of its {count} states, or more")));
+            return Err(io::Error::other(format!(
+                "the file's length does not match the {count} states in its header"
+            )));
         }
         let mut visited = Visited::with_room_for(usize::try_from(count).map_err(io::Error::other)?);
         let mut word = [0; size_of::<u64>()];

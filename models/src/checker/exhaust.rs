@@ -72,7 +72,10 @@ impl<M: Model> Witnessed<M> {
         let is_witness = |property: &Property<M>| property.expectation == Expectation::Sometimes;
         let (unseen, invariants): (_, Vec<_>) = model.properties().into_iter().partition(is_witness);
         let is_invariant = |property: &Property<M>| property.expectation == Expectation::Always;
-        assert!(invariants.iter().all(is_invariant), "`eventually` cannot be judged where paths join");
+        assert!(
+            invariants.iter().all(is_invariant),
+            "`eventually` properties cannot be checked on a graph whose paths join"
+        );
         Witnessed { model, invariants, unseen: Mutex::new(unseen), has_failed: AtomicBool::new(false) }
     }
 

@@ -207,7 +207,7 @@ impl History {
                 Event::Told(operation, outcome) | Event::Committed(operation, outcome) => {
                     let client = clients.iter().position(|(waits, _)| *waits == Some(*operation));
                     let Some(client) = client else {
-                        assert!(knowledge == Knowledge::Committed, "what is answered was asked");
+                        assert!(knowledge == Knowledge::Committed, "every response has an invocation");
                         continue;
                     };
                     clients[client].0 = None;

@@ -76,7 +76,7 @@ impl fmt::Debug for Moment {
         writeln!(f, "{}", self.together)?;
         match &self.violated {
             None if self.together.ledger().is_some() => f.write_str("every invariant holds"),
-            None => f.write_str("every invariant of a member by itself holds"),
+            None => f.write_str("every single-member invariant holds"),
             Some(violated) => write!(f, "VIOLATED {}: {}", violated.0, violated.1),
         }
     }
@@ -121,7 +121,7 @@ impl Window {
         let to = to.unwrap_or(count).min(count);
         let first = from.unwrap_or(to.saturating_sub(STEPS_SHOWN - 1)).max(1);
         if first > to {
-            return Err(format!("there are {count} steps, and none from {first} to {to}"));
+            return Err(format!("the range {first} to {to} is empty: the recordings have {count} steps"));
         }
         let mut reels = Reels::new(&plan, read);
         let mut moment = Moment { happened: begin(), together: Together::default(), violated: None };

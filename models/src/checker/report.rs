@@ -106,19 +106,19 @@ impl Report {
     pub fn line(&self) -> String {
         let verdict = match &self.verdict {
             Verdict::Holds if self.represented_states > self.distinct_states as u64 => {
-                format!("exhausted up to renaming, all hold in {} states", self.represented_states)
+                format!("exhausted up to symmetry, all hold in {} states", self.represented_states)
             }
             Verdict::Holds => "exhausted, all hold".to_owned(),
             Verdict::Vacuous(unseen) => format!("exhausted, NEVER SEEN: {}", unseen.join(", ")),
             Verdict::Changed { pinned: (states, transitions) } => {
                 format!("exhausted, COUNTS CHANGED from {states} states and {transitions} transitions")
             }
-            Verdict::Truncated => "TRUNCATED: nothing is known of the rest".to_owned(),
+            Verdict::Truncated => "TRUNCATED: the remaining states were not checked".to_owned(),
             Verdict::Violated { broken, path, .. } => {
                 let mut text = format!("VIOLATED {broken}");
                 if path.is_empty() {
                     text.push_str(
-                        "\n      in the steps with which the configuration begins, or from there on",
+                        "\n      in the configuration's setup steps, or in the convergence check of its initial state",
                     );
                 }
                 for (step, line) in path.iter().enumerate() {
@@ -128,7 +128,7 @@ impl Report {
             }
         };
         let unspent = match &self.unspent[..] {
-            [_, ..] if self.is_exhausted() => format!("; never possible: {}", self.unspent.join(", ")),
+            [_, ..] if self.is_exhausted() => format!("; budgets never used: {}", self.unspent.join(", ")),
             _ => String::new(),
         };
         format!(

@@ -155,8 +155,8 @@ fn is_property(name: &str) -> bool {
 /// # Errors
 /// There is no such bound, or no such number.
 pub fn budget(text: &str) -> Result<(Budget, u8), String> {
-    let (name, number) = text.split_once('=').ok_or("it is a name and a number, as in `crashes=2`")?;
-    let number = number.parse().map_err(|_| format!("`{number}` is no number from 0 to {}", u8::MAX))?;
+    let (name, number) = text.split_once('=').ok_or("expected NAME=COUNT, as in `crashes=2`")?;
+    let number = number.parse().map_err(|_| format!("`{number}` is not a number from 0 to {}", u8::MAX))?;
     Ok((name.parse()?, number))
 }
 
@@ -173,11 +173,12 @@ impl FromStr for Trace {
                 _ if line.is_empty() || line.starts_with('#') => {}
                 Some(("configuration", name)) => {
                     let known = configurations::named(name);
-                    configuration = Some(known.ok_or_else(|| at(format!("no configuration `{name}`")))?);
+                    configuration = Some(known.ok_or_else(|| at(format!("unknown configuration `{name}`")))?);
                 }
                 Some(("budget", text)) => {
-                    let changed =
-                        configuration.take().ok_or_else(|| "there is no configuration yet".to_owned());
+                    let changed = configuration
+                        .take()
+                        .ok_or_else(|| "a `budget` line must follow the `configuration` line".to_owned());
                     let changed = changed.and_then(|configuration: Configuration| {
                         let (budget, number) = budget(text)?;
                         configuration.with(budget, number)
@@ -185,17 +186,17 @@ impl FromStr for Trace {
                     configuration = Some(changed.map_err(at)?);
                 }
                 Some(("bug", name)) => {
-                    bug = Some(Bug::from_name(name).ok_or_else(|| at(format!("no bug `{name}`")))?);
+                    bug = Some(Bug::from_name(name).ok_or_else(|| at(format!("unknown bug `{name}`")))?);
                 }
                 Some(("property", name)) if is_property(name) => property = Some(name.to_owned()),
-                Some(("property", name)) => return Err(at(format!("no property `{name}`"))),
+                Some(("property", name)) => return Err(at(format!("unknown property `{name}`"))),
                 _ if actions.len() == ACTIONS_MAX => {
                     return Err(at(format!("more than {ACTIONS_MAX} actions")));
                 }
                 _ => actions.push(line.parse().map_err(at)?),
             }
         }
-        let missing = |what: &str| format!("no line says `{what} NAME`");
+        let missing = |what: &str| format!("the trace has no `{what} NAME` line");
         Ok(Trace {
             configuration: configuration.ok_or_else(|| missing("configuration"))?,
             bug,

@@ -15,10 +15,7 @@ use super::process::{prepare, refuse, say, stop_when_interrupted};
 /// Looks for bugs, and returns the exit status.
 pub(crate) fn search(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: NonZeroUsize) -> u8 {
     if let Some(harmless) = bugs.iter().find(|bug| bug.killed_by().is_empty()) {
-        tell!(
-            "{harmless} breaks no promise of a member, so that there is nothing to look for: {}",
-            harmless.summary()
-        );
+        tell!("{harmless} violates no property, so no search can find it: {}", harmless.summary());
         return 2;
     }
     if let Err(error) = prepare(save) {
@@ -48,11 +45,11 @@ pub(crate) fn search(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: N
             if let (Some(found), Some(folder)) = (verdict.found(), save)
                 && let Err(error) = table::save(found, folder)
             {
-                tell!("{bug} is not kept: {error}");
+                tell!("cannot save the counterexample for {bug}: {error}");
                 unsaved.fetch_add(1, Ordering::Relaxed);
             }
             let done = 1 + done.fetch_add(1, Ordering::Relaxed);
-            tell!("tried {done} of {} bugs in {:.0} s", bugs.len(), start.elapsed().as_secs_f64());
+            tell!("searched for {done} of {} bugs in {:.0} s", bugs.len(), start.elapsed().as_secs_f64());
         },
     );
     let seconds = start.elapsed().as_secs_f64();

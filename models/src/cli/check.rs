@@ -30,8 +30,8 @@ use super::process::{cores, prepare, say, stop_when_interrupted};
 /// Bounds that are not those of the configurations.
 #[derive(Args)]
 pub(crate) struct Budgets {
-    /// How often something may happen from where a run begins, as in `crashes=2`; may be given several times. The names are
-    /// those of `spent` in a state.
+    /// Limit how often an event may happen after the setup steps, as in `crashes=2`. Repeatable. The names
+    /// are those on the `spent` line of a state.
     #[arg(long = "budget", value_name = "NAME=COUNT", value_parser = trace::budget)]
     budgets: Vec<(Budget, u8)>,
 }
@@ -48,7 +48,9 @@ impl Budgets {
     pub(crate) fn refuse_for(&self, layer: &AuxiliaryModel) -> Result<(), String> {
         match self.budgets.is_empty() {
             true => Ok(()),
-            false => Err(format!("budgets are of the direct model, and {} is another", layer.name)),
+            false => {
+                Err(format!("--budget applies only to the direct model, and {} has fixed bounds", layer.name))
+            }
         }
     }
 }
@@ -56,22 +58,22 @@ impl Budgets {
 /// Which configurations, and how many at a time.
 #[derive(Args)]
 pub(crate) struct Selection {
-    /// Only this configuration or layer; may be given several times.
+    /// Run only this configuration. Repeatable.
     #[arg(long = "config", value_name = "NAME", value_parser = names::exhaustible)]
     configurations: Vec<&'static str>,
-    /// The small set of every test run, instead of that of every merge.
+    /// Run the quick set, which `cargo test` also runs. The default is the CI set.
     #[arg(long, conflicts_with_all = ["deep", "configurations"])]
     quick: bool,
-    /// The large set.
+    /// Run the deep set: the CI set and the largest configurations.
     #[arg(long, conflicts_with = "configurations")]
     deep: bool,
-    /// How many configurations run side by side; as many as there are cores unless told.
+    /// Number of configurations to run in parallel. The default is the number of cores.
     #[arg(long, value_name = "COUNT", value_parser = names::threads)]
     threads: Option<NonZeroUsize>,
-    /// Begin with the smallest, and end all runs at the first property that breaks.
+    /// Run the smallest configurations first, and stop at the first violation.
     #[arg(long)]
     fail_fast: bool,
-    /// Plant this bug.
+    /// Inject this bug.
     #[arg(long, value_name = "NAME", value_parser = names::bug)]
     bug: Option<Bug>,
     #[command(flatten)]
@@ -92,7 +94,7 @@ impl Selection {
         for layer in self.layers() {
             self.budgets.refuse_for(&layer)?;
             if self.bug.is_some() && !layer.has_replicas() {
-                return Err(format!("bugs are planted in replicas that ship, and {} has none", layer.name));
+                return Err(format!("--bug needs production replicas, and {} has none", layer.name));
             }
         }
         // Each once, however often it is named.
@@ -151,10 +153,10 @@ impl Run {
     }
 
     fn summary(&self) -> String {
-        let peak = peak_bytes().map_or(String::new(), |bytes| format!(", at most {} MiB", bytes >> 20));
+        let peak = peak_bytes().map_or(String::new(), |bytes| format!(", peak memory {} MiB", bytes >> 20));
         let not_begun = match self.not_begun.len() {
             0 => String::new(),
-            count => format!("{count} not begun\n"),
+            count => format!("{count} not started\n"),
         };
         let failed = self.reports.iter().filter(|report| report.status() == 1).map(|report| report.name);
         let failed = match failed.collect::<Vec<_>>()[..] {
@@ -163,7 +165,7 @@ impl Run {
             ref names => format!("\n{} did not pass: {}", names.len(), names.join(", ")),
         };
         format!(
-            "{not_begun}{} distinct states in {:.1} s and {:.1} core-seconds: {} states/s and core{peak}{failed}",
+            "{not_begun}{} distinct states in {:.1} s and {:.1} core-seconds: {} states/s per core{peak}{failed}",
             self.states(),
             self.seconds,
             self.core_seconds,
@@ -219,10 +221,10 @@ pub(crate) fn check(
             && let Some(folder) = save
         {
             match trace.as_ref().map(|trace| trace.save(folder, report.name)) {
-                Some(Ok(path)) => tell!("`{} replay {}` tells it step by step", program(), path.display()),
-                Some(Err(error)) => tell!("the path is not kept: {error}"),
+                Some(Ok(path)) => tell!("run `{} replay {}` to see each step", program(), path.display()),
+                Some(Err(error)) => tell!("cannot save the trace: {error}"),
                 None => tell!(
-                    "the path through {} is not kept: `replay` could not show what it breaks",
+                    "the trace for {} was not saved: `replay` cannot reproduce this kind of violation",
                     report.name
                 ),
             }
@@ -231,7 +233,7 @@ pub(crate) fn check(
     say(&if json { run.json().to_string() } else { run.summary() });
     let has_path = |report: &Report| matches!(report.verdict, Verdict::Violated { trace: Some(_), .. });
     if save.is_none() && run.reports.iter().any(has_path) {
-        tell!("`--save FOLDER` keeps such a path for `replay`, which tells it step by step");
+        tell!("add `--save FOLDER` to save the counterexample for `replay`");
     }
     let is_changed = |report: &&Report| matches!(report.verdict, Verdict::Changed { .. });
     let is_violated = run.reports.iter().any(|report| matches!(report.verdict, Verdict::Violated { .. }));
@@ -241,9 +243,11 @@ pub(crate) fn check(
         // Whatever breaks a property changes counts elsewhere; and a program reads in the report which.
         (None, _) if is_violated || json => {}
         (None, Some(smallest)) => tell!("{}", on_changed_counts(smallest.name)),
-        (Some(bug), _) if run.status() == 0 => tell!("{bug} was planted, and nothing of this notices it"),
+        (Some(bug), _) if run.status() == 0 => {
+            tell!("{bug} was injected, but the selected configurations did not detect it")
+        }
         (Some(bug), Some(_)) => {
-            tell!("where counts changed {bug} makes a difference, and breaks no property")
+            tell!("{bug} changes the state counts of some configurations without violating a property there")
         }
         _ => {}
     }
@@ -254,16 +258,19 @@ pub(crate) fn check(
 fn on_changed_counts(name: &str) -> String {
     let program = program();
     let (find, write) = match auxiliary::named(name) {
-        Some(_) => (String::new(), "models/src/suite/auxiliary.rs has the old counts".to_owned()),
+        Some(_) => (
+            String::new(),
+            "update the counts in models/src/suite/auxiliary.rs and models/RESULTS.md".to_owned(),
+        ),
         None => (
             format!(
-                ": `{program} difference {name} FILE` finds where it begins (models/README.md, \"When something is wrong\")"
+                " `{program} difference {name} FILE` finds the first new state (models/README.md, \"When a pinned count changes\")."
             ),
-            format!("`{program} accept` takes the new counts over"),
+            format!("run `{program} accept` to pin the new counts"),
         ),
     };
     format!(
-        "Other things can happen than before. If nobody meant that, it is a bug that no property sees{find}. If it is meant, {write}."
+        "The reachable states have changed. If that is unintended, it is a bug that no property detects.{find} If it is intended, {write}."
     )
 }
 
@@ -280,7 +287,7 @@ pub(crate) fn write_states(configuration: &Configuration, path: &Path) -> Result
     }
     let Some(states) = states else { return Ok(undecided(configuration, &watch)) };
     written.transpose().map_err(cannot)?;
-    say(&format!("{} has the {} states of {}", path.display(), states.count(), configuration.name));
+    say(&format!("{}: wrote the {} states of {}", path.display(), states.count(), configuration.name));
     Ok(0)
 }
 
@@ -295,14 +302,14 @@ pub(crate) fn difference(configuration: &Configuration, path: &Path) -> Result<u
         Difference::NothingNew { missing } => {
             let count = states.count();
             // Standard output is for the path.
-            tell!("nothing new can happen; {missing} of {count} states are not reached any more");
+            tell!("no new states; {missing} of the {count} old states are no longer reachable");
             Ok(0)
         }
         Difference::New { trace, state } => {
             let what = if trace.actions.is_empty() {
-                "The first state is new already: states consist of something else, or it begins otherwise"
+                "The initial state is already new: the state's layout or the setup steps have changed"
             } else {
-                "The nearest state that was not reached before"
+                "The nearest state that the old code did not reach"
             };
             let remarks = state.lines().map(|line| format!("# {line}\n"));
             say(&format!("# {what}:\n{}{trace}", remarks.collect::<String>()));
@@ -323,7 +330,7 @@ fn undecided(configuration: &Configuration, watch: &Watch) -> u8 {
         tell!("interrupted");
     } else {
         let (name, budgets) = (configuration.name, budget_options(configuration));
-        tell!("something is broken: `{} check --config {name}{budgets}` says what", program());
+        tell!("a property is violated; run `{} check --config {name}{budgets}` for details", program());
     }
     3
 }
@@ -337,11 +344,14 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
     let states = known.map(|(states, _)| states).max().unwrap_or(0);
     let compare = |what: &str, speed: f64, baseline: &Baseline| {
         let share = 100.0 * speed / baseline.speed();
-        say(&format!("{what}: {speed:.0} states/s, {share:.0} % of that"));
+        say(&format!("{what}: {speed:.0} states/s, {share:.0} % of the baseline"));
     };
     // Of a set it would take as long again, and more memory.
     if let [only] = &wanted[..] {
-        tell!("stateright's checker alone, and then with {}: neither says how far it is", only.name);
+        tell!(
+            "measuring stateright's checker on the baseline and then on {}; neither run reports progress",
+            only.name
+        );
         let baseline = baseline::of_stateright(states);
         say(&baseline.to_string());
         let model = Replication::<Shipped>::new(only.clone(), Stepping::Memoised);
@@ -355,18 +365,18 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
             say(&report.line());
         }
     });
-    say(&format!("the model: {}", run.summary()));
+    say(&format!("all selected models: {}", run.summary()));
     if run.status() == 3 {
         return Ok(3);
     }
-    run.speed().into_iter().for_each(|speed| compare("the model", speed, &baseline));
+    run.speed().into_iter().for_each(|speed| compare("all selected models", speed, &baseline));
     // The other models have another checker.
     let direct = || run.reports.iter().filter(|report| auxiliary::named(report.name).is_none());
     let states: usize = direct().map(|report| report.distinct_states).sum();
     if states < run.states()
         && let Some(speed) = per_second(states as f64, direct().map(|report| report.core_seconds).sum())
     {
-        compare("the direct model alone, which has that search", speed, &baseline);
+        compare("the direct model only", speed, &baseline);
     }
     Ok(run.status())
 }

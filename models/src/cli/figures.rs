@@ -1,8 +1,8 @@
-//! Generates the table rows of `models/README.md`. `cargo model figures` prints them and `cargo model accept`
-//! writes them.
+//! Generates the direct model's rows and the totals of `models/RESULTS.md`. `cargo model figures` prints
+//! rows, and `cargo model accept` updates the file.
 //!
 //! Each configuration runs in its own process, so the growth of that process measures the memory of its
-//! states. The totals of the sets are not generated. A test checks them.
+//! states.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -11,6 +11,7 @@ use std::{env, fs, io};
 use dkv_models::checker::report::program;
 use dkv_models::configurations::counts::{self, Pinned, grouped};
 use dkv_models::configurations::{self, Set};
+use dkv_models::suite::auxiliary;
 use serde_json::Value;
 
 use super::process::say;
@@ -35,7 +36,7 @@ const TABLES: [&[&str]; 3] = [
     &["name", "distinct replicas", "queues", "steps of one replica", "verdicts", "transitions"],
 ];
 
-const README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
+const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/RESULTS.md");
 
 /// What a table says of one configuration, by the head of the column.
 type Cells = BTreeMap<&'static str, String>;
@@ -75,38 +76,41 @@ pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
     let read = |path| fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"));
     if read(counts::PATH)? != counts::BUILT_WITH {
         return Err(format!(
-            "{} has changed since this program was built, which would undo that",
+            "{} has changed since this program was built; rebuild it, or `accept` would overwrite that change",
             counts::PATH
         ));
     }
-    let mut readme = read(README)?;
+    let mut results = read(RESULTS)?;
     for name in or_merged(names) {
-        let report = run(name).map_err(|error| format!("{name}: {error}; nothing is accepted"))?;
+        let report = run(name).map_err(|error| format!("{name}: {error}; no file was changed"))?;
         let count = |of: &str| report[of].as_u64().and_then(|count| usize::try_from(count).ok());
         let found = count("distinct_states").zip(count("transitions"));
-        let found = found.ok_or_else(|| format!("{name}: a report without counts"))?;
+        let found = found.ok_or_else(|| format!("{name}: the report has no counts"))?;
         let before = configurations::named(name).and_then(|configuration| configuration.pinned);
         if before == Some(found) {
             continue;
         }
         let tell = |(states, transitions)| format!("{states} states and {transitions} transitions");
-        let instead = before.map_or(String::new(), |before| format!(", and not {}", tell(before)));
+        let instead = before.map_or(String::new(), |before| format!(" (was {})", tell(before)));
         say(&format!("{name}: {}{instead}", tell(found)));
         new.insert(name, found);
-        let (text, rows) = with_cells(&readme, name, &cells_of(&report));
+        let (text, rows) = with_cells(&results, name, &cells_of(&report));
         if rows == 0 {
-            tell!("{README} says nothing of {name}: `{} figures {name}` prints its rows", program());
+            tell!("{RESULTS} has no row for {name}; `{} figures {name}` prints the rows to add", program());
         }
-        readme = text;
+        results = text;
     }
     if new.is_empty() {
-        say("the counts are the reviewed ones");
+        say("all counts match the pinned ones");
         return Ok(0);
     }
-    for (path, text) in [(counts::PATH, counts::file_with(&new)), (README, readme)] {
+    for (path, text) in [(counts::PATH, counts::file_with(&new)), (RESULTS, with_totals(results, &new))] {
         fs::write(path, text).map_err(|error| format!("cannot write {path}: {error}"))?;
     }
-    say(&format!("{} has them now. The commit should say why they changed.", counts::PATH));
+    say(&format!(
+        "Updated {} and RESULTS.md. Say in the commit message why the counts changed.",
+        counts::PATH
+    ));
     Ok(0)
 }
 
@@ -120,7 +124,10 @@ fn run(name: &str) -> io::Result<Value> {
     if output.status.success() || report["verdict"] == "changed" {
         Ok(report)
     } else {
-        Err(io::Error::other(format!("it does not hold; `{} check --config {name}` says why", program())))
+        Err(io::Error::other(format!(
+            "the check failed; run `{} check --config {name}` for details",
+            program()
+        )))
     }
 }
 
@@ -139,8 +146,10 @@ fn cells_of(report: &Value) -> Cells {
     let taken = taken.filter(|(_, count)| count.as_u64() > Some(0));
     let taken: Vec<String> = taken.map(|(kind, count)| format!("{kind} {}", number(count))).collect();
     let (seconds, memo) = (report["core_seconds"].as_f64().unwrap_or(0.0), &report["memo"]);
+    let name = report["name"].as_str().unwrap_or("–");
     Cells::from([
-        ("name", format!("`{}`", report["name"].as_str().unwrap_or("–"))),
+        ("name", format!("`{name}`")),
+        ("description", configurations::named(name).map_or("–", |known| known.reason).to_owned()),
         (
             "distinct states",
             match represented {
@@ -155,13 +164,29 @@ fn cells_of(report: &Value) -> Cells {
         ("states/s", speed),
         ("bytes/state", bytes.map_or("–".to_owned(), |bytes| grouped(bytes / states.max(1)))),
         ("rounds", number(&report["convergence_rounds_max"])),
-        ("exhausted", if represented.is_some() { "up to renaming" } else { "yes" }.to_owned()),
+        ("exhausted", if represented.is_some() { "up to symmetry" } else { "yes" }.to_owned()),
         ("actions", taken.join(", ")),
         ("distinct replicas", number(&memo["members"])),
         ("queues", number(&memo["queues"])),
         ("steps of one replica", number(&memo["steps"])),
         ("verdicts", number(&memo["verdicts"])),
     ])
+}
+
+/// Recomputes the totals of each set, using the `new` counts in place of the pinned ones.
+fn with_totals(mut document: String, new: &BTreeMap<&str, Pinned>) -> String {
+    for (command, set) in [("check --quick", Set::Quick), ("check", Set::Ci), ("check --deep", Set::Deep)] {
+        let direct = configurations::of_set(set);
+        let counts = direct.iter().filter_map(|known| new.get(known.name).copied().or(known.pinned));
+        let others = auxiliary::ALL.iter().filter(|model| model.set <= set).map(|model| model.frozen);
+        let states: Vec<u64> = counts.chain(others).map(|(states, _)| states as u64).collect();
+        let cells = Cells::from([
+            ("configurations", states.len().to_string()),
+            ("distinct states", grouped(states.iter().sum())),
+        ]);
+        document = with_cells(&document, command, &cells).0;
+    }
+    document
 }
 
 fn row<'a>(cells: impl Iterator<Item = &'a str>) -> String {
@@ -197,6 +222,13 @@ fn with_cells(document: &str, name: &str, cells: &Cells) -> (String, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn totals_follow_the_counts() {
+        let results = include_str!("../../RESULTS.md");
+        assert_eq!(with_totals(results.to_owned(), &BTreeMap::new()), results);
+        assert_ne!(with_totals(results.to_owned(), &BTreeMap::from([("quick", (1, 1))])), results);
+    }
 
     #[test]
     fn cells_go_where_their_heads_are() {

@@ -12,13 +12,13 @@ use super::process::{say, stop_when_interrupted};
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// These scenarios. The default is all of them.
+    /// The scenarios to check. The default is all of them.
     #[arg(value_name = "SCENARIO", value_parser = scenario, conflicts_with = "bugs")]
     scenarios: Vec<&'static Scenario>,
     /// Inject this bug, and print the shortest path to its violation.
     #[arg(long, value_name = "NAME", value_parser = bug, conflicts_with = "bugs")]
     bug: Option<HostBug>,
-    /// Look for every injected bug of the host, with the model or the simulation.
+    /// Search for every injected bug of the host, with the model or the simulation.
     #[arg(long)]
     bugs: bool,
     /// Print one JSON object per line.

@@ -18,7 +18,10 @@ const THREADS_MAX: usize = 1_024;
 /// The name of a configuration of the direct model.
 pub(crate) fn direct(wanted: &str) -> Result<&'static str, String> {
     if auxiliary::named(wanted).is_some() {
-        return Err("it is not of the direct model, and `check` takes it".to_owned());
+        return Err(
+            "this command takes only configurations of the direct model; use `check --config` for this model"
+                .to_owned(),
+        );
     }
     configuration(wanted, &[])
 }
@@ -26,7 +29,7 @@ pub(crate) fn direct(wanted: &str) -> Result<&'static str, String> {
 /// The name of a configuration of the direct model, or of the actor model.
 pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
     if auxiliary::named(wanted).is_some_and(|layer| !layer.has_replicas()) {
-        return Err("the Explorer shows the direct model and the actor model; `check` takes it".to_owned());
+        return Err("the Explorer shows only the direct model and the actor model; use `check --config` for this model".to_owned());
     }
     let actors = auxiliary::ALL.iter().filter(|layer| layer.has_replicas());
     configuration(wanted, &actors.map(|layer| layer.name).collect::<Vec<_>>())
@@ -35,7 +38,7 @@ pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
 /// The name of a configuration that can be exhausted, or of a layer.
 pub(crate) fn exhaustible(wanted: &str) -> Result<&'static str, String> {
     if configurations::named(wanted).is_some_and(|configuration| configuration.set == Set::Simulation) {
-        return Err("it is too large to be exhausted; `simulate` takes it".to_owned());
+        return Err("this configuration is too large to exhaust; use `simulate`".to_owned());
     }
     configuration(wanted, &auxiliary::ALL.map(|layer| layer.name))
 }
@@ -51,7 +54,7 @@ fn configuration(wanted: &str, others: &[&'static str]) -> Result<&'static str, 
     let names: Vec<&str> =
         all.iter().map(|Configuration { name, .. }| *name).chain(others.iter().copied()).collect();
     names.iter().find(|name| **name == wanted).copied().ok_or_else(|| {
-        format!("there is no such configuration{}; `cargo model list` shows all", nearest(wanted, &names))
+        format!("unknown configuration{}; `cargo model list` shows all", nearest(wanted, &names))
     })
 }
 
@@ -59,19 +62,19 @@ fn configuration(wanted: &str, others: &[&'static str]) -> Result<&'static str, 
 pub(crate) fn bug(wanted: &str) -> Result<Bug, String> {
     Bug::from_name(wanted).ok_or_else(|| {
         let names: Vec<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
-        format!("there is no such bug{}; `cargo model list --bugs` shows all", nearest(wanted, &names))
+        format!("unknown bug{}; `cargo model list --bugs` shows all", nearest(wanted, &names))
     })
 }
 
 /// A number of things of which there must be one.
 pub(crate) fn count(text: &str) -> Result<NonZeroUsize, String> {
-    text.parse().map_err(|_| "it is a whole number, and at least 1".to_owned())
+    text.parse().map_err(|_| "expected an integer of at least 1".to_owned())
 }
 
 /// A number of threads. Each has memory of its own, and an interrupt waits for all of them.
 pub(crate) fn threads(text: &str) -> Result<NonZeroUsize, String> {
     let threads = text.parse().ok().filter(|threads: &NonZeroUsize| threads.get() <= THREADS_MAX);
-    threads.ok_or_else(|| format!("it is a whole number from 1 to {THREADS_MAX}"))
+    threads.ok_or_else(|| format!("expected an integer from 1 to {THREADS_MAX}"))
 }
 
 /// The names that may have been meant, as the rest of a sentence.
@@ -80,5 +83,5 @@ fn nearest(wanted: &str, names: &[&str]) -> String {
     near.retain(|(likeness, _)| *likeness >= LIKENESS_MIN);
     near.sort_by(|(one, _), (other, _)| other.total_cmp(one));
     let near: Vec<&str> = near.into_iter().take(NEAREST_MAX).map(|(_, name)| name).collect();
-    if near.is_empty() { String::new() } else { format!(", but {}", near.join(", ")) }
+    if near.is_empty() { String::new() } else { format!(" (did you mean {}?)", near.join(", ")) }
 }

@@ -22,7 +22,7 @@ pub(crate) fn refuse(error: String) -> u8 {
 /// Whether something can be kept in a folder, before it has taken long to find. The error says what to print.
 pub(crate) fn prepare(folder: Option<&Path>) -> Result<(), String> {
     let Some(folder) = folder else { return Ok(()) };
-    table::prepare(folder).map_err(|error| format!("nothing can be kept in {}: {error}", folder.display()))
+    table::prepare(folder).map_err(|error| format!("cannot write to {}: {error}", folder.display()))
 }
 
 /// Whoever closed standard output does not want to know. Where it cannot be written, nobody may take this for a success.
@@ -30,7 +30,7 @@ pub(crate) fn say(text: &str) {
     if let Err(error) = writeln!(std::io::stdout(), "{text}")
         && error.kind() != ErrorKind::BrokenPipe
     {
-        tell!("error: cannot say what came of it: {error}");
+        tell!("error: cannot write to standard output: {error}");
         std::process::exit(2);
     }
 }
@@ -47,6 +47,8 @@ pub(crate) fn stop_when_interrupted(watch: &Arc<Watch>) {
         }
         watch.stop();
     }) {
-        tell!("an interrupt will end this without a report: {error}");
+        tell!(
+            "warning: cannot install the interrupt handler, so an interrupt will exit without a report: {error}"
+        );
     }
 }

@@ -29,13 +29,13 @@ const TEXT_BYTES_MAX: u64 = 16 << 20;
 /// Which part of recordings, and what to do with it.
 #[derive(Args)]
 pub(crate) struct Window {
-    /// Of recordings, the first step; the last ones if nothing is said.
+    /// First step of the recordings to replay. By default only the last steps are replayed.
     #[arg(long, value_name = "STEP")]
     from: Option<u64>,
-    /// Of recordings, the last step.
+    /// Last step of the recordings to replay.
     #[arg(long, value_name = "STEP")]
     to: Option<u64>,
-    /// Of recordings, serve these steps in stateright's Explorer; port 0 is any that is free.
+    /// Serve the selected steps of the recordings in stateright's Explorer. Port 0 picks a free port.
     #[arg(long, value_name = "HOST:PORT")]
     explore: Option<String>,
 }
@@ -57,14 +57,17 @@ pub(crate) fn replay(files: &[PathBuf], window: &Window, shipped: bool, states: 
     match files {
         [file] if !recorded::is_recording(file) => {
             if let Some(option) = window.option() {
-                tell!("error: {option} is for recordings, and {} is none", file.display());
+                tell!(
+                    "error: {option} applies only to recordings, and {} is not a recording",
+                    file.display()
+                );
                 return 2;
             }
             play(file, shipped, states)
         }
         files => match files.iter().find(|file| !file.exists()) {
             Some(file) if files.len() > 1 => {
-                tell!("error: {}: no such file; only recordings are told together", file.display());
+                tell!("error: {}: no such file; multiple arguments must all be recordings", file.display());
                 2
             }
             _ => recordings(files, window, states).unwrap_or_else(|error| {
@@ -92,11 +95,15 @@ fn recordings(files: &[PathBuf], wanted: &Window, states: bool) -> Result<u8, St
         return window.serve(address, say).map(|()| 0).map_err(|error| format!("{address}: {error}"));
     }
     let (moments, is_whole, violated) = window.exhaust();
-    let orders = if is_whole { "every order" } else { "some of the orders" };
-    say(&format!("{moments} moments in {orders} in which these {} steps can have happened", steps.len()));
+    let orders = if is_whole { "every possible order" } else { "some possible orders" };
+    say(&format!("checked {moments} states in {orders} of these {} steps", steps.len()));
     let (verdict, status) = match &violated[..] {
-        [] if is_whole => ("everything holds".to_owned(), 0),
-        [] => ("TRUNCATED: everything holds in these, and nothing is known of the rest".to_owned(), 3),
+        [] if is_whole => ("every property holds".to_owned(), 0),
+        [] => (
+            "TRUNCATED: every property holds in these states; the remaining states were not checked"
+                .to_owned(),
+            3,
+        ),
         names => (format!("VIOLATED {}", names.join(", ")), 1),
     };
     say(&verdict);
@@ -110,12 +117,12 @@ fn play(file: &Path, shipped: bool, states: bool) -> u8 {
     if named.is_none() && !file.exists() {
         let bug = file.to_str().and_then(Bug::from_name);
         let error = match bug {
-            None => "there is neither such a file nor such a bug".to_owned(),
+            None => "no such file or bug; `cargo model list --bugs` shows all bugs".to_owned(),
             Some(bug) if bug.killed_by().is_empty() => {
-                "it breaks no promise of a member, so that there is no path to show".to_owned()
+                "this bug violates no property, so it has no counterexample".to_owned()
             }
             Some(bug) => format!(
-                "no path to this bug is kept; `{} bugs {bug} --save models/traces` looks for one",
+                "this bug has no saved trace; run `{} bugs {bug} --save models/traces` to search for one",
                 program()
             ),
         };
@@ -124,7 +131,7 @@ fn play(file: &Path, shipped: bool, states: bool) -> u8 {
     }
     let file: PathBuf = named.unwrap_or_else(|| file.to_owned());
     let text = read(&file).map_err(|error| match error.kind() {
-        ErrorKind::InvalidData => "it is neither a path, nor a scenario, nor a whole recording".to_owned(),
+        ErrorKind::InvalidData => "the file is not a trace, a scenario or a complete recording".to_owned(),
         _ => error.to_string(),
     });
     let played = text.and_then(|text| {
@@ -145,7 +152,7 @@ fn read(file: &Path) -> io::Result<String> {
     let mut text = String::new();
     match File::open(file)?.take(TEXT_BYTES_MAX + 1).read_to_string(&mut text)? as u64 {
         0..=TEXT_BYTES_MAX => Ok(text),
-        _ => Err(io::Error::other(format!("it has more than {} MiB", TEXT_BYTES_MAX >> 20))),
+        _ => Err(io::Error::other(format!("the file is larger than {} MiB", TEXT_BYTES_MAX >> 20))),
     }
 }
 
@@ -162,7 +169,7 @@ fn play_scenario(file: &Path, text: &str, shipped: bool, states: bool) -> Result
     let scenario = Scenario::parse(text).map_err(|error| error.to_string())?;
     let name = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
     let bug = Bug::from_name(name).filter(|_| !shipped);
-    say(&bug.map_or(format!("{name}, as it ships"), |bug| format!("{name}: {}", bug.summary())));
+    say(&bug.map_or(format!("{name}, with no injected bug"), |bug| format!("{name}: {}", bug.summary())));
     let run = || with_bug(bug, || bug_search::play(&scenario, states));
     let broken = match guarded(run) {
         Err(panic) => Some(format!("{NO_PANIC}: {panic}")),
@@ -171,16 +178,18 @@ fn play_scenario(file: &Path, text: &str, shipped: bool, states: bool) -> Result
             report.failure.map(|failure| failure.to_string())
         }
     };
-    say(&broken.as_ref().map_or("everything holds".to_owned(), |broken| format!("VIOLATED {broken}")));
+    say(&broken.as_ref().map_or("every property holds".to_owned(), |broken| format!("VIOLATED {broken}")));
     Ok(u8::from(broken.is_some() != bug.is_some()))
 }
 
 fn tell<P: Subject>(trace: &Trace, played: &Played<P>, bug: Option<Bug>, states: bool) -> u8 {
     let name = trace.configuration.name;
-    say(&bug.map_or(format!("{name}, as it ships"), |bug| format!("{name} with {bug}: {}", bug.summary())));
+    say(&bug.map_or(format!("{name}, with no injected bug"), |bug| {
+        format!("{name} with {bug}: {}", bug.summary())
+    }));
     say(&walkthrough::tell(trace, played, states));
     if played.end == End::Impossible && bug != trace.bug {
-        say("without the bug something else happens; whatever was played until then breaks nothing");
+        say("without the bug the run takes a different path; the steps up to that point violate nothing");
     }
     let mut options = budget_options(&trace.configuration);
     options.extend(bug.map(|bug| format!(" --bug {bug}")));

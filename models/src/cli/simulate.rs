@@ -18,29 +18,29 @@ use super::process::{cores, prepare, refuse, say, stop_when_interrupted};
 /// Random walks.
 #[derive(Args)]
 pub(crate) struct Simulation {
-    /// These configurations, of any set; those for simulation if there are none.
+    /// The configurations to walk, from any set. The default is the simulation set.
     #[arg(value_name = "CONFIG", value_parser = names::direct)]
     configurations: Vec<&'static str>,
-    /// The same seed makes the same walks, on any number of threads.
+    /// Random seed. A seed gives the same walks on any number of threads.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Steps in each configuration, and the rest of the last walks; up to ten times as many while something was not met that it
-    /// exists for.
+    /// Steps per configuration. Walks in progress finish. A run that has missed a witness continues for up to
+    /// ten times as many steps.
     #[arg(long, value_name = "COUNT", default_value_t = 5_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     steps: u64,
-    /// Seconds in each configuration, instead of steps.
+    /// Run each configuration for this many seconds instead of a number of steps.
     #[arg(long, value_name = "COUNT", conflicts_with = "steps", value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
-    /// Plant this bug.
+    /// Inject this bug.
     #[arg(long, value_name = "NAME", value_parser = names::bug)]
     bug: Option<Bug>,
-    /// How many threads; as many as there are cores unless told.
+    /// Number of threads. The default is the number of cores.
     #[arg(long, value_name = "COUNT", value_parser = names::threads)]
     threads: Option<NonZeroUsize>,
     /// Print one JSON object with the reports.
     #[arg(long)]
     json: bool,
-    /// Keep the path of a violation in this folder, for `replay`.
+    /// Save counterexamples in this folder, for `replay`.
     #[arg(long, value_name = "FOLDER")]
     save: Option<PathBuf>,
 }
@@ -80,11 +80,13 @@ impl Simulation {
             }
             match self.save.as_deref().map(|folder| report.save(folder)) {
                 None if report.violation.is_some() => {
-                    tell!("`--save FOLDER` keeps such a path for `replay`")
+                    tell!("add `--save FOLDER` to save the counterexample for `replay`")
                 }
                 None | Some(Ok(None)) => {}
-                Some(Ok(Some(path))) => tell!("`{} replay {}` plays it", program(), path.display()),
-                Some(Err(error)) => tell!("the path is not kept: {error}"),
+                Some(Ok(Some(path))) => {
+                    tell!("run `{} replay {}` to see each step", program(), path.display())
+                }
+                Some(Err(error)) => tell!("cannot save the trace: {error}"),
             }
             reports.push(report);
         }

@@ -135,7 +135,7 @@ fn draw<S: Drawn>(
             let (x1, x2) = (column(flight.from), column(flight.to));
             let (end, look, more) = match fate {
                 Fate::Delivered => (x2, Look::Arrives, ""),
-                Fate::Duplicated => (x2, Look::Arrives, " (and once more)"),
+                Fate::Duplicated => (x2, Look::Arrives, " (duplicated)"),
                 Fate::Dropped => (x1.midpoint(x2), Look::Lost, " is lost"),
             };
             arrow(svg, (x1, line(since)), (end, y), look);

@@ -29,7 +29,7 @@ pub(crate) fn founding_ledger<P: Subject>(founding: &Members, founders: &[Member
     for node in nodes.clone() {
         let disks = |id: NodeId| founders.get(index_of(id)).map(|member| member.synced());
         let verdict = ledger.observe_step(None, node, &[], nodes.clone(), disks);
-        assert_eq!(verdict, Ok(()), "a cluster is founded with nothing in it");
+        assert_eq!(verdict, Ok(()), "a bootstrapped cluster starts empty");
     }
     ledger
 }
@@ -125,6 +125,6 @@ fn snapshot_is_of_the_log<P: Subject>(
         Arc::new(Members::of_voters((0..usize::from(state.configuration.founders)).map(id_of)))
     });
     ensure(*configuration == expected, Invariant::StateMachineSafety, || {
-        format!("a snapshot up to {last} is of {configuration}, and by the log it is of {expected}")
+        format!("the snapshot up to {last} has the membership {configuration}, but the log gives {expected}")
     })
 }

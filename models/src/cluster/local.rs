@@ -254,7 +254,8 @@ impl<P: Subject> Running<'_, '_, P> {
     /// A replica that stops by itself is as bad as one that panics.
     fn stopped(&mut self, fault: &str) {
         if self.outcome.verdict.is_ok() {
-            self.outcome.verdict = Err(Broken { property: NO_PANIC, detail: format!("it stopped: {fault}") });
+            self.outcome.verdict =
+                Err(Broken { property: NO_PANIC, detail: format!("the replica stopped: {fault}") });
         }
     }
 }

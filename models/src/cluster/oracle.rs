@@ -63,14 +63,14 @@ pub(crate) fn check_machine<P: Subject>(
     exactly_once(effects.chain(answered))?;
     expected.check()?;
     ensure(expected.store.applied() == applied, Invariant::StateMachineSafety, || {
-        format!("{id} applied {applied}, and committed is {}", ledger.last())
+        format!("{id} applied {applied}, but the committed log ends at {}", ledger.last())
     })?;
     // A snapshot says all, and takes longer than a look at two stores of one kind.
     let same_kind = <dyn Any>::downcast_ref::<Letters<kv::Shipped>>(machine);
     let is_equal = same_kind.is_some_and(|machine| machine == expected.store)
         || expected.store.snapshot().ok() == machine.snapshot().ok();
     ensure(is_equal, Invariant::StateMachineSafety, || {
-        format!("the state of {id} at {applied} is not what the log says")
+        format!("the store of {id} at {applied} differs from the result of the committed log")
     })
 }
 
@@ -266,10 +266,14 @@ fn check_read(
     replay: &mut Replay<kv::Shipped>,
     detail: impl Fn() -> String,
 ) -> Verdict {
-    ensure(floor > 0, Invariant::ExactlyOnce, || format!("{}, again", detail()))?;
+    ensure(floor > 0, Invariant::ExactlyOnce, || format!("{}, but the read was already answered", detail()))?;
     let Some((applied, view)) = &told.view else { return Ok(()) };
     let is_recent = applied.index.0 + 1 >= u64::from(floor);
-    ensure(is_recent, Invariant::Linearizable, || format!("{}, and {} was committed", detail(), floor - 1))?;
+    ensure(is_recent, Invariant::Linearizable, || {
+        format!("{}, but index {} was committed before the read began", detail(), floor - 1)
+    })?;
     let expected = replay.up_to(ledger, applied.index).store.query(&());
-    ensure(*view == expected, Invariant::Linearizable, || format!("{}, and there was {expected:?}", detail()))
+    ensure(*view == expected, Invariant::Linearizable, || {
+        format!("{}, but the committed log gives {expected:?}", detail())
+    })
 }

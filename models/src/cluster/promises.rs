@@ -83,7 +83,7 @@ impl Promises {
             (1..=LAST_PROPOSAL).filter(|proposal| self.denied & bit(usize::from(*proposal)) != 0);
         denied.find(is_committed).map_or(Ok(()), |proposal| {
             let detail =
-                format!("proposal {proposal} is committed, and its client was told that it never would be");
+                format!("proposal {proposal} is committed, but its client was told that it never would be");
             Err(Broken { property: ANSWERS_ARE_TRUE, detail })
         })
     }

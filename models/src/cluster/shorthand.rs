@@ -76,12 +76,12 @@ pub(crate) fn told(teller: Option<NodeId>, told: &Told) -> String {
     let teller = teller.map_or_else(|| "a member that is down".to_owned(), |id| id.to_string());
     let what = match (&told.answer.outcome, &told.view) {
         (Ok(Reply::Applied { id, response }), _) => format!("took effect at {id}, with {response:?}"),
-        (Ok(Reply::Read { .. }), Some((applied, _))) => format!("was served with what holds at {applied}"),
-        (Ok(Reply::Read { index }), None) => format!("may be served from {index} on"),
-        (Ok(Reply::MembersChanged(members)), _) => format!("is made: {members}"),
-        (Ok(Reply::Transferred), _) => "is done".to_owned(),
-        (Err(Failure::Refused(_)), _) => "is refused".to_owned(),
-        (Err(Failure::Lost), _) => "is lost, and never takes effect".to_owned(),
+        (Ok(Reply::Read { .. }), Some((applied, _))) => format!("was served from the state at {applied}"),
+        (Ok(Reply::Read { index }), None) => format!("may be served once index {index} is applied"),
+        (Ok(Reply::MembersChanged(members)), _) => format!("succeeded: {members}"),
+        (Ok(Reply::Transferred), _) => "succeeded".to_owned(),
+        (Err(Failure::Refused(_)), _) => "was refused".to_owned(),
+        (Err(Failure::Lost), _) => "was lost and will never take effect".to_owned(),
         (Err(Failure::Unknown), _) => "may or may not take effect".to_owned(),
     };
     format!("{teller} told its client that {} {what}", request(told.answer.request))
@@ -91,7 +91,7 @@ fn request(request: RequestId) -> String {
     if let Some(read) = requests::read_of(request) {
         format!("read {}", read + 1)
     } else if let Some(change) = requests::change_of(request) {
-        format!("change {} of the members", change + 1)
+        format!("membership change {}", change + 1)
     } else if let Some(to) = requests::transferee_of(request) {
         format!("the transfer to {to}")
     } else {

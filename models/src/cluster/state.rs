@@ -80,7 +80,7 @@ impl<P: Subject> State<P> {
     /// # Panics
     /// There are more than [`MEMBERS_MAX`].
     pub(crate) fn founded(configuration: &'static Configuration, count: usize, parts: Parts<P>) -> State<P> {
-        assert!(count <= MEMBERS_MAX, "a state has room for {MEMBERS_MAX} members");
+        assert!(count <= MEMBERS_MAX, "a state holds at most {MEMBERS_MAX} members");
         let count = u8::try_from(count).expect("members are few");
         let (spent, promises) = (Counts::default(), Promises::default());
         State { configuration, count, cut: LinkSet::NONE, parts, spent, promises, violated: None }

@@ -137,7 +137,7 @@ impl Renamings {
         for (first, value) in images.iter().enumerate() {
             let orbit = self.composed.iter().map(|second| images[second[first]].content_hash());
             if !value.has_orbit(orbit) {
-                return Err(asymmetric("what is equal has images that differ"));
+                return Err(asymmetric("equal values have different images"));
             }
         }
         Ok(())

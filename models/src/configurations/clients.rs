@@ -1,4 +1,4 @@
-//! What clients are promised beyond a proposal.
+//! Configurations for client requests: reads, retries, forwarding, cancellation and limits.
 
 use super::*;
 
@@ -23,7 +23,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Heartbeats, 1), (Partitions, 1)]),
             shows: &[ReadServed],
-            ..base("quick-read", "a read at a founding leader that may be cut off")
+            ..base("quick-read", "a read at the first leader, which may be partitioned")
         },
         Configuration {
             budgets: Counts::of(&[
@@ -76,7 +76,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             commands: SESSION,
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[RetryAnswered, LeaderElected, ProposalLost],
-            ..base("sessions", "a request that is sent again, to another leader too, takes effect once")
+            ..base("sessions", "a retried request takes effect once, even across a leader change")
         },
         Configuration {
             set: Set::Quick,
@@ -85,7 +85,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             shows: &[ClientIsAnswered],
             ..base(
                 "quick-transaction",
-                "a transaction within a transaction, whose compares see neither's steps",
+                "a nested transaction, whose compares must not see earlier operations",
             )
         },
         Configuration {
@@ -99,7 +99,7 @@ pub(super) fn clients() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             shows: &[ClientIsAnswered, LeaderElected, DeposedByCheckQuorum],
-            ..base("stale-forwards", "a copy of a forwarded request meets a leader that was deposed")
+            ..base("stale-forwards", "a duplicate of a forwarded request reaches a deposed leader")
         },
         Configuration {
             set: Set::Quick,
@@ -108,10 +108,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[RetryAnswered],
             converge_every: 1,
-            ..base(
-                "quick-session",
-                "a request that is sent again, before or after the next one, takes effect once",
-            )
+            ..base("quick-session", "a request retried before or after the next request takes effect once")
         },
         Configuration {
             set: Set::Deep,
@@ -127,7 +124,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             limits: Limits { chunk_bytes_max: CHUNK_BYTES, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[RetryAnswered, SnapshotInstalled, LeaderElected],
-            ..base("session-snapshot", "a request is sent again to whom a snapshot told of its session")
+            ..base("session-snapshot", "a retry reaches a member that restored the session from a snapshot")
         },
         Configuration {
             set: Set::Quick,
@@ -151,14 +148,17 @@ pub(super) fn clients() -> Vec<Configuration> {
                 Action::Fire { id: 0, timer: Timer::Heartbeat },
             ],
             shows: &[RetryAnswered, LeaderElected],
-            ..base("quick-session-snapshot", "a request is sent again to whom only a snapshot told of it")
+            ..base(
+                "quick-session-snapshot",
+                "a retry reaches a member that knows the request only from a snapshot",
+            )
         },
         Configuration {
             set: Set::Quick,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Heartbeats, 1)]),
             shows: &[ReadServed, CommittedBeforeTheLeaderSynced],
-            ..base("read-disk", "reads while the leader has committed what is not on its own disk yet")
+            ..base("read-disk", "reads while the leader has committed entries that it has not synced")
         },
         Configuration {
             set: Set::Quick,
@@ -188,7 +188,10 @@ pub(super) fn clients() -> Vec<Configuration> {
                  deliver AppendAccepted n1→n0",
             ),
             shows: &[ReadServed, LeaderElected],
-            ..base("quick-late-round", "a leader whose earlier leadership is still being confirmed")
+            ..base(
+                "quick-late-round",
+                "a re-elected leader receives read confirmations from its earlier term",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -213,10 +216,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             .concat(),
             shows: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm],
             converge_every: 1,
-            ..base(
-                "quick-late-asker",
-                "a member asks who led before how far to read, and so do that one's clients",
-            )
+            ..base("quick-late-asker", "a follower and local clients send reads to the former leader")
         },
         Configuration {
             set: Set::Quick,
@@ -246,7 +246,10 @@ pub(super) fn clients() -> Vec<Configuration> {
             ),
             shows: &[ClientIsAnswered, ProposalLost],
             converge_every: 1,
-            ..base("quick-led-again", "who leads again has clients of its earlier leadership, and new ones")
+            ..base(
+                "quick-led-again",
+                "a re-elected leader has pending requests from its earlier term, and new ones",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -262,13 +265,13 @@ pub(super) fn clients() -> Vec<Configuration> {
             opening: [n1_is_elected(), actions("propose at n1\nheal\npartition n1")].concat(),
             shows: &[ClientIsAnswered, ProposalLost, LeaderElected],
             converge_every: 1,
-            ..base("quick-older-entry", "an entry of an older term takes the place of a newer one")
+            ..base("quick-older-entry", "an entry of an older term overwrites one of a newer term")
         },
         Configuration {
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 2), (QuorumChecks, 2), (Elections, 1), (Heartbeats, 1)]),
             shows: &[DeposedByCheckQuorum, ClientIsAnswered],
-            ..pair("quick-late-forward", "a request that reaches who led when it was forwarded")
+            ..pair("quick-late-forward", "a forwarded request arrives after the leader has stepped down")
         },
         Configuration {
             ask_anybody: true,
@@ -277,7 +280,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             shows: &[DeposedByCheckQuorum, ReadServed, ReadServedAtFollower],
             ..pair(
                 "quick-unconfirmed-reads",
-                "a leader is deposed while reads wait for a round, and for the next one",
+                "a leader is deposed while reads wait for the current and the next ReadIndex round",
             )
         },
         Configuration {
@@ -286,7 +289,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2)]),
             shows: &[ClientIsAnswered, CommittedBeforeTheLeaderSynced],
-            ..base("quick-own-writes", "a follower passes an answer on when it has applied the entry itself")
+            ..base("quick-own-writes", "a follower answers a forwarded write only after applying it locally")
         },
         Configuration {
             ask_anybody: true,
@@ -295,7 +298,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             shows: &[ClientIsAnswered, TransferCompleted],
             ..pair(
                 "quick-late-handover",
-                "leadership is handed over by who has not applied what its clients wait for",
+                "a leader transfers leadership before applying the entries that its clients wait for",
             )
         },
         Configuration {
@@ -326,7 +329,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (GiveUps, 1), (Partitions, 1)]),
             shows: &[ClientIsAnswered, ReadServedAtFollower],
-            ..base("quick-give-up", "a client that does not wait for its answer, at a follower too")
+            ..base("quick-give-up", "a client gives up on its request, at the leader or at a follower")
         },
         Configuration {
             set: Set::Quick,
@@ -335,7 +338,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             shows: &[ClientIsAnswered, CommittedThoughGivenUp],
             ..base(
                 "quick-equal-numbers",
-                "a client gives up whose request has the number of another member's client",
+                "a client gives up on a request whose id equals one at another member",
             )
         },
         Configuration {
@@ -348,7 +351,7 @@ pub(super) fn clients() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             shows: &[CommittedThoughGivenUp, ProposalLost, LeaderElected],
-            ..base("give-up", "clients that do not wait, while leadership changes")
+            ..base("give-up", "clients give up during a leader change")
         },
         Configuration {
             set: Set::Quick,
@@ -358,14 +361,14 @@ pub(super) fn clients() -> Vec<Configuration> {
             shows: &[SeveralInOneAppend, CommitsWhileOneIsCutOff],
             ..base(
                 "quick-together",
-                "two commands in one request: together at a leader, one by one from elsewhere",
+                "a batch of two commands, proposed together at the leader or forwarded one by one",
             )
         },
         Configuration {
             together: 2,
             budgets: Counts::of(&[(Proposals, 4), (Partitions, 1), (Staleness, 1), (Elections, 1)]),
             shows: &[SeveralInOneAppend, SuffixOverwritten, ProposalLost, TwoLeadersOfDifferentTerms],
-            ..base("together", "requests of two commands at a deposed leader and at its successor")
+            ..base("together", "batches of two commands at a deposed leader and at its successor")
         },
         Configuration {
             set: Set::Quick,
@@ -374,7 +377,7 @@ pub(super) fn clients() -> Vec<Configuration> {
             shows: &[RefusedAsBusy, ReadServed],
             ..base(
                 "quick-narrow",
-                "one entry in an append, one append in flight, one proposal and one read that wait",
+                "minimal limits: one entry per append, one append in flight, one pending proposal and read",
             )
         },
         Configuration {
@@ -383,13 +386,16 @@ pub(super) fn clients() -> Vec<Configuration> {
             limits: Limits { waiting_reads_max: 1, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[RefusedAsBusy, ReadServedAtFollower],
-            ..pair("quick-busy-reads", "a follower's read at a leader with as many as may wait")
+            ..pair(
+                "quick-busy-reads",
+                "a follower's read reaches a leader that is at its limit of pending reads",
+            )
         },
         Configuration {
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 2), (Transfers, 1), (TransferTimers, 1)]),
             shows: &[ReadServedAtFollower, TransferCompleted],
-            ..pair("quick-askers", "clients of a follower, which nothing keeps from being answered")
+            ..pair("quick-askers", "a follower's clients are answered across a leadership transfer")
         },
         Configuration {
             ask_anybody: true,
@@ -410,26 +416,32 @@ pub(super) fn clients() -> Vec<Configuration> {
             ),
             shows: &[ReadServedAtFollower, TransferCompleted],
             converge_every: 1,
-            ..base("late-question", "a question about a read waits for its disk, and the term moves on")
+            ..base(
+                "late-question",
+                "a follower's ReadIndex request waits for a disk sync while the term changes",
+            )
         },
         Configuration {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 3)]),
             limits: Limits { unapplied_entries_max: 1, ..Limits::default() },
             shows: &[RefusedAsBusy],
-            ..pair("quick-busy-machine", "a leader whose state machine lags behind what is committed")
+            ..pair("quick-busy-machine", "a leader whose state machine lags behind the commit index")
         },
         Configuration {
             together: 2,
             budgets: Counts::of(&[(Proposals, 2)]),
             limits: Limits { unapplied_entries_max: 1, ..Limits::default() },
-            ..pair("quick-refused-together", "two commands in one request that a leader has no room for")
+            ..pair(
+                "quick-refused-together",
+                "a batch of two commands that exceeds the leader's limit of unapplied entries",
+            )
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 3), (Partitions, 1), (Staleness, 1), (Elections, 1)]),
             limits: Limits { unapplied_entries_max: 3, ..NARROW },
             shows: &[SuffixOverwritten, LeaderElected, AppendRefused],
-            ..base("narrow", "a log that is sent entry by entry, to a deposed leader too")
+            ..base("narrow", "a log replicated one entry at a time, including to a deposed leader")
         },
     ]
 }

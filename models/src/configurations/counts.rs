@@ -1,7 +1,7 @@
-//! How many distinct states and transitions each configuration has, as they were last reviewed.
+//! The pinned numbers of distinct states and transitions of each configuration.
 //!
-//! They are in a file of their own and not beside the bounds: `cargo model accept` writes it, and a change of the protocol shows
-//! there what else it changes.
+//! They are kept in `counts.txt` so that `cargo model accept` can write them, and so that one diff shows
+//! every configuration that a protocol change affects.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -25,7 +25,8 @@ pub const BUILT_WITH: &str = include_str!("../../counts.txt");
 
 static REVIEWED: LazyLock<BTreeMap<&str, Pinned>> = LazyLock::new(|| {
     let rows = BUILT_WITH.lines().filter(|line| !line.starts_with('#'));
-    rows.map(|row| counts_in(row).unwrap_or_else(|| panic!("counts.txt has a row `{row}`"))).collect()
+    rows.map(|row| counts_in(row).unwrap_or_else(|| panic!("counts.txt has a malformed row: `{row}`")))
+        .collect()
 });
 
 /// A name and two numbers, whose thousands may be apart.

@@ -1,4 +1,5 @@
-//! Where two features meet, each of which has worlds of its own: a shortcut that is right for one is often wrong for the other.
+//! Configurations that combine two features. A shortcut that is correct for one feature is often wrong for
+//! the other.
 
 use super::*;
 
@@ -14,14 +15,14 @@ pub(super) fn crossings() -> Vec<Configuration> {
             prelude: all_restarted(2),
             opening: actions("fire Election of n0\n deliver PreVote n0→n1\n deliver PreVoteResponse n1→n0"),
             shows: &[LeaderElected],
-            ..pair("quick-doubled-vote", "a vote is asked for again while it is on its way to the disk")
+            ..pair("quick-doubled-vote", "a duplicate vote request arrives while the vote is being synced")
         },
         Configuration {
             network: Network::Unordered,
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Compactions, 1)]),
             shows: &[ClientIsAnswered],
-            ..pair("quick-compacted-forward", "the copy of a forwarded request comes when its entry is compacted")
+            ..pair("quick-compacted-forward", "a duplicate of a forwarded request arrives after its entry is compacted")
         },
         Configuration {
             replicas: 4,
@@ -37,7 +38,7 @@ pub(super) fn crossings() -> Vec<Configuration> {
             ]
             .concat(),
             shows: &[TwoLeadersOfDifferentTerms, ReadServed, StaleReadRefused],
-            ..base("quick-deposed-round", "more reads come to a deposed leader whose last round is about to be confirmed")
+            ..base("quick-deposed-round", "new reads reach a deposed leader whose last ReadIndex round is about to be confirmed")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (Partitions, 1), (Reads, 1), (Staleness, 1), (Elections, 1)]),
@@ -48,7 +49,7 @@ pub(super) fn crossings() -> Vec<Configuration> {
             ]
             .concat(),
             shows: &[EarlierTermCommitted, ReadServedInALaterTerm],
-            ..base("quick-read-at-snapshot", "a read at a new leader that knows of no commit beyond its snapshot")
+            ..base("quick-read-at-snapshot", "a read at a new leader whose commit index is still at its snapshot")
         },
         Configuration {
             late_work: true,
@@ -64,7 +65,7 @@ pub(super) fn crossings() -> Vec<Configuration> {
             prelude: actions("partition n0\n propose at n0\n heal\n fire LeaderFresh of n2"),
             opening: actions("fire Election of n1"),
             shows: &[SuffixOverwritten, ProposalLost],
-            ..base("quick-replaced-given-up", "a client gives up whose entry is replaced in memory, and still on the disk")
+            ..base("quick-replaced-given-up", "a client gives up on an entry that is overwritten in memory but still on disk")
         },
         Configuration {
             sync: DiskSync::Explicit,
@@ -72,7 +73,7 @@ pub(super) fn crossings() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: actions("propose at n0"),
             shows: &[DeposedByCheckQuorum, VoterDemoted],
-            ..pair("quick-unsynced-change", "a leader is deposed before its disk has a change of members")
+            ..pair("quick-unsynced-change", "a leader is deposed before it has synced a membership change")
         },
     ]
 }

@@ -1,4 +1,4 @@
-//! More of the same at once: what only the deep set has.
+//! Large configurations that run only in the deep set.
 
 use super::*;
 
@@ -10,7 +10,7 @@ pub(super) fn deep() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 2), (Cuts, 3), (Heartbeats, 2)]),
             shows: AFTER_A_CUT_WITH_TWO,
             converge_every: 1,
-            ..base("deep-one-way", "three links that fail in one direction each")
+            ..base("deep-one-way", "three one-way link failures")
         },
         Configuration {
             ask_anybody: true,
@@ -29,10 +29,7 @@ pub(super) fn deep() -> Vec<Configuration> {
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Partitions, 1), (Heartbeats, 1)]),
             shows: &[ReadServed, ReadServedAtFollower],
-            ..base(
-                "deep-late-reads",
-                "reads that wait until their index is applied, and answers that are lost",
-            )
+            ..base("deep-late-reads", "reads that wait for their index to be applied, with lost responses")
         },
         Configuration {
             replicas: 4,
@@ -44,23 +41,20 @@ pub(super) fn deep() -> Vec<Configuration> {
                 Action::Fire { id: 2, timer: Timer::LeaderFresh },
             ],
             shows: &[ReadServed, LeaderElected, TwoLeadersOfDifferentTerms],
-            ..base(
-                "deep-joint-reads",
-                "a read while most voters leave: the old ones may follow another leader",
-            )
+            ..base("deep-joint-reads", "a read while most voters are removed and may follow another leader")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 2), (Heartbeats, 2)]),
             shows: AFTER_A_CUT_WITH_TWO_ON_DISKS,
             converge_every: 1,
-            ..base("deep-disk", "partitions that overlap, and disks that take their time")
+            ..base("deep-disk", "overlapping partitions with slow disks")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Crashes, 1), (Staleness, 1), (Elections, 1)]),
             shows: &[UnsyncedWritesLost, LeaderElected, EarlierTermCommitted, SuffixOverwritten],
-            ..base("deep-crash", "a leader that crashes with entries half written, and its successor")
+            ..base("deep-crash", "a leader crashes with unsynced entries, and a successor is elected")
         },
         Configuration {
             sync: DiskSync::Explicit,
@@ -72,7 +66,7 @@ pub(super) fn deep() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             shows: &[TransferCompleted, UnsyncedWritesLost, SuffixOverwritten],
-            ..base("deep-transfer-crash", "a crash in a transfer, and somebody else's campaign")
+            ..base("deep-transfer-crash", "a crash and a competing election during a leadership transfer")
         },
         Configuration {
             budgets: Counts::of(&[
@@ -84,10 +78,7 @@ pub(super) fn deep() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected, SuffixOverwritten],
-            ..base(
-                "deep-removal",
-                "a leader that removes itself with proposals under way, and links that fail twice",
-            )
+            ..base("deep-removal", "a leader removes itself with proposals in flight, under two partitions")
         },
         Configuration {
             sync: DiskSync::Explicit,
@@ -103,7 +94,7 @@ pub(super) fn deep() -> Vec<Configuration> {
             shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected, UnsyncedWritesLost],
             ..base(
                 "deep-removal-crash",
-                "a crash, and somebody else's campaign, while the founding leader removes itself",
+                "a crash and a competing election while the first leader removes itself",
             )
         },
         Configuration {
@@ -131,7 +122,7 @@ pub(super) fn deep() -> Vec<Configuration> {
             shows: &[RestartedFromSnapshot, SnapshotInstalled, UnsyncedWritesLost],
             ..base(
                 "deep-snapshot-joint",
-                "a snapshot in the middle of a change of members, and a crash before or after it is durable",
+                "a snapshot during a membership change, and a crash before or after it is durable",
             )
         },
     ]

@@ -1,4 +1,4 @@
-//! Messages that are lost, doubled, and overtake each other.
+//! Configurations with lost, duplicated and reordered messages.
 
 use super::*;
 
@@ -13,32 +13,29 @@ pub(super) fn disorder() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Drops, 1), (Heartbeats, 1)]),
             shows: &[ClientIsAnswered],
             converge_every: 16,
-            ..base("quick-duplicates", "one message twice, one never")
+            ..base("quick-duplicates", "one duplicated message and one lost message")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1), (Heartbeats, 1)]),
             shows: &[ClientIsAnswered],
-            ..pair(
-                "quick-late-answers",
-                "answers that overtake each other, and what the leader knows by the last",
-            )
+            ..pair("quick-late-answers", "append responses reach the leader duplicated and out of order")
         },
         Configuration {
             set: Set::Quick,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Crashes, 1)]),
             shows: &[ClientIsAnswered, UnsyncedWritesLost],
-            ..base(
-                "quick-disorderly-crash",
-                "what was on its way before a crash arrives after it, once more too",
-            )
+            ..base("quick-disorderly-crash", "messages sent before a crash arrive after it, possibly twice")
         },
         Configuration {
             together: 2,
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1), (Compactions, 1)]),
             shows: &[PurgedSentAgain],
-            ..pair("quick-late-append", "entries that come once more to who has compacted them")
+            ..pair(
+                "quick-late-append",
+                "a duplicate append reaches a follower that has compacted its entries",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -47,37 +44,37 @@ pub(super) fn disorder() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 3), (Duplicates, 1), (Compactions, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[SnapshotInstalled, AppendRefused],
-            ..base(
-                "quick-needless-snapshot",
-                "a snapshot for a follower that has since got all of it, and more",
-            )
+            ..base("quick-needless-snapshot", "a snapshot reaches a follower whose log is already past it")
         },
         Configuration {
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Duplicates, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[ReadServed, ReadServedAtFollower],
-            ..base("disorderly-reads", "reads whose confirmations come twice, or late, or ahead of others")
+            ..base("disorderly-reads", "read confirmations that are duplicated, delayed or reordered")
         },
         Configuration {
             set: Set::Deep,
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1), (Drops, 1), (Heartbeats, 1)]),
             shows: &[ClientIsAnswered, AppendRefused],
-            ..base("duplicates", "appends and answers that are doubled, lost, and overtake each other")
+            ..base("duplicates", "appends and responses that are duplicated, lost and reordered")
         },
         Configuration {
             set: Set::Quick,
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 2), (Heartbeats, 1)]),
             shows: &[ClientIsAnswered],
-            ..base("doubled-forwards", "a forwarded request that comes twice is proposed once")
+            ..base("doubled-forwards", "a duplicated forwarded request is proposed once")
         },
         Configuration {
             ask_anybody: true,
             limits: Limits { remembered_forwards_max: 1, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 2)]),
             shows: &[ClientIsAnswered],
-            ..pair("quick-forgotten-forwards", "a copy of a forwarded request that the leader has forgotten")
+            ..pair(
+                "quick-forgotten-forwards",
+                "a duplicate of a forwarded request that the leader no longer remembers",
+            )
         },
         Configuration {
             ask_anybody: true,
@@ -92,7 +89,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
             shows: &[ClientIsAnswered],
             ..pair(
                 "quick-three-forwards",
-                "a copy of one of three forwarded requests, of which the leader remembers one",
+                "a duplicate of one of three forwarded requests, when the leader remembers one",
             )
         },
         Configuration {
@@ -101,7 +98,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
             shows: &[ClientIsAnswered, LeaderElected],
             ..pair(
                 "quick-forward-and-crash",
-                "a copy of a forwarded request reaches who has forgotten it in a crash",
+                "a duplicate of a forwarded request reaches a leader that has restarted",
             )
         },
         Configuration {
@@ -109,7 +106,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
             limits: Limits { unapplied_entries_max: 1, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1)]),
             shows: &[RefusedAsBusy, ClientIsAnswered],
-            ..pair("quick-busy-forwards", "a copy of a forwarded request that a busy leader has refused")
+            ..pair("quick-busy-forwards", "a duplicate of a forwarded request that a busy leader has refused")
         },
         Configuration {
             limits: Limits { append_entries_max: 1, inflight_appends_max: 2, ..Limits::default() },
@@ -119,7 +116,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
             shows: &[ClientIsAnswered],
             ..Configuration::pair(
                 "quick-window",
-                "an answer is lost, and the next one stands for two appends",
+                "an append response is lost, and the next one acknowledges two appends",
             )
         },
         Configuration {
@@ -139,7 +136,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
             converge_every: 1,
             ..Configuration::base(
                 "quick-compacted-window",
-                "what was to be sent next is compacted while an append has no answer",
+                "the next entries to send are compacted while an append is unacknowledged",
             )
         },
         Configuration {
@@ -157,14 +154,17 @@ pub(super) fn disorder() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[ClientIsAnswered],
-            ..Configuration::pair("quick-byte-window", "the same of a small append and a large one")
+            ..Configuration::pair(
+                "quick-byte-window",
+                "a small and a large append against the limit of bytes in flight, with one loss",
+            )
         },
         Configuration {
             set: Set::Deep,
             budgets: Counts::of(&[(Crashes, 3), (Elections, 2)]),
             prelude: all_restarted(3),
             shows: &[LeaderElected, SplitVote, StaleMessage],
-            ..base("late-votes", "votes that come in the wrong term")
+            ..base("late-votes", "votes that arrive in a later term")
         },
         Configuration {
             set: Set::Deep,
@@ -175,7 +175,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
             budgets: Counts::of(&[(Crashes, 4), (Elections, 2), (Duplicates, 2)]),
             prelude: all_restarted(4),
             shows: &[LeaderElected, SplitVote],
-            ..base("double-votes", "two votes that come twice among an even number of voters")
+            ..base("double-votes", "two duplicated messages in elections among four voters")
         },
         Configuration {
             ask_anybody: true,
@@ -189,14 +189,17 @@ pub(super) fn disorder() -> Vec<Configuration> {
             shows: &[ClientIsAnswered],
             ..pair(
                 "quick-two-remembered",
-                "a copy of one of three forwarded requests, of which the leader remembers two",
+                "a duplicate of one of three forwarded requests, when the leader remembers two",
             )
         },
         Configuration {
             together: 3,
             budgets: Counts::of(&[(Proposals, 3), (Duplicates, 1), (Compactions, 1)]),
             shows: &[PurgedSentAgain, SeveralInOneAppend],
-            ..pair("quick-late-long-append", "several entries that come once more to who has compacted them")
+            ..pair(
+                "quick-late-long-append",
+                "a duplicate append of three entries reaches a follower that has compacted them",
+            )
         },
         Configuration {
             ask_anybody: true,
@@ -204,7 +207,10 @@ pub(super) fn disorder() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[ClientIsAnswered],
-            ..pair("quick-farewell-copy", "a copy of a request that somebody forwarded who has left")
+            ..pair(
+                "quick-farewell-copy",
+                "a duplicate of a request forwarded by a member that has since been removed",
+            )
         },
     ]
 }

@@ -1,4 +1,4 @@
-//! Over terms: who leads, and what a crash leaves.
+//! Configurations for elections and crash recovery across several terms.
 
 use super::*;
 
@@ -31,7 +31,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             shows: &[PreVoteIgnored, DeposedByCheckQuorum, TwoLeadersOfDifferentTerms],
             converge_every: 16,
             one_stays_deaf: true,
-            ..base("quick-pre-vote", "a leader that is cut off, and its successor")
+            ..base("quick-pre-vote", "a partitioned leader and its successor")
         },
         Configuration {
             set: Set::Deep,
@@ -71,10 +71,7 @@ pub(super) fn elections() -> Vec<Configuration> {
                 EarlierTermCommitted,
             ],
             one_stays_deaf: true,
-            ..base(
-                "pre-vote",
-                "a leader that is cut off, its successor, and a follower that disturbs neither",
-            )
+            ..base("pre-vote", "a partitioned leader and its successor, with pre-vote and check-quorum")
         },
         Configuration {
             set: Set::Quick,
@@ -91,7 +88,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             budgets: Counts::of(&[(Crashes, 4), (Elections, 1), (Proposals, 2)]),
             prelude: [vec![Action::Propose { at: 0 }], all_restarted(3)].concat(),
             shows: &[LeaderElected, UnsyncedWritesLost, RestartedWithCommitted],
-            ..base("quick-kept-commit", "members that start with what they know to be committed")
+            ..base("quick-kept-commit", "members restart with a persisted commit index")
         },
         Configuration {
             budgets: Counts::of(&[
@@ -102,7 +99,7 @@ pub(super) fn elections() -> Vec<Configuration> {
                 (Cuts, 1),
             ]),
             shows: &[LeaderElected, DeposedByCheckQuorum],
-            ..pair("two", "two voters, of whom each needs the other: one ahead in its log, one in its term")
+            ..pair("two", "two voters: one has the longer log, the other the higher term")
         },
         Configuration {
             set: Set::Quick,
@@ -127,7 +124,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             shows: &[PreVoteIgnored],
             ..base(
                 "quick-minority",
-                "two of five were cut off and lag, somebody campaigns, and messages come twice",
+                "two of five members lag after a partition; one election, with duplicated messages",
             )
         },
         Configuration {
@@ -154,7 +151,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             ]
             .concat(),
             shows: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
-            ..base("quick-parts", "five members in two parts with a leader in each, until links heal")
+            ..base("quick-parts", "five members in two partitions, each with a leader, until the links heal")
         },
         Configuration {
             replicas: 5,
@@ -172,7 +169,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             ]
             .concat(),
             shows: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
-            ..base("bridge", "a leader is heard by one of five, who hears its successor as well")
+            ..base("bridge", "five members, one of which hears both the old leader and its successor")
         },
         Configuration {
             set: Set::Quick,
@@ -188,7 +185,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             shows: &[SuffixOverwritten, EarlierTermCommitted, TwoLeadersOfDifferentTerms],
             ..base(
                 "figure-8",
-                "two leaders in turn, each with an entry that the others lack, and who commits the older one",
+                "Raft's Figure 8: two successive leaders, each with an entry that the others lack",
             )
         },
         Configuration {
@@ -203,17 +200,14 @@ pub(super) fn elections() -> Vec<Configuration> {
             limits: Limits { append_entries_max: 1, ..Limits::default() },
             prelude: overtaken(),
             shows: &[SuffixOverwritten, EarlierTermCommitted, TwoLeadersOfDifferentTerms],
-            ..base(
-                "deep-figure-8",
-                "two leaders in turn, each with an entry that the others lack, and a third",
-            )
+            ..base("deep-figure-8", "Raft's Figure 8 with a third election")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Crashes, 4), (Elections, 2)]),
             prelude: all_restarted(3),
             shows: &[LeaderElected, SplitVote, UnsyncedWritesLost, VoteKeptOverACrash],
-            ..base("vote-crash", "two campaigns, and a crash between any two writes of them")
+            ..base("vote-crash", "two campaigns, with a crash between any two of their writes")
         },
         Configuration {
             set: Set::Quick,
@@ -262,7 +256,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             converge_every: 1,
             ..base(
                 "quick-overlap",
-                "one append has entries that a deposed leader shares, and others that conflict",
+                "one append holds entries that match a deposed leader's log and entries that conflict",
             )
         },
         Configuration {
@@ -272,7 +266,10 @@ pub(super) fn elections() -> Vec<Configuration> {
             shows: &[UnsyncedWritesLost],
             one_stays_deaf: true,
             converge_every: 1,
-            ..base("quick-odd-pair", "of two that are left one is ahead in its log and one in its term")
+            ..base(
+                "quick-odd-pair",
+                "of the two reachable voters, one has the longer log and the other the higher term",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -281,7 +278,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             prelude: all_restarted(3),
             shows: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms],
             converge_every: 16,
-            ..base("quick-symmetry", "two campaigns after a cold start, whoever campaigns")
+            ..base("quick-symmetry", "two campaigns after a cold start, with symmetry reduction")
         },
         Configuration {
             set: Set::Deep,
@@ -291,7 +288,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             shows: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms, ClientIsAnswered],
             ..base(
                 "symmetric-election",
-                "three campaigns and a proposal after a cold start, whoever campaigns",
+                "three campaigns and a proposal after a cold start, with symmetry reduction",
             )
         },
         Configuration {
@@ -304,7 +301,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             shows: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms],
             ..base(
                 "deep-election-4",
-                "two campaigns and a proposal among an even number of voters, whoever campaigns",
+                "two campaigns and a proposal among four voters, with symmetry reduction",
             )
         },
     ]

@@ -1,4 +1,4 @@
-//! Joint phases: old and new voters decide together (§6).
+//! Configurations for joint consensus, in which old and new voters decide together (Raft paper §6).
 
 use super::*;
 
@@ -23,7 +23,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             limits: Limits { eager_commit: false, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[JointLeaderOutside, LearnerPromoted, LeaderRemoved, LeaderElected],
-            ..base("joint", "one voter for another in one change, with an election in the middle")
+            ..base("joint", "one change replaces a voter, with an election during the joint phase")
         },
         Configuration {
             set: Set::Quick,
@@ -37,7 +37,10 @@ pub(super) fn joint() -> Vec<Configuration> {
                 Action::Fire { id: 2, timer: Timer::LeaderFresh },
             ],
             shows: &[LeaderElected, TwoLeadersOfDifferentTerms],
-            ..base("quick-replacement", "most voters leave in one change, and those who leave may elect")
+            ..base(
+                "quick-replacement",
+                "one change removes most voters, and the outgoing voters may elect a leader",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -47,7 +50,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             limits: Limits { eager_commit: false, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[LearnerPromoted],
-            ..base("quick-joint-in-flight", "an entry is on its way to a majority when most voters leave")
+            ..base("quick-joint-in-flight", "an entry is being replicated when a change removes most voters")
         },
         Configuration {
             set: Set::Quick,
@@ -60,7 +63,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             converge_every: 1,
             ..base(
                 "quick-joint-and-deaf",
-                "one voter for another, and whoever fails for good: three of four go on",
+                "a voter is replaced while any one of the four members stops receiving",
             )
         },
         Configuration {
@@ -84,7 +87,10 @@ pub(super) fn joint() -> Vec<Configuration> {
             shows: &[CutOffLeaderHasUncommittedTail],
             one_stays_deaf: true,
             converge_every: 1,
-            ..base("quick-heir-leaves", "only who leaves has the last entry of a leader that fails for good")
+            ..base(
+                "quick-heir-leaves",
+                "only the outgoing voter has the last entry of a leader that fails permanently",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -111,7 +117,7 @@ pub(super) fn joint() -> Vec<Configuration> {
                 Action::Heal,
             ],
             shows: &[LeaderElected, TwoLeadersOfDifferentTerms],
-            ..base("quick-rivals", "those who leave and those who stay elect in the same term")
+            ..base("quick-rivals", "outgoing and incoming voters hold elections in the same term")
         },
         Configuration {
             set: Set::Quick,
@@ -135,7 +141,10 @@ pub(super) fn joint() -> Vec<Configuration> {
                  deliver RequestVoteResponse n2→n1",
             ),
             shows: &[StaleReadRefused, TwoLeadersOfDifferentTerms],
-            ..base("quick-joint-read", "a read at a leader that most voters of the joint phase have left")
+            ..base(
+                "quick-joint-read",
+                "a read at a leader in a joint phase whose outgoing majority has another leader",
+            )
         },
         Configuration {
             // One proposal, before the change: with a second there are more than thirty times as many states.
@@ -148,7 +157,10 @@ pub(super) fn joint() -> Vec<Configuration> {
                 Action::Fire { id: 2, timer: Timer::LeaderFresh },
             ],
             shows: &[LeaderElected, TwoLeadersOfDifferentTerms],
-            ..base("replacement", "most voters leave in one change: only the joint phase ties old to new")
+            ..base(
+                "replacement",
+                "one change removes most voters, so only the joint phase links the old and new quorums",
+            )
         },
         Configuration {
             sync: DiskSync::Explicit,
@@ -180,7 +192,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             shows: &[LeaderElected],
             ..pair(
                 "quick-inherited-change",
-                "the next leader knows already that the joint phase is committed",
+                "the next leader already knows that the joint entry is committed",
             )
         },
         Configuration {
@@ -204,14 +216,17 @@ pub(super) fn joint() -> Vec<Configuration> {
                 Action::Cut { from: 1, to: 0 },
             ],
             shows: &[DeposedByCheckQuorum],
-            ..base("quick-joint-quorum", "a leader that hears those who come, and none of those who leave")
+            ..base(
+                "quick-joint-quorum",
+                "a leader hears from the incoming voters, but not from an outgoing majority",
+            )
         },
-        two_come("two-come", "two voters join the only one, whose disk has not heard of it", ""),
+        two_come("two-come", "two voters join a single voter, which crashes before syncing the change", ""),
         Configuration {
             set: Set::Quick,
             ..two_come(
                 "quick-two-come",
-                "the same, once the only one leads again",
+                "like two-come, starting after the original voter has been re-elected",
                 "restart n0\n fire Election of n0\n sync 1 of n0",
             )
         },
@@ -233,7 +248,7 @@ pub(super) fn joint() -> Vec<Configuration> {
                 Action::Transfer { from: 0, to: 1 },
             ],
             converge_every: 1,
-            ..base("quick-first-change", "members change before anybody has proposed anything")
+            ..base("quick-first-change", "membership changes before the first proposal")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Changes, 1), (Elections, 1)]),
@@ -242,7 +257,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             shows: &[LeaderRemoved, ReadServed],
             ..pair(
                 "quick-last-leader-reads",
-                "a leader that leaves is asked, and whoever is left leads already",
+                "a read at a leader that removes itself, when the remaining voter already leads",
             )
         },
         Configuration {
@@ -260,7 +275,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             shows: &[TwoLeadersOfDifferentTerms, StaleReadRefused],
             ..Configuration::base(
                 "quick-sole-voter-reads",
-                "a read at a leader that is to be the only voter, while the others elect another",
+                "a read at a leader that is becoming the only voter, while the others elect a new leader",
             )
         },
         Configuration {
@@ -280,7 +295,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             shows: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
             ..Configuration::base(
                 "quick-swap",
-                "one voter for another: a majority of before and one of afterwards have nobody in common",
+                "a voter is replaced while the old and the new majority are partitioned from each other",
             )
         },
     ]

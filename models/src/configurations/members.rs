@@ -1,4 +1,4 @@
-//! Who takes part.
+//! Configurations for membership changes: adding, promoting, demoting and removing members.
 
 use super::*;
 
@@ -13,7 +13,7 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(3))], &[MemberChange::Promote(NodeId(3))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[LearnerPromoted],
-            ..base("quick-learner", "a new member learns the log and becomes a voter")
+            ..base("quick-learner", "a learner catches up and is promoted")
         },
         Configuration {
             set: Set::Deep,
@@ -22,7 +22,7 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(3))], &[MemberChange::Promote(NodeId(3))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[LearnerPromoted, AppendRefused],
-            ..base("learner", "a new member learns the log and becomes a voter, and links fail")
+            ..base("learner", "a learner catches up and is promoted, with a partition")
         },
         Configuration {
             replicas: 4,
@@ -30,7 +30,7 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(3))], &[MemberChange::Promote(NodeId(3))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[LearnerPromoted],
-            ..base("learner-cut", "a learner becomes a voter while somebody is cut off")
+            ..base("learner-cut", "a learner is promoted while one member is partitioned")
         },
         Configuration {
             set: Set::Quick,
@@ -38,7 +38,7 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[JointLeaderOutside, LeaderRemoved],
-            ..base("quick-removal", "a leader that removes itself leaves a client behind")
+            ..base("quick-removal", "a leader removes itself while a client request is pending")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Changes, 3), (Heartbeats, 1)]),
@@ -50,7 +50,7 @@ pub(super) fn members() -> Vec<Configuration> {
             ],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[ClientIsAnswered],
-            ..pair("quick-refused-changes", "changes of members that make no sense have no effect")
+            ..pair("quick-refused-changes", "invalid membership changes have no effect")
         },
         Configuration {
             set: Set::Quick,
@@ -65,7 +65,7 @@ pub(super) fn members() -> Vec<Configuration> {
             // What a leader that was cut off has asked for lies beyond the end of the log that replaces its own.
             prelude: unheard_change(),
             shows: &[SuffixOverwritten],
-            ..base("quick-lost-change", "a change of members that only a deposed leader knows of")
+            ..base("quick-lost-change", "a membership change that only a deposed leader has in its log")
         },
         Configuration {
             set: Set::Quick,
@@ -87,7 +87,10 @@ pub(super) fn members() -> Vec<Configuration> {
                 Action::Heal,
             ],
             shows: &[SuffixOverwritten],
-            ..base("quick-overwritten-change", "a change of members gives way to what may never be committed")
+            ..base(
+                "quick-overwritten-change",
+                "a membership change is overwritten by an entry that may never commit",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -120,7 +123,7 @@ pub(super) fn members() -> Vec<Configuration> {
             converge_every: 1,
             ..base(
                 "quick-last-word",
-                "who leaves has entries that nobody else has, and is told what is committed",
+                "a removed learner holds entries that no other member has, and learns the commit index",
             )
         },
         Configuration {
@@ -130,7 +133,7 @@ pub(super) fn members() -> Vec<Configuration> {
             shows: &[ReadServed],
             ..pair(
                 "quick-last-voter",
-                "reads while the only other voter leaves: nobody is left to confirm them",
+                "reads while the only other voter is removed, so no peer is left to confirm them",
             )
         },
         Configuration {
@@ -139,7 +142,10 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[LeaderRemoved, LeaderElected, UnsyncedWritesLost],
-            ..pair("quick-last-voter-crash", "the last voter elects itself, and a crash makes it forget that")
+            ..pair(
+                "quick-last-voter-crash",
+                "the last voter elects itself and crashes before syncing its vote",
+            )
         },
         // As many states as above, since nobody can tell from a member whether it was a founder.
         Configuration {
@@ -159,7 +165,10 @@ pub(super) fn members() -> Vec<Configuration> {
             ],
             prelude: actions("propose at n0\n change members at n0\n change members at n0\n transfer n0→n1"),
             shows: &[LeaderRemoved, LeaderElected, UnsyncedWritesLost],
-            ..pair("quick-newcomer-leaves", "who joined leads, removes itself, and everybody crashes")
+            ..pair(
+                "quick-newcomer-leaves",
+                "an added member becomes leader and removes itself, with two crashes",
+            )
         },
         Configuration {
             sync: DiskSync::Explicit,
@@ -179,7 +188,7 @@ pub(super) fn members() -> Vec<Configuration> {
             shows: &[LearnerPromoted, UnsyncedWritesLost],
             ..pair(
                 "quick-comes-back",
-                "who has left comes back, and does not know it when its vote is needed",
+                "a removed member is added again, and its vote is needed before it knows that",
             )
         },
         Configuration {
@@ -210,7 +219,7 @@ pub(super) fn members() -> Vec<Configuration> {
             one_stays_deaf: true,
             ..pair(
                 "quick-unknown-heir",
-                "only a new voter has everything, who must elect it has not heard of it, and one fails",
+                "only a new voter has the full log, a needed voter has not seen its promotion, and one member fails",
             )
         },
         Configuration {
@@ -230,7 +239,7 @@ pub(super) fn members() -> Vec<Configuration> {
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[JointLeaderOutside, LearnerPromoted, LeaderRemoved],
             converge_every: 1,
-            ..base("quick-leader-replaced", "of two voters the leader is replaced, and somebody crashes")
+            ..base("quick-leader-replaced", "the leader of two voters is replaced, with a crash")
         },
         Configuration {
             set: Set::Quick,
@@ -243,7 +252,7 @@ pub(super) fn members() -> Vec<Configuration> {
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[LearnerPromoted],
             converge_every: 1,
-            ..base("quick-follower-replaced", "of two voters the follower is replaced, and somebody crashes")
+            ..base("quick-follower-replaced", "the follower of two voters is replaced, with a crash")
         },
         Configuration {
             set: Set::Quick,
@@ -251,7 +260,10 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(1)), MemberChange::Remove(NodeId(2))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[LeaderElected, TwoLeadersOfDifferentTerms],
-            ..base("quick-two-leave", "two of three voters leave in one change, and may elect one of them")
+            ..base(
+                "quick-two-leave",
+                "one change removes two of three voters, which may elect one of themselves",
+            )
         },
         Configuration {
             budgets: Counts::of(&[
@@ -266,7 +278,7 @@ pub(super) fn members() -> Vec<Configuration> {
             shows: &[VoterDemoted, LearnerPromoted],
             ..pair(
                 "quick-demotion",
-                "of two voters one becomes a learner and a voter again, while links fail and somebody crashes",
+                "one of two voters is demoted and promoted again, with a partition and a crash",
             )
         },
         Configuration {
@@ -277,7 +289,7 @@ pub(super) fn members() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 2), (Crashes, 2), (Elections, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))], &[MemberChange::Promote(NodeId(1))]],
             shows: &[LearnerPromoted, LeaderElected, UnsyncedWritesLost],
-            ..base("quick-lone-voter", "a cluster of one that becomes two, while either crashes")
+            ..base("quick-lone-voter", "a cluster grows from one voter to two, and either may crash")
         },
         Configuration {
             set: Set::Quick,
@@ -301,7 +313,7 @@ pub(super) fn members() -> Vec<Configuration> {
             ]
             .concat(),
             shows: &[TwoLeadersOfDifferentTerms, StaleReadRefused],
-            ..base("quick-learners-confirm", "a read at a deposed leader, which only learners hear")
+            ..base("quick-learners-confirm", "a read at a deposed leader that can reach only learners")
         },
         Configuration {
             set: Set::Quick,
@@ -324,7 +336,7 @@ pub(super) fn members() -> Vec<Configuration> {
             shows: &[LeaderElected],
             ..base(
                 "quick-change-inherited",
-                "who asked for a change hears from the next leader what became of it",
+                "the member that proposed a membership change learns the outcome from the next leader",
             )
         },
         Configuration {
@@ -338,7 +350,7 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected],
-            ..base("removal", "a leader that removes itself, and is followed in the middle of it")
+            ..base("removal", "a leader removes itself, and a successor is elected during the change")
         },
         Configuration {
             set: Set::Quick,
@@ -349,7 +361,10 @@ pub(super) fn members() -> Vec<Configuration> {
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }, Action::Change { at: 0 }],
             shows: &[ClientIsAnswered],
             converge_every: 1,
-            ..base("quick-learners", "as many learners as voters: what they hold is no reason to commit")
+            ..base(
+                "quick-learners",
+                "as many learners as voters: their acknowledgements must not commit an entry",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -374,7 +389,7 @@ pub(super) fn members() -> Vec<Configuration> {
             shows: &[LeaderElected],
             ..base(
                 "two-removals",
-                "a leader removes a voter before it has committed anything, which must be refused, and its successor another",
+                "a removal before the leader's first commit is refused, and the next leader removes another voter",
             )
         },
         Configuration {
@@ -382,17 +397,14 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[VoterDemoted],
-            ..pair("quick-others-give-up", "members change while clients give up")
+            ..pair("quick-others-give-up", "a membership change while clients give up")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Changes, 1), (Elections, 1), (Heartbeats, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[VoterDemoted, JointLeaderOutside, LeaderElected],
-            ..pair(
-                "quick-leader-demoted",
-                "of two voters the leader becomes a learner, and has no say any more",
-            )
+            ..pair("quick-leader-demoted", "the leader of two voters demotes itself to a learner")
         },
         Configuration {
             set: Set::Quick,
@@ -404,7 +416,7 @@ pub(super) fn members() -> Vec<Configuration> {
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[ReadServedAtFollower, ClientIsAnswered],
             converge_every: 1,
-            ..base("quick-learner-clients", "a learner's clients read and write as everybody's")
+            ..base("quick-learner-clients", "clients read and write through a learner")
         },
         Configuration {
             set: Set::Quick,
@@ -414,7 +426,7 @@ pub(super) fn members() -> Vec<Configuration> {
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[ClientIsAnswered],
             converge_every: 1,
-            ..base("quick-bystander", "a learner is there when a voter leaves, and nobody asked it to go")
+            ..base("quick-bystander", "a learner stays in the cluster when a voter is removed")
         },
         Configuration {
             ask_anybody: true,
@@ -422,7 +434,7 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[LeaderRemoved, LeaderElected],
-            ..pair("quick-left-behind", "a leader leaves with requests that it took for others")
+            ..pair("quick-left-behind", "a leader removes itself while forwarded requests are pending")
         },
         Configuration {
             network: Network::Unordered,
@@ -460,7 +472,10 @@ pub(super) fn members() -> Vec<Configuration> {
                  restart n0",
             ),
             shows: &[SnapshotInstalled, LeaderElected],
-            ..pair("quick-late-farewell", "who has left and comes back campaigns before it knows either")
+            ..pair(
+                "quick-late-farewell",
+                "a member is removed and added again, and campaigns before it learns of either change",
+            )
         },
         Configuration {
             ask_anybody: true,
@@ -468,17 +483,17 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[ReadServed, ReadServedAtFollower],
-            ..pair("quick-last-read", "a read at who leaves, of what it will not be sent any more")
+            ..pair(
+                "quick-last-read",
+                "a read at a removed member waits for entries that the leader will no longer send",
+            )
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Changes, 1), (Crashes, 1), (Staleness, 1), (Elections, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected, UnsyncedWritesLost],
-            ..base(
-                "removal-crash",
-                "a crash between any two writes while a leader's removal is asked for and made",
-            )
+            ..base("removal-crash", "a crash between any two writes while a leader removes itself")
         },
         Configuration {
             replicas: 4,
@@ -487,7 +502,7 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(3))], &[MemberChange::Promote(NodeId(3))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[LearnerPromoted, UnsyncedWritesLost],
-            ..base("learner-crash", "a crash between any two writes while a learner becomes a voter")
+            ..base("learner-crash", "a crash between any two writes while a learner is promoted")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Changes, 1), (Staleness, 1), (Elections, 1)]),
@@ -495,7 +510,10 @@ pub(super) fn members() -> Vec<Configuration> {
             ask_anybody: true,
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[ReadServed, ReadServedAtFollower, LeaderElected],
-            ..base("change-reads", "reads anywhere while a follower is removed: which majority confirms them")
+            ..base(
+                "change-reads",
+                "reads at any member while a follower is removed and the read quorum changes",
+            )
         },
     ]
 }

@@ -1,4 +1,4 @@
-//! The named configurations: what may happen how often, and why each exists.
+//! The named configurations of the direct model: their budgets, setup steps and required witnesses.
 
 mod clients;
 pub mod counts;
@@ -302,14 +302,14 @@ fn replication() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Heartbeats, 1)]),
             shows: AFTER_A_CUT_WITH_TWO,
             one_stays_deaf: true,
-            ..base("quick", "propose, partition, heal in seconds; convergence from every state")
+            ..base("quick", "propose, partition and heal, with a convergence check from every state")
         },
         Configuration {
             set: Set::Quick,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Heartbeats, 1)]),
             shows: AFTER_A_CUT_ON_DISKS,
-            ..base("quick-disk", "the same with disks that take their time")
+            ..base("quick-disk", "propose, partition and heal with slow disks")
         },
         Configuration {
             set: Set::Quick,
@@ -318,7 +318,7 @@ fn replication() -> Vec<Configuration> {
             // Until a follower has answered once it is sent one append at a time.
             prelude: vec![Action::Propose { at: 0 }],
             shows: AFTER_A_CUT_WITH_TWO_ON_DISKS,
-            ..base("quick-pipeline", "several appends on their way, of which some are lost")
+            ..base("quick-pipeline", "several appends in flight, some of them lost")
         },
         Configuration {
             limits: Limits { append_entries_max: 1, ..Limits::default() },
@@ -330,7 +330,7 @@ fn replication() -> Vec<Configuration> {
             ]
             .concat(),
             shows: &[AppendRefused, ClientIsAnswered],
-            ..Configuration::pair("quick-lost-again", "what was lost and sent again is lost again")
+            ..Configuration::pair("quick-lost-again", "retransmitted appends are lost again")
         },
         Configuration {
             set: Set::Quick,
@@ -350,31 +350,31 @@ fn replication() -> Vec<Configuration> {
             shows: &[ClientIsAnswered],
             ..base(
                 "quick-uneven-entries",
-                "a small entry, a large one and a small one, for which an append has no room",
+                "a small, a large and a small entry that do not fit into one append",
             )
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 2), (Heartbeats, 2)]),
             shows: AFTER_A_CUT_WITH_TWO,
             one_stays_deaf: true,
-            ..base("replication", "partitions that overlap, follow each other, and lose answers")
+            ..base("replication", "overlapping and successive partitions that lose responses")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Heartbeats, 1)]),
             shows: AFTER_A_CUT_WITH_TWO_ON_DISKS,
-            ..base("disk", "acknowledgement and commit against every order of disk completions")
+            ..base("disk", "acknowledgement and commit under every order of disk syncs")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Cuts, 2), (Heartbeats, 2)]),
             shows: AFTER_A_CUT_WITH_TWO,
-            ..base("one-way", "links that fail in one direction: heard and not hearing")
+            ..base("one-way", "one-way link failures")
         },
         Configuration {
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Heartbeats, 1)]),
             shows: AFTER_A_CUT_WITH_TWO,
-            ..base("forwarding", "clients at followers: forwarded requests and answers that get lost")
+            ..base("forwarding", "requests forwarded by followers, with lost requests and responses")
         },
         Configuration {
             set: Set::Quick,
@@ -383,7 +383,7 @@ fn replication() -> Vec<Configuration> {
             shows: AFTER_A_CUT_ON_DISKS,
             ..base(
                 "quick-cut-crash",
-                "a member crashes while links are cut, and comes back before or after they heal",
+                "a member crashes during a partition and restarts before or after it heals",
             )
         },
         Configuration {

@@ -1,4 +1,5 @@
-//! Five members, or all features at once, and more of everything than can be exhausted: for random walks.
+//! Configurations for random walks. They have five members or many features at once, and are too large to
+//! exhaust.
 
 use super::*;
 
@@ -43,7 +44,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 SuffixOverwritten,
                 EarlierTermCommitted,
             ],
-            ..base("five-elections", "leaders that crash with entries half written, one after the other")
+            ..base("five-elections", "successive leaders crash with unsynced entries")
         },
         Configuration {
             budgets: Counts::of(&[
@@ -64,10 +65,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 DeposedByCheckQuorum,
                 PreVoteIgnored,
             ],
-            ..base(
-                "five-cuts",
-                "several members cut off, each by itself, and links that fail in one direction",
-            )
+            ..base("five-cuts", "several isolated members, and one-way link failures")
         },
         Configuration {
             founders: 3,
@@ -92,7 +90,10 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 TwoLeadersOfDifferentTerms,
                 SuffixOverwritten,
             ],
-            ..base("five-members", "from three voters to five and back, in joint steps, while members fail")
+            ..base(
+                "five-members",
+                "a cluster grows from three voters to five and shrinks again, with crashes and partitions",
+            )
         },
         Configuration {
             ask_anybody: true,
@@ -117,7 +118,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 RetryAnswered,
                 ProposalLost,
             ],
-            ..base("five-clients", "reads and retries anywhere, while leaders come and go")
+            ..base("five-clients", "reads and retries at any member, across leader changes")
         },
         Configuration {
             sync: DiskSync::Explicit,
@@ -133,10 +134,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 (QuorumChecks, 2),
             ]),
             shows: &[ChunkStaged, SnapshotInstalled, RestartedFromSnapshot, SuffixOverwritten],
-            ..base(
-                "five-snapshots",
-                "followers that missed what is compacted, over several terms and crashes",
-            )
+            ..base("five-snapshots", "followers need snapshots, across several terms and crashes")
         },
         Configuration {
             late_work: true,
@@ -151,7 +149,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 (Staleness, 4),
             ]),
             shows: &[SnapshotInstalled, SnapshotBeforeWork, LedBeforeApplied, ReadServedInALaterTerm],
-            ..base("five-late-work", "state machines and files that take their time, over several terms")
+            ..base("five-late-work", "slow state machines and snapshot files, across several terms")
         },
         Configuration {
             network: Network::Unordered,
@@ -167,7 +165,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 (TransferTimers, 1),
             ]),
             shows: &[LeaderElected, StaleMessage, SuffixOverwritten, AppendRefused, TransferCompleted],
-            ..base("five-disorder", "messages that are doubled, lost, and overtake each other over terms")
+            ..base("five-disorder", "duplicated, lost and reordered messages, across several terms")
         },
         Configuration {
             replicas: 4,
@@ -207,10 +205,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 LearnerPromoted,
                 UnsyncedWritesLost,
             ],
-            ..base(
-                "all-at-once",
-                "features and faults that have worlds of their own, in one: for where nobody thought that they meet",
-            )
+            ..base("all-at-once", "most features and faults together, to find unexpected interactions")
         },
     ]
 }

@@ -1,4 +1,4 @@
-//! A log that is compacted, and followers that need what is gone.
+//! Configurations for log compaction and snapshot transfer.
 
 use super::*;
 
@@ -39,7 +39,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Compactions, 1), (Heartbeats, 1)]),
             shows: &[SnapshotInstalled, ChunkStaged],
-            ..base("quick-snapshot", "a follower that was cut off gets a snapshot in chunks")
+            ..base("quick-snapshot", "a follower receives a snapshot in chunks after a partition")
         },
         Configuration {
             budgets: Counts::of(&[
@@ -58,7 +58,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Compactions, 1), (Heartbeats, 1)]),
             shows: &[SnapshotInstalled, ChunkStaged],
-            ..base("quick-late-work", "a state machine and files that take their time")
+            ..base("quick-late-work", "a slow state machine and slow snapshot files")
         },
         Configuration {
             set: Set::Quick,
@@ -76,7 +76,10 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[RestartedFromSnapshot],
             converge_every: 1,
-            ..base("quick-early-snapshot", "who joins is to take a snapshot before it knows of any members")
+            ..base(
+                "quick-early-snapshot",
+                "a joining member is asked for a snapshot before it knows the membership",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -94,7 +97,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 2), (Heartbeats, 1)]),
             shows: &[ReadServed],
-            ..pair("quick-late-reads", "two reads and a write, applied later")
+            ..pair("quick-late-reads", "two reads and a write with a slow state machine")
         },
         Configuration {
             set: Set::Quick,
@@ -116,7 +119,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 Action::Heal,
             ],
             shows: &[SnapshotInstalled, ReadServedAtFollower],
-            ..base("quick-snapshot-reads", "reads and a write where a snapshot arrives")
+            ..base("quick-snapshot-reads", "reads and a write at a follower that installs a snapshot")
         },
         Configuration {
             set: Set::Deep,
@@ -125,21 +128,21 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             shows: &[SnapshotInstalled, ChunkStaged, SnapshotBeforeWork],
             ..base(
                 "late-work",
-                "snapshots that come before earlier entries are applied, or earlier ones loaded",
+                "a snapshot arrives before earlier entries are applied or an earlier snapshot is loaded",
             )
         },
         Configuration {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Compactions, 1), (Staleness, 1), (Elections, 1)]),
             shows: &[LeaderElected, LedBeforeApplied],
-            ..base("late-work-election", "leaders that are elected before they have applied what they hold")
+            ..base("late-work-election", "a leader is elected before it has applied its log")
         },
         Configuration {
             late_work: true,
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1)]),
             shows: &[ReadServed, ReadServedAtFollower],
-            ..base("late-reads", "reads that wait until their index is applied, wherever they were asked for")
+            ..base("late-reads", "reads at any member wait for their index to be applied")
         },
         Configuration {
             set: Set::Quick,
@@ -152,23 +155,23 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 (Heartbeats, 1),
             ]),
             shows: &[SnapshotInstalled, ChunkStaged],
-            ..base(
-                "disorderly-snapshot",
-                "pieces of a snapshot that are lost, doubled, and overtake each other",
-            )
+            ..base("disorderly-snapshot", "snapshot chunks that are lost, duplicated and reordered")
         },
         Configuration {
             sync: DiskSync::Explicit,
             late_work: true,
             budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (Crashes, 1)]),
             shows: &[RestartedFromSnapshot, UnsyncedWritesLost, WorkLost],
-            ..base("late-work-crash", "a crash between a snapshot, its file, and its mark")
+            ..base(
+                "late-work-crash",
+                "a crash between taking a snapshot, writing its file and logging its record",
+            )
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (Crashes, 1), (Heartbeats, 1)]),
             shows: &[RestartedFromSnapshot, UnsyncedWritesLost],
-            ..base("snapshot-crash", "a crash between a snapshot, its mark, and the entries behind it")
+            ..base("snapshot-crash", "a crash between a snapshot, its log record and the entries after it")
         },
         Configuration {
             sync: DiskSync::Explicit,
@@ -177,7 +180,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             shows: &[SnapshotInstalled, CommittedBeforeLoaded],
             ..base(
                 "snapshot-slow-disk",
-                "a snapshot for a follower that has the entries, and whose disk keeps its answers back",
+                "a snapshot for a follower that has the entries, but whose slow disk delays its responses",
             )
         },
         Configuration {
@@ -196,7 +199,10 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[SnapshotInstalled, CommittedBeforeLoaded],
-            ..base("quick-slow-learner", "the same in a cluster that does not wait for that member")
+            ..base(
+                "quick-slow-learner",
+                "a snapshot for a learner that has the entries, but whose slow disk delays its responses",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -223,7 +229,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             converge_every: 1,
             ..base(
                 "quick-silent-snapshot",
-                "a client waits for an entry that a snapshot covers, and may have taken effect",
+                "a snapshot covers the entry that a client waits for, so the outcome is unknown",
             )
         },
         Configuration {
@@ -237,7 +243,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             shows: &[SnapshotOverSnapshot, RestartedFromSnapshot, UnsyncedWritesLost],
             ..base(
                 "snapshot-twice",
-                "a newer snapshot before the mark of the older one is durable, and a crash",
+                "a newer snapshot arrives before the older one's log record is durable, with a crash",
             )
         },
         Configuration {
@@ -258,10 +264,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 Action::Compact { id: 1 },
             ],
             shows: &[SnapshotInstalled, SnapshotOverConflict],
-            ..base(
-                "quick-snapshot-over-tail",
-                "a snapshot instead of a longer log that is on its way to the disk",
-            )
+            ..base("quick-snapshot-over-tail", "a snapshot replaces a longer log that is not yet synced")
         },
         Configuration {
             set: Set::Quick,
@@ -285,7 +288,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             converge_every: 1,
             ..base(
                 "quick-snapshot-over-change",
-                "a snapshot instead of a change of members that nobody else has",
+                "a snapshot replaces a membership change that no other member has",
             )
         },
         Configuration {
@@ -306,7 +309,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             ],
             shows: &[SnapshotInstalled, ChunkStaged, SnapshotRejected],
             converge_every: 1,
-            ..base("quick-damage", "a crash, or damage, while the pieces of a snapshot arrive")
+            ..base("quick-damage", "a crash or corruption while snapshot chunks arrive")
         },
         Configuration {
             set: Set::Quick,
@@ -330,7 +333,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             converge_every: 1,
             ..base(
                 "quick-late-damage",
-                "a snapshot turns out to be damaged when its receiver follows nobody any more",
+                "a snapshot is found corrupt when its receiver no longer has a leader",
             )
         },
         Configuration {
@@ -339,7 +342,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             shows: &[KeptEntrySent, SnapshotInstalled, LeaderElected],
             ..base(
                 "kept-entries",
-                "a log that keeps an entry before each snapshot, for whoever lags a little",
+                "the log retains one entry before each snapshot, for followers that lag slightly",
             )
         },
         Configuration {
@@ -353,7 +356,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             shows: &[SnapshotInstalled],
             ..base(
                 "quick-own-after-installed",
-                "who installed a snapshot takes one, and keeps entries that it never had",
+                "a member takes a snapshot after installing one, and lacks the entries that it should retain",
             )
         },
         Configuration {
@@ -364,21 +367,27 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             shows: &[RestartedFromSnapshot, RestartedWithCommitted],
             ..pair(
                 "quick-kept-restart",
-                "who starts again has a snapshot, an entry before it, and knows of more",
+                "a member restarts with a snapshot, a retained entry and a later commit index",
             )
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 5), (Compactions, 2)]),
             snapshots: SnapshotPolicy { keep_entries: 9, log_bytes: 1, ..SnapshotPolicy::default() },
             shows: &[ClientIsAnswered],
-            ..pair("quick-snapshots-near", "a snapshot soon after one whose log was bounded by bytes")
+            ..pair(
+                "quick-snapshots-near",
+                "a second snapshot soon after one whose retained log was limited by bytes",
+            )
         },
         Configuration {
             limits: Limits::default(),
             budgets: Counts::of(&[(Proposals, 6), (Partitions, 1), (Heartbeats, 1)]),
             snapshots: SnapshotPolicy { every_entries: 2, by_size: true, log_bytes: 100, keep_entries: 1 },
             shows: &[SnapshotInstalled],
-            ..pair("quick-snapshot-by-size", "snapshots when the log is as large as the one before")
+            ..pair(
+                "quick-snapshot-by-size",
+                "a snapshot is triggered when the log grows as large as the previous snapshot",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -405,7 +414,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             converge_every: 1,
             ..base(
                 "quick-kept-entry",
-                "a newer snapshot, which keeps an entry, before the older one is acknowledged",
+                "the leader takes a newer snapshot, retaining an entry, before the older one is acknowledged",
             )
         },
         Configuration {
@@ -429,7 +438,10 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 given_up_and_healed(),
             ]
             .concat(),
-            ..unheard("quick-newer-snapshot", "a snapshot for who has a newer one, and could not say so")
+            ..unheard(
+                "quick-newer-snapshot",
+                "a snapshot for a learner that has a newer one, but whose responses were lost",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -448,7 +460,10 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 given_up_and_healed(),
             ]
             .concat(),
-            ..unheard("quick-purged-again", "entries for who has compacted them, and could not say so")
+            ..unheard(
+                "quick-purged-again",
+                "entries for a learner that has compacted them, but whose responses were lost",
+            )
         },
         Configuration {
             replicas: 4,
@@ -456,7 +471,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(3)), MemberChange::Remove(NodeId(2))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[RestartedFromSnapshot, SnapshotInstalled],
-            ..base("snapshot-joint", "a snapshot in the middle of a change of members, and a crash after it")
+            ..base("snapshot-joint", "a snapshot during a membership change, followed by a crash")
         },
         Configuration {
             set: Set::Quick,
@@ -471,7 +486,10 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             ]),
             prelude: vec![Action::Propose { at: 0 }, Action::Compact { id: 0 }],
             shows: &[SnapshotInstalled, ChunkStaged],
-            ..unheard("quick-many-chunks", "a snapshot in many pieces begins anew, and the receiver has some")
+            ..unheard(
+                "quick-many-chunks",
+                "a snapshot transfer restarts after the receiver has staged some chunks",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -485,7 +503,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             ],
             shows: &[SnapshotInstalled],
             converge_every: 1,
-            ..base("quick-snapshot-and-deaf", "somebody hears nobody any more while a snapshot is under way")
+            ..base("quick-snapshot-and-deaf", "any one member stops receiving during a snapshot transfer")
         },
         Configuration {
             set: Set::Quick,
@@ -493,7 +511,10 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Compactions, 1), (Changes, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[SnapshotInstalled],
-            ..unheard("quick-members-of-then", "members change while a snapshot is taken of what was before")
+            ..unheard(
+                "quick-members-of-then",
+                "the membership changes while a snapshot of the earlier state is being taken",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -514,7 +535,10 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 Action::Heal,
             ],
             shows: &[SnapshotInstalled],
-            ..unheard("quick-overtaken-snapshot", "a newer snapshot arrives while the own one is written")
+            ..unheard(
+                "quick-overtaken-snapshot",
+                "a newer snapshot arrives while the receiver writes its own",
+            )
         },
         Configuration {
             set: Set::Quick,
@@ -529,7 +553,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             ]),
             prelude: vec![Action::Propose { at: 0 }, Action::Compact { id: 0 }],
             shows: &[SnapshotInstalled, SnapshotRejected],
-            ..unheard("quick-late-rejection", "a snapshot is found damaged while a newer one arrives")
+            ..unheard("quick-late-rejection", "a snapshot is found corrupt while a newer one arrives")
         },
         Configuration {
             set: Set::Quick,
@@ -561,10 +585,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             ),
             shows: &[SnapshotInstalled, SnapshotRejected, LeaderElected],
             converge_every: 1,
-            ..base(
-                "quick-leader-installs",
-                "somebody is elected while a snapshot is checked that it has received",
-            )
+            ..base("quick-leader-installs", "a member is elected while it verifies a received snapshot")
         },
         Configuration {
             set: Set::Quick,
@@ -582,7 +603,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             converge_every: 1,
             ..base(
                 "quick-older-snapshot",
-                "the next leader has an older snapshot than the one that is arriving",
+                "the next leader has an older snapshot than the one being transferred",
             )
         },
     ]

@@ -1,4 +1,4 @@
-//! Who leads.
+//! Configurations for leadership transfer.
 
 use super::*;
 
@@ -10,7 +10,7 @@ pub(super) fn transfers() -> Vec<Configuration> {
             set: Set::Quick,
             budgets: Counts::of(&[(Transfers, 2), (TransferTimers, 1)]),
             shows: &[TransferCompleted],
-            ..base("quick-transfer", "leadership is handed over, or the leader gives that up")
+            ..base("quick-transfer", "a leadership transfer completes or times out")
         },
         Configuration {
             replicas: 3,
@@ -19,12 +19,12 @@ pub(super) fn transfers() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(2))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[TransferCompleted, ClientIsAnswered],
-            ..pair("quick-odd-successor", "leadership is handed to who has it, and to a learner")
+            ..pair("quick-odd-successor", "leadership transfers to the leader itself and to a learner")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Transfers, 1), (GiveUps, 1)]),
             shows: &[TransferCompleted, CommittedThoughGivenUp],
-            ..pair("quick-transfer-given-up", "a client gives up while leadership is handed over")
+            ..pair("quick-transfer-given-up", "a client gives up during a leadership transfer")
         },
         Configuration {
             budgets: Counts::of(&[
@@ -35,7 +35,7 @@ pub(super) fn transfers() -> Vec<Configuration> {
                 (Heartbeats, 1),
             ]),
             shows: &[TransferCompleted],
-            ..pair("quick-lost-transfer", "who was asked to take the lead does not hear it")
+            ..pair("quick-lost-transfer", "the TimeoutNow message of a leadership transfer is lost")
         },
         Configuration {
             network: Network::Unordered,
@@ -43,14 +43,14 @@ pub(super) fn transfers() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[TransferCompleted],
-            ..pair("quick-late-transfer", "who was asked to take the lead has left when it hears of that")
+            ..pair("quick-late-transfer", "the transfer target is removed before TimeoutNow arrives")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Transfers, 1), (TransferTimers, 1), (Changes, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[TransferCompleted, VoterDemoted],
-            ..pair("quick-demoted-target", "who was asked to take the lead is to become a learner")
+            ..pair("quick-demoted-target", "the transfer target is being demoted to a learner")
         },
         Configuration {
             network: Network::Unordered,
@@ -58,7 +58,7 @@ pub(super) fn transfers() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[TransferCompleted, VoterDemoted],
-            ..pair("quick-late-demotion", "who was asked to take the lead is a learner when it hears of that")
+            ..pair("quick-late-demotion", "the transfer target is already a learner when TimeoutNow arrives")
         },
         Configuration {
             set: Set::Quick,
@@ -77,7 +77,7 @@ pub(super) fn transfers() -> Vec<Configuration> {
             converge_every: 1,
             ..base(
                 "quick-idle-change",
-                "a change of members during a transfer that fails, and nothing after it",
+                "a membership change during a failed transfer, with no later proposal",
             )
         },
         Configuration {
@@ -94,7 +94,7 @@ pub(super) fn transfers() -> Vec<Configuration> {
             prelude: actions("partition n2\n propose at n0\n compact n0\n heal"),
             shows: &[TransferCompleted, SnapshotInstalled],
             converge_every: 1,
-            ..base("quick-heir-behind", "leadership is handed to a member that needs a snapshot")
+            ..base("quick-heir-behind", "a leadership transfer to a member that needs a snapshot")
         },
         Configuration {
             budgets: Counts::of(&[
@@ -105,14 +105,14 @@ pub(super) fn transfers() -> Vec<Configuration> {
                 (TransferTimers, 1),
             ]),
             shows: &[TransferCompleted, DeposedByCheckQuorum],
-            ..pair("quick-unheard-transfer", "a leader that nobody hears hands over")
+            ..pair("quick-unheard-transfer", "a partitioned leader starts a leadership transfer")
         },
         Configuration {
             network: Network::Unordered,
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Transfers, 1), (TransferTimers, 1)]),
             shows: &[TransferCompleted, ClientIsAnswered],
-            ..pair("quick-doubled-transfer", "a request comes twice while leadership is handed over")
+            ..pair("quick-doubled-transfer", "a duplicated request during a leadership transfer")
         },
         Configuration {
             set: Set::Quick,
@@ -128,20 +128,20 @@ pub(super) fn transfers() -> Vec<Configuration> {
                 ReadServedInALaterTerm,
                 StaleReadRefused,
             ],
-            ..base("quick-transfer-reads", "reads anywhere while leadership is handed over")
+            ..base("quick-transfer-reads", "reads at any member during a leadership transfer")
         },
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Transfers, 1), (Staleness, 1), (Elections, 1)]),
             shows: &[TransferCompleted, TwoLeadersOfDifferentTerms],
             converge_every: 1,
-            ..base("quick-other-successor", "leadership is handed to one member, and another one is elected")
+            ..base("quick-other-successor", "a member other than the transfer target wins the election")
         },
         Configuration {
             network: Network::Unordered,
             budgets: Counts::of(&[(Transfers, 1), (Duplicates, 1), (Staleness, 1), (Elections, 1)]),
             shows: &[TransferCompleted],
-            ..pair("quick-late-call", "who was asked to take the lead hears of that in a later term")
+            ..pair("quick-late-call", "TimeoutNow reaches the transfer target in a later term")
         },
         Configuration {
             budgets: Counts::of(&[
@@ -154,24 +154,27 @@ pub(super) fn transfers() -> Vec<Configuration> {
             prelude: vec![Action::Propose { at: 0 }],
             opening: n1_is_elected(),
             shows: &[ReadServed, StaleReadRefused],
-            ..base("deposed-transfer", "a read at who hands over what it does not lead any more")
+            ..base("deposed-transfer", "a read at a deposed leader that starts a leadership transfer")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Transfers, 1), (TransferTimers, 1), (Partitions, 1)]),
             shows: &[TransferCompleted, TwoLeadersOfDifferentTerms, SuffixOverwritten],
-            ..base("transfer", "leadership is handed over while clients propose and links fail")
+            ..base("transfer", "a leadership transfer with proposals and a partition")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Transfers, 1), (TransferTimers, 1), (Crashes, 1)]),
             shows: &[TransferCompleted, UnsyncedWritesLost],
-            ..base("transfer-crash", "a crash between any two writes of a transfer")
+            ..base("transfer-crash", "a crash between any two writes of a leadership transfer")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (Transfers, 1), (TransferTimers, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(1))]],
             shows: &[TransferCompleted],
-            ..base("change-transfer", "leadership is handed over, to who leaves too, in a change of members")
+            ..base(
+                "change-transfer",
+                "a leadership transfer during a membership change, possibly to the member being removed",
+            )
         },
     ]
 }

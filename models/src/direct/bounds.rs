@@ -33,7 +33,7 @@ impl Configuration {
         let before = self.spent_before().get(budget);
         let room = most.saturating_sub(before);
         if number > room {
-            return Err(format!("there is room for {room} {} in {}", budget.name(), self.name));
+            return Err(format!("at most {room} {} are possible in {}", budget.name(), self.name));
         }
         let bound = before + number;
         let shows = if bound < self.budgets.get(budget) { &[] } else { self.shows };

@@ -68,14 +68,14 @@ pub fn healed<P: Subject>(memo: &mut Memo<P>, state: &State<P>) -> Result<u32, B
     let (most, _) = memo.ahead(|memo| {
         let rounds = runs(state).map(|deaf| match run_on(memo, &mut state.clone(), deaf)? {
             1.. if is_undisturbed(state, deaf) => {
-                Err(stuck("nothing was lost, and only a heartbeat makes all equal"))
+                Err(stuck("no message was lost, but the replicas needed a heartbeat to converge"))
             }
             rounds => Ok(rounds),
         });
         rounds.reduce(|one, other| Ok(one?.max(other?))).expect("there is one run")
     });
     most.map_err(|broken| Broken {
-        detail: format!("healed and left alone from here: {}", broken.detail),
+        detail: format!("after healing, with no further faults: {}", broken.detail),
         ..broken
     })
 }
@@ -146,7 +146,7 @@ fn fingerprint<P: Subject>(state: &State<P>, deaf: Option<usize>) -> u64 {
 
 fn go_on<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>, deaf: Option<usize>) -> Result<u32, Broken> {
     let rounds = until_equal(memo, state, deaf)?;
-    let Some(leader) = leader(state) else { return Err(stuck("nobody leads")) };
+    let Some(leader) = leader(state) else { return Err(stuck("no leader is elected")) };
     fire_if_set(memo, state, leader, Timer::Transfer)?;
     let (request, command) =
         (requests::proposal(LAST_PROPOSAL, 0), state.configuration.command(LAST_PROPOSAL));
@@ -154,7 +154,7 @@ fn go_on<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>, deaf: Option<usiz
     memo.step(DiskSync::Instant, state, leader, &Event::Propose(request, command))?;
     until_equal(memo, state, deaf)?;
     if state.ledger().len() <= committed {
-        return Err(stuck("a command of a client at the leader is not committed"));
+        return Err(stuck("a new proposal at the leader is not committed"));
     }
     if usize::from(state.spent.get(Budget::Reads)) < READS_MAX {
         let leader = self::leader(state).expect("all are equal only with a leader");
@@ -215,9 +215,11 @@ fn pass_time<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>, round: u32) -
 
 fn check<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), Broken> {
     if deaf.is_some_and(|deaf| state.member(deaf).is_leader()) {
-        return Err(stuck("a leader that hears nobody leads on"));
+        return Err(stuck("a leader that receives no messages does not step down"));
     }
-    let Some(leader) = leader(state).map(|id| state.member(id)) else { return Err(stuck("nobody leads")) };
+    let Some(leader) = leader(state).map(|id| state.member(id)) else {
+        return Err(stuck("no leader is elected"));
+    };
     let configuration = leader.node().map(Node::<P>::configuration);
     let mut longest = Index::ZERO;
     let mut members: Vec<(NodeId, Index, Vec<u8>)> = Vec::with_capacity(state.count());
@@ -228,17 +230,21 @@ fn check<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), Broken
         let id = id_of(id);
         let is_member = configuration.is_some_and(|configuration| configuration.contains(id));
         if member.waiting_here() > 0 && (is_member || knows_it_left(member)) {
-            return Err(stuck("a client waits for ever, for nothing that others have to tell"));
+            return Err(stuck(
+                "a client waits forever, although its answer needs no message from another member",
+            ));
         }
         if member.waiting_requests() > 0 && (is_member || knows_it_left(member)) && loses_nothing(state, deaf)
         {
-            return Err(stuck("a client waits for ever for what others have to tell, and nothing was lost"));
+            return Err(stuck(
+                "a client waits forever for another member's answer, although no message was lost",
+            ));
         }
         if member.node().is_some_and(|node| node.log().purged() != member.synced().purged) {
-            return Err(stuck("a log is compacted in memory, and never on the disk"));
+            return Err(stuck("a log is compacted in memory but never on disk"));
         }
         if member.executor.replica().is_some_and(Replica::is_taking_snapshot) {
-            return Err(stuck("a member waits for ever for a snapshot of its state machine"));
+            return Err(stuck("a member waits forever for a snapshot of its state machine"));
         }
         if is_member {
             longest = member.node().map_or(longest, |node| longest.max(node.log().last().index));
@@ -248,17 +254,17 @@ fn check<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), Broken
         }
     }
     if leader.node().is_some_and(|node| node.waiting_reads().next().is_some()) {
-        return Err(stuck("a leader never confirms that it may answer a read"));
+        return Err(stuck("the leader never confirms a pending read"));
     }
     if configuration.is_some_and(dkv::raft::Configuration::is_joint) {
-        return Err(stuck("a change of members never ends"));
+        return Err(stuck("a membership change never completes"));
     }
     // Nothing is uncommitted for ever either: the end of the longest log counts as what must be applied.
     healed_replicas_converge(&members, longest.max(state.ledger().last().index))?;
     // A request that was forwarded may be lost with a link, and its client gives up by itself.
     let may_wait = state.configuration.ask_anybody && state.ledger().leaders().len() > 1;
     if state.ledger().last().index < longest || leader.waiting_requests() > 0 && !may_wait {
-        return Err(stuck("an entry is not committed, or a client of the leader waits for ever"));
+        return Err(stuck("an entry is never committed, or a client of the leader waits forever"));
     }
     Ok(())
 }

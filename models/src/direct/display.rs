@@ -29,10 +29,10 @@ impl<P: Subject> fmt::Debug for State<P> {
                 write!(f, " | synced {} +{} writes", member.synced().last(), member.pending())?;
             }
             for worker in Worker::ALL.into_iter().filter(|worker| member.executor.has_work(*worker)) {
-                write!(f, " | its {} has work", worker.name())?;
+                write!(f, " | {} work pending", worker.name())?;
             }
             if member.waiting_requests() > 0 {
-                write!(f, " | {} clients wait", member.waiting_requests())?;
+                write!(f, " | {} requests pending", member.waiting_requests())?;
             }
             writeln!(f)?;
         }
@@ -53,14 +53,11 @@ impl<P: Subject> fmt::Debug for State<P> {
             write!(f, "VIOLATED {broken}")?;
             // A step is judged up to the first property that it breaks.
             let others = STEPWISE.into_iter().chain([CONVERGENCE]).filter(|name| *name != broken.property);
-            return write!(f, "\nnot judged beyond that:\n  {}", list(&others.collect::<Vec<_>>()));
+            return write!(f, "\nnot checked after the violation:\n  {}", list(&others.collect::<Vec<_>>()));
         }
         match converge::healed(&mut Memo::new(Stepping::Plain), self) {
             Ok(rounds) => {
-                write!(
-                    f,
-                    "every property holds:\n  {all},\n  {CONVERGENCE} (all are equal after {rounds} rounds)"
-                )
+                write!(f, "every property holds:\n  {all},\n  {CONVERGENCE} (converges in {rounds} rounds)")
             }
             Err(broken) if broken.property == CONVERGENCE => {
                 write!(f, "VIOLATED {broken}\nevery other property holds:\n  {all}")

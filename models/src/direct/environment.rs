@@ -91,7 +91,7 @@ fn begin<P: Subject>(
     if *state != before {
         return Ok(());
     }
-    Err(Broken { property: BEGINS, detail: format!("`{action}` is impossible, or changes nothing") })
+    Err(Broken { property: BEGINS, detail: format!("`{action}` is not enabled or changes nothing") })
 }
 
 /// Everything that may happen next, in a fixed order.
@@ -370,7 +370,7 @@ fn bring_about<P: Subject>(
         }
         Action::Read { at } => {
             let number = state.spent.spend(Budget::Reads) - 1;
-            assert!(usize::from(number) < READS_MAX, "a state has room for {READS_MAX} reads");
+            assert!(usize::from(number) < READS_MAX, "a state holds at most {READS_MAX} reads");
             let committed = u8::try_from(state.ledger().last().index.0).expect("logs are short");
             state.promises.floors[usize::from(number)] = committed + 1;
             (at, Event::Read(requests::read(number)))
@@ -462,5 +462,5 @@ pub(crate) fn settle_once<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) 
 
 /// The violation of a cluster whose messages never stop.
 pub(crate) fn endless() -> Broken {
-    Broken { property: CONVERGENCE, detail: "messages never end".to_owned() }
+    Broken { property: CONVERGENCE, detail: "members never stop sending messages".to_owned() }
 }

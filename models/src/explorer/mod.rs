@@ -84,7 +84,9 @@ fn serve_dyn(
         }
         Some(bug) => {
             // Threads that are not ours step and judge.
-            inject_everywhere(bug).map_err(|other| io::Error::other(format!("{other} is served already")))?;
+            inject_everywhere(bug).map_err(|other| {
+                io::Error::other(format!("the bug {other} is already injected in this process"))
+            })?;
             guide(&configuration, Some(bug), address).iter().for_each(|line| say(line));
             run::<Injected>(configuration, address);
         }
@@ -131,7 +133,10 @@ fn serve_actors_dyn(
         Some((property, choices)) => {
             format!("{:<36} {property} http://{address}/#/steps/{choices}", bug.name())
         }
-        None => format!("no short path shows it here; `{} explore --bug {bug}` says what does", program()),
+        None => format!(
+            "a short search found no violation in this model; try `{} explore --bug {bug}`",
+            program()
+        ),
     });
     model().checker().serve(address);
     Ok(())
@@ -173,15 +178,21 @@ pub fn guide(configuration: &Configuration, bug: Option<Bug>, address: SocketAdd
         }
         Some(trace) => {
             let there = trace.configuration.name;
-            format!("its saved path is in {there}, within its own bounds: `{program} explore --bug {bug}`")
+            format!(
+                "the bug's saved trace needs {there} with its default budgets; run `{program} explore --bug {bug}`"
+            )
         }
         None if bug.killed_by().is_empty() => {
-            "it breaks no promise to clients, or is a mistake of the network: no path is kept".to_owned()
+            "this bug violates no property, so it has no saved trace".to_owned()
         }
         None if Path::new(TRACES).join(bug.name()).with_extension("scn").exists() => {
-            format!("no saved path shows it, but a simulated world does: `{program} replay {bug}`")
+            format!(
+                "this bug is saved as a simulation scenario, which the Explorer cannot show; run `{program} replay {bug}`"
+            )
         }
-        None => format!("no path to it is kept; `{program} bugs {bug} --save models/traces` looks for one"),
+        None => format!(
+            "this bug has no saved trace; run `{program} bugs {bug} --save models/traces` to search for one"
+        ),
     };
     vec![format!("{here} with {bug} at http://{address}: {}", bug.summary()), path]
 }

@@ -40,13 +40,13 @@ pub fn tell<P: Subject>(trace: &Trace, played: &Played<P>, with_states: bool) ->
     }
     let is_shown = with_states || played.choices.is_empty();
     if !is_shown {
-        line(&format!("in the end:\n{}", picture(last)));
+        line(&format!("final state:\n{}", picture(last)));
     }
     match &played.end {
         End::Holds => line("every property holds"),
         End::Impossible => {
             let done = played.choices.len();
-            line(&format!("step {} is impossible: {}", done + 1, trace.actions[done]));
+            line(&format!("step {} is not enabled: {}", done + 1, trace.actions[done]));
         }
         End::Broken(broken) => {
             if last.violated.is_none() {
@@ -90,8 +90,8 @@ fn aftermath<P: Subject>(state: &State<P>) -> String {
         Some((deaf, memo.given.unwrap_or_default(), last))
     });
     let Some((deaf, given, last)) = failing else { return String::new() };
-    let except = deaf.map_or(String::new(), |deaf| format!(", but n{deaf} goes on hearing nobody"));
-    let mut text = format!("healed and left alone from here{except}:\n");
+    let except = deaf.map_or(String::new(), |deaf| format!(", except that n{deaf} receives no messages"));
+    let mut text = format!("after healing, with no further faults{except}:\n");
     let mut told: Vec<Vec<String>> = Vec::new();
     let mut again = 0;
     for round in rounds(&given) {
@@ -107,15 +107,15 @@ fn aftermath<P: Subject>(state: &State<P>) -> String {
         told.push(round);
     }
     tell_again(&mut text, &mut again);
-    let _ = write!(text, "and then:\n{}", picture(&last));
+    let _ = write!(text, "resulting state:\n{}", picture(&last));
     text
 }
 
 fn tell_again(text: &mut String, again: &mut usize) {
     match std::mem::take(again) {
         0 => {}
-        1 => text.push_str("      … and once more what was told above\n"),
-        count => _ = writeln!(text, "      … and {count} times more what was told above"),
+        1 => text.push_str("      … and one more round like one above\n"),
+        count => _ = writeln!(text, "      … and {count} more rounds like those above"),
     }
 }
 

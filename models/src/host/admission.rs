@@ -1,7 +1,7 @@
-//! A model of the shipped [`Admission`] alone: one member starts, and its handshakes with two peers interleave.
+//! A model of the production [`Admission`] alone: one member starts, and its handshakes with two peers interleave.
 //!
 //! The member may stop waiting for answers at any moment. Each message of a handshake is a step of its own, and so is
-//! the withdrawal of a refused start. Restrictions: the member starts once, and no peer crashes.
+//! the withdrawal of a refused incarnation. Restrictions: the member starts once, and no peer crashes.
 
 use std::collections::BTreeMap;
 

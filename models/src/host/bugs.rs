@@ -73,13 +73,13 @@ bugs! {
         "A lost ReadIndex is not requested again."
         in Some("host-lost-read"), breaks [Progress]
     FullDiskRefusesCopy "full-disk-refuses-copy"
-        "A leader with a full disk refuses the copy of a forward that it has taken, as in release 0.1.0."
+        "A leader with a full disk refuses a duplicate of a forwarded write that it accepted, as in release 0.1.0."
         in Some("host-full-disk"), breaks [RefusedHasNoEffect]
     RefusedForwardForgotten "refused-forward-forgotten"
-        "A leader takes the copy of a forward that it refused while its disk was full, as in release 0.1.0."
+        "A leader accepts a duplicate of a forwarded write that it refused while its disk was full, as in release 0.1.0."
         in Some("host-full-disk"), breaks [RefusedHasNoEffect]
     FullFollowersIgnored "full-followers-ignored"
-        "A leader takes writes although its followers' disks are full, as in release 0.1.0."
+        "A leader accepts writes although its followers' disks are full, as in release 0.1.0."
         in Some("host-followers-full"), breaks [Progress]
     StallUnnoticed "stall-unnoticed"
         "A leader whose log or store hangs keeps leading, as in release 0.1.0."
@@ -112,22 +112,22 @@ bugs! {
         "A new snapshot restarts a transfer that is advancing, as in release 0.1.0."
         in None, breaks [TransferCompletes]
     GenerationIgnored "generation-ignored"
-        "A directory from before the member's latest start is admitted."
+        "A data directory older than the member's latest incarnation is admitted."
         in Some("host-stale-directory"), breaks [StaleDirectoryRefused]
     PositionIgnored "position-ignored"
         "A directory that lacks acknowledged entries is admitted."
         in Some("host-stale-directory"), breaks [StaleDirectoryRefused]
     ProbeRecorded "probe-recorded"
-        "A peer records a start that another peer refuses, as in release 0.1.0."
+        "A peer records an incarnation that another peer refuses, as in release 0.1.0."
         in Some("host-stale-directory"), breaks [OwnDirectoryAdmitted]
     WithdrawalIgnored "withdrawal-ignored"
-        "A peer keeps a start that another peer refuses late, as in release 0.1.0."
+        "A peer keeps an incarnation that another peer refuses late, as in release 0.1.0."
         in Some("host-refused-start"), breaks [OwnDirectoryAdmitted]
     AdmittedAfterWithdrawal "admitted-after-withdrawal"
-        "A slow connection records a start again after its withdrawal."
+        "A slow connection records an incarnation again after its withdrawal."
         in Some("host-refused-start"), breaks [OwnDirectoryAdmitted]
     StrangerAdmitted "stranger-admitted"
-        "Members do not compare the directories that they have met, as in release 0.1.0."
+        "Members do not compare the data directories that they have seen, as in release 0.1.0."
         in Some("host-stranger"), breaks [StrangerHarmless]
     StrangerObeyed "stranger-obeyed"
         "Any refusal stops a member, as in release 0.1.0."

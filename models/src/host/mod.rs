@@ -1,4 +1,4 @@
-//! A stateright model of the shipped [`Host`](dkv::host::Host): `cargo model host`.
+//! A stateright model of the production [`Host`](dkv::host::Host): `cargo model host`.
 //!
 //! The state is a `Cluster` of simulated servers, the same one that `dkv sim servers` moves at random. A
 //! [`Scenario`] lists a few sequences of actions. The model explores every interleaving of those sequences with the

@@ -188,7 +188,7 @@ pub static SCENARIOS: [Scenario; 16] = [
     Scenario {
         name: "host-duplicates",
         pinned: (1_902, 3_796),
-        reason: "the copy of a forward arrives after the leader has forgotten it, and the real answer may be lost",
+        reason: "a duplicate of a forwarded write arrives after the leader has forgotten it, and the real answer may be lost",
         members: 1,
         setup: &[(Call(A, 9, AddLearner), 0), (Start(B, 7), 3)],
         sequences: &[&[Now(Call(B, 1, Write)), Now(Call(B, 2, Write)), TICK_B]],
@@ -237,7 +237,7 @@ pub static SCENARIOS: [Scenario; 16] = [
     Scenario {
         name: "host-remove-leader",
         pinned: (47, 56),
-        reason: "a follower has the leader removed, which transfers leadership first",
+        reason: "a follower requests the leader's removal, and the leader transfers leadership first",
         sequences: &[&[Now(Call(B, 1, Remove(A))), TICK_B, TICK_B]],
         must_succeed: &[1],
         witness: ("successor_leads", |state| state.has_succeeded(1) && state.cluster.leader() == Some(B)),

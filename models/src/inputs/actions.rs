@@ -293,7 +293,7 @@ impl FromStr for Action {
 
     fn from_str(text: &str) -> Result<Action, String> {
         let words: Vec<&str> = text.split_whitespace().collect();
-        parse(&words).ok_or_else(|| format!("`{text}` is no action"))
+        parse(&words).ok_or_else(|| format!("`{text}` is not an action"))
     }
 }
 

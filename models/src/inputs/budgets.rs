@@ -98,7 +98,7 @@ impl FromStr for Budget {
     fn from_str(text: &str) -> Result<Budget, String> {
         let names = || Budget::ALL.map(Budget::name).join(", ");
         let named = Budget::ALL.into_iter().find(|budget| budget.name() == text);
-        named.ok_or_else(|| format!("there is no budget `{text}`, but {}", names()))
+        named.ok_or_else(|| format!("unknown budget `{text}`; choose one of {}", names()))
     }
 }
 

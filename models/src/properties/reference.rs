@@ -345,7 +345,9 @@ pub(crate) fn check_store<'a>(
     for (at, command, response) in responses {
         let expected = meaning.apply(at.index.0, &commands::meaning(command));
         ensure(*response == expected, Invariant::StateMachineSafety, || {
-            format!("the store answers {response:?} to the command at {at}, which means {expected:?}")
+            format!(
+                "the store answers {response:?} to the command at {at}, but the reference model answers {expected:?}"
+            )
         })?;
     }
     let everything = meaning.everything();
@@ -353,7 +355,7 @@ pub(crate) fn check_store<'a>(
         .as_ref()
         .is_ok_and(|seen| !seen.more && seen.count == everything.len() as u64 && seen.kvs == everything);
     ensure(is_as_meant, Invariant::StateMachineSafety, || {
-        format!("the store holds {seen:?}, and what was committed means {everything:?}")
+        format!("the store holds {seen:?}, but the reference model holds {everything:?}")
     })
 }
 

@@ -75,7 +75,7 @@ fn electorate(configuration: &Members) -> Electorate {
 /// # Errors
 /// It lacks entries that are not committed.
 pub fn project<V: Clone + Eq>(shown: &Shown<V>, committed: &[V]) -> Result<Replica<V>, String> {
-    let rest = committed.get(shown.purged..).ok_or("it has compacted what is not committed")?;
+    let rest = committed.get(shown.purged..).ok_or("the replica compacted uncommitted entries")?;
     let agreeing = shown.entries.iter().zip(rest).take_while(|(own, committed)| *own == committed).count();
     let tail = shown.entries[agreeing..].iter().copied().cloned().collect();
     Ok(Replica { prefix: shown.purged + agreeing, tail, known: shown.known })
@@ -93,12 +93,12 @@ pub fn observe<'a, V: Clone + Debug + Ord + Hash>(
     at: usize,
     mut shown: Shown<'a, V>,
 ) -> Result<Option<Step<V>>, String> {
-    let before = cluster.replicas.get(&at).ok_or("nobody knows it")?;
+    let before = cluster.replicas.get(&at).ok_or("the replica is not in the abstract cluster")?;
     let len = cluster.committed.len();
     if shown.purged > len {
         // Committed and compacted in one step: what it has compacted it held before.
         let compacted = before.tail.get(..shown.purged - len).filter(|_| before.prefix == len);
-        let compacted = compacted.ok_or("compacts what it did not hold")?;
+        let compacted = compacted.ok_or("the replica compacted entries that it did not hold")?;
         shown.entries.splice(..0, compacted);
         shown.purged = len;
     }
@@ -125,7 +125,7 @@ pub fn observe<'a, V: Clone + Debug + Ord + Hash>(
     cluster.step(action.clone()).map_err(refused)?;
     let now = project(shown, &cluster.committed)?;
     if cluster.replicas[&at] != now {
-        return Err(refused(&format!("should have become {:?} and is {now:?}", cluster.replicas[&at])));
+        return Err(refused(&format!("should have become {:?} but is {now:?}", cluster.replicas[&at])));
     }
     Ok(Some((action, cluster)))
 }

@@ -104,8 +104,7 @@ impl fmt::Display for Baseline {
         let speed = self.speed();
         write!(
             f,
-            "nothing to compute, {checker}: {states} distinct states, {transitions} transitions, {seconds:.2} core-s: {speed:.0} \
-             states/s"
+            "baseline, {checker}: {states} distinct states, {transitions} transitions, {seconds:.2} core-s: {speed:.0} states/s"
         )
     }
 }
@@ -150,7 +149,7 @@ where
 /// How fast the search of the direct model is with as many.
 #[must_use]
 pub fn of_the_search(states: usize) -> Baseline {
-    timed("the search of the direct model", || {
+    timed("the direct model's search", || {
         let most = bound_for(states);
         let expected = (usize::from(most) + 1).pow(COUNTERS as u32);
         let mut visited = Visited::with_room_for(expected);

@@ -279,7 +279,10 @@ where
         let answer = answer.map_err(|fault| fault.to_string())?;
         let meant = self.meaning.apply(at.index.0, command);
         let Some(answer) = answer.filter(|answer| *answer != meant) else { return Ok(()) };
-        Err(format!("{command:?} at {} is answered {answer:?}, and means {meant:?}", at.index))
+        Err(format!(
+            "{command:?} at {} returns {answer:?}, but the reference model returns {meant:?}",
+            at.index
+        ))
     }
 
     /// Tells the next command, asks what has become of it, and restores the store from its snapshot: an empty one, and one that
@@ -290,11 +293,14 @@ where
         sequences.answered.of(self, || self.clone().tell(&sequences.questions))?;
         let noted = self.store.members();
         if !noted.iter().eq(self.meaning.notes().iter().map(|(member, note)| (*member, note))) {
-            return Err(format!("{noted:?} is noted, and {:?} was said", self.meaning.notes()));
+            return Err(format!(
+                "the member metadata is {noted:?}, but the reference model has {:?}",
+                self.meaning.notes()
+            ));
         }
         let (sessions, (_, meant)) = (self.store.sessions().len(), self.meaning.len());
         if sessions != meant {
-            return Err(format!("{sessions} sessions are kept, and {meant} are not over"));
+            return Err(format!("the store has {sessions} sessions, but the reference model has {meant}"));
         }
         let bytes = StateMachine::snapshot(&self.store).map_err(|fault| fault.to_string())?;
         for mut restored in [Store::default(), behind] {
@@ -355,7 +361,7 @@ impl Model for Sequences {
 
     fn format_action(&self, action: &usize) -> String {
         let Line { command, bytes } = &self.commands[*action];
-        if bytes.is_some() { format!("{command:?}") } else { "an entry that is not for the store".to_owned() }
+        if bytes.is_some() { format!("{command:?}") } else { "an entry without a store command".to_owned() }
     }
 
     fn properties(&self) -> Vec<Property<Self>> {

@@ -150,7 +150,9 @@ impl Grown {
             Change::Remove(number) => {
                 let (removed, meant) = (self.tree.remove(&key(number)), self.meant.remove(&key(number)));
                 if removed != meant {
-                    return Err(format!("{removed:?} is removed, and {meant:?} was there"));
+                    return Err(format!(
+                        "the removal returned {removed:?}, but the stored value was {meant:?}"
+                    ));
                 }
             }
         }
@@ -167,7 +169,7 @@ impl Grown {
         for side in [Bound::Included(here), Bound::Excluded(here)] {
             for keys in [(side, Bound::Unbounded), (Bound::Unbounded, side)] {
                 if !self.tree.range(keys).eq(self.meant.range::<[u8], _>(keys)) {
-                    return Err(format!("in {keys:?} is not what should be there"));
+                    return Err(format!("the range {keys:?} has the wrong contents"));
                 }
             }
         }

@@ -48,14 +48,14 @@ enum Bound {
 pub const ALL: [AuxiliaryModel; 7] = [
     AuxiliaryModel {
         name: "abstract-quick",
-        reason: "the abstract cluster by itself, with two values",
+        reason: "the abstract cluster alone, with two values",
         set: Set::Quick,
         frozen: (4_470, 75_816),
         bounds: Bound::Abstract(3, 2),
     },
     AuxiliaryModel {
         name: "abstract",
-        reason: "the abstract cluster by itself: what it allows is safe and converges",
+        reason: "the abstract cluster alone, with three values: safety and convergence",
         set: Set::Ci,
         frozen: (181_730, 6_915_286),
         bounds: Bound::Abstract(3, 3),
@@ -69,7 +69,7 @@ pub const ALL: [AuxiliaryModel; 7] = [
     },
     AuxiliaryModel {
         name: "actors",
-        reason: "propose, partition and heal over two terms: every step is one of the abstract cluster",
+        reason: "the actor model: propose, partition and heal over two terms, refining the abstract cluster",
         set: Set::Ci,
         frozen: (1_426_906, 6_711_187),
         bounds: Bound::Actors(1, 3, 1, 1),
@@ -83,14 +83,14 @@ pub const ALL: [AuxiliaryModel; 7] = [
     },
     AuxiliaryModel {
         name: "store",
-        reason: "the store by itself: every sequence of four commands does what they mean",
+        reason: "the store alone: every sequence of four commands matches the reference model",
         set: Set::Quick,
         frozen: (24_778, 155_021),
         bounds: Bound::Sequences(4),
     },
     AuxiliaryModel {
         name: "tree",
-        reason: "the map of keys by itself: every two changes where its nodes are about to split or to join",
+        reason: "the B+tree alone: every pair of changes to nodes that are about to split or merge",
         set: Set::Quick,
         frozen: (3_601, 3_600),
         bounds: Bound::Trees(2),
@@ -123,7 +123,7 @@ impl AuxiliaryModel {
     /// The actor model within its bounds, with the bug that is active now if `R` has bugs. It must [have replicas](AuxiliaryModel::has_replicas).
     pub(crate) fn actors<R: Rules>(&self) -> Actors<R> {
         let Bound::Actors(proposals, partitions, elections, heartbeats) = self.bounds else {
-            panic!("{} is not of the actor model", self.name)
+            panic!("{} is not a configuration of the actor model", self.name)
         };
         let actors = Actors::new(3, Limits::default(), budgets(proposals, partitions, elections, heartbeats));
         // The others stay a check on everything that remembers (decision 0016).

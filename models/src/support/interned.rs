@@ -245,7 +245,10 @@ impl<T: Hash + Eq> Table<T> {
         assert!(hash != 0, "0 is the hash of what is not there");
         match self.0.entry(hash) {
             Entry::Occupied(known) => {
-                assert!(**known.get() == value, "two values have one content hash: nothing can be concluded");
+                assert!(
+                    **known.get() == value,
+                    "hash collision between two interned values: the results of this run are invalid"
+                );
                 *known.get()
             }
             Entry::Vacant(free) => {

@@ -1,4 +1,4 @@
-//! Whoever changes a bound gets what he asked for, from where the run begins, or is told why not.
+//! A changed budget counts from the start of the run, and a budget that is never used is reported.
 
 use std::num::NonZeroUsize;
 

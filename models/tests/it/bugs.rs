@@ -1,8 +1,7 @@
-//! The list of injected bugs: its names, that nothing is wrong without one, and that each changes exactly
-//! the rules that its row says.
+//! The catalogue of injected bugs: names are unique, the rules match production when no bug is active, and
+//! each bug changes exactly the rules that its row lists.
 //!
-//! Every rule is asked a small range of questions ([`answers`]), once as it ships and once with each bug.
-//! Left out: that some check notices a bug.
+//! [`answers`] calls every rule on a small range of inputs. Other tests check that the bugs are detected.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;

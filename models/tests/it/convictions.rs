@@ -1,8 +1,8 @@
-//! The simulation's teeth: every bug of [`dkv_models::bugs`] that it convicts, within how many seeds, and
-//! which ones it does not, and why.
+//! The simulation detects each bug of [`dkv_models::bugs`] within a bounded number of seeds. Known misses are
+//! listed with their reasons.
 //!
-//! `SURVEY_SEEDS=20000 cargo test --release -p dkv-models convictions -- --nocapture` looks for all of
-//! them in that many seeds and prints for each the first seed that shows it, how long that took and what broke.
+//! `SURVEY_SEEDS=20000 cargo test --release -p dkv-models convictions -- --nocapture` searches that many
+//! seeds for every bug, and prints the first failing seed, the time taken and the violation.
 
 use std::ops::Range;
 use std::sync::Mutex;

@@ -1,4 +1,4 @@
-//! Members that keep each other busy for ever are noticed, though no state of theirs is wrong.
+//! The checker detects a livelock, in which no single state violates an invariant.
 
 use dkv::cluster::disk::FaithfulDisk;
 use dkv::cluster::links::FaithfulLinks;
@@ -60,5 +60,5 @@ fn an_endless_exchange_is_found_without_any_fair_run() {
     assert_eq!((broken.property, report.status(), report.convergence.0), (CONVERGENCE, 1, 0));
     assert!(path.last().is_some_and(|last| last.starts_with("deliver Append")), "{}", report.line());
     let End::Broken(played) = trace.play::<Stubborn>().end else { panic!("{trace}") };
-    assert!(played.detail.contains("messages never end"), "{played}");
+    assert!(played.detail.contains("never stop sending messages"), "{played}");
 }

@@ -1,4 +1,5 @@
-//! What one version of the code reaches and another did not is found, by the shortest way.
+//! `cargo model difference` finds the shortest path to a state that another version of the code did not
+//! reach.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -57,7 +58,7 @@ fn states_are_kept_in_a_file_of_their_own() {
     ));
     let refusal = |configuration: &Configuration| read(configuration).err().map(|error| error.to_string());
     let other = refusal(&named("quick").expect("a configuration of that name"));
-    assert!(other.is_some_and(|error| error.starts_with("it does not have the states of quick with ")));
+    assert!(other.is_some_and(|error| error.starts_with("the file does not hold the states of quick with ")));
     let bytes = fs::read(&path).expect("it is there");
     for cut in [1, 8, bytes.len() - 10, bytes.len()] {
         fs::write(&path, &bytes[..bytes.len() - cut]).expect("there is room");

@@ -1,7 +1,7 @@
-//! The proof's executions happen in the cluster: with its bug each violates the invariant that it names, and without
-//! it nothing.
+//! Replays the proof's counterexamples on the cluster. Each violates its invariant with its bug, and nothing
+//! without it.
 //!
-//! `cargo prove executions` finds them, and the tests of `dkv-proofs` compare what is kept.
+//! `cargo prove executions` finds them, and the tests of `dkv-proofs` check the saved files.
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,7 @@
-//! The Explorer, as a program and as a person use it: over HTTP, and in headless Chromium.
+//! Tests the Explorer over HTTP and in headless Chromium.
 //!
-//! Without Chromium and its driver the second says loudly that it was skipped; where `CI` is set it fails.
+//! Without Chromium and its driver, the browser tests print a notice and are skipped. They fail if `CI` is
+//! set.
 
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
@@ -62,7 +63,7 @@ fn explore() -> (Guest, u16, Vec<String>) {
 /// The same with other arguments, and the link that is printed for a bug.
 fn explore_with(arguments: &[&str], bug: &str) -> (Guest, u16, Vec<String>) {
     let (guest, port, link) =
-        serve(arguments, |line| line.starts_with(&format!("{bug} ")) || line.contains(" path "));
+        serve(arguments, |line| line.starts_with(&format!("{bug} ")) || line.contains(" saved trace"));
     let (_, choices) = link.split_once("/#/steps/").expect("it leads to a step");
     let choices: Vec<String> = choices.split('/').map(str::to_owned).collect();
     assert!(choices.len() > 5, "{link}");
@@ -108,12 +109,12 @@ fn links_lead_to_what_is_served_and_commands_to_the_rest() {
     assert!(without.contains("quick-election at http://127.0.0.1:3000"), "{without}");
     assert!(!without.contains("/#/steps"), "nothing is wrong there without the bug: {without}");
     let elsewhere = told("quick", Some(Bug::VoteNotWritten));
-    assert!(elsewhere.contains("its saved path is in quick-election, within its own bounds"), "{elsewhere}");
+    assert!(elsewhere.contains("needs quick-election with its default budgets"), "{elsewhere}");
     assert!(!elsewhere.contains("/#/steps"), "{elsewhere}");
     // The links count what is possible, which is more where more may happen.
     let wider = named(CONFIGURATION).and_then(|world| world.with(Budget::Reads, 1).ok());
     let wider = guide(&wider.expect("there is room"), Some(Bug::VoteNotWritten), address).join("\n");
-    assert!(wider.contains("within its own bounds") && !wider.contains("/#/steps"), "{wider}");
+    assert!(wider.contains("with its default budgets") && !wider.contains("/#/steps"), "{wider}");
     let simulated = told("replication", Some(Bug::StaleAcknowledgement));
     assert!(simulated.contains("`cargo model replay stale-acknowledgement`"), "{simulated}");
 }
@@ -228,7 +229,7 @@ fn a_person_sees_actors_take_a_step_that_the_abstract_cluster_does_not_have() {
     let (_guest, port, choices) = explore_with(&["actors-quick", "--bug", bug], bug);
     browser.open(&format!("http://localhost:{port}/#/steps/{}", choices.join("/")));
     browser.await_text(&format!("VIOLATED {REFINES}"));
-    browser.await_text("commits what no majority holds");
+    browser.await_text("commits a value that no majority holds");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The gate can pass, can fail, and says the same every time.
+//! `cargo model check` passes on production code, fails on injected bugs, and is deterministic.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
@@ -126,26 +126,14 @@ fn what_operators_ask_for_first_is_done() {
 }
 
 #[test]
-fn the_documents_say_how_much_is_exhausted() {
-    let readme = include_str!("../../README.md").replace(',', "");
-    for (set, words) in [(Set::Ci, "distinct states"), (Set::Deep, "distinct states with those above")] {
-        let pinned = all().into_iter().filter(|configuration| configuration.set <= set);
-        let states = pinned.filter_map(|configuration| configuration.pinned.map(|(states, _)| states));
-        let layers = auxiliary::ALL.into_iter().filter(|layer| layer.set <= set).map(|layer| layer.frozen.0);
-        let said = format!("{} {words}", states.chain(layers).sum::<usize>());
-        assert!(readme.contains(&said), "models/README.md does not say `{said}`");
-    }
-    let text = include_str!("../../../docs/verification.md");
-    for (what, is_in) in [
-        ("configurations", (|set| set <= Set::Ci) as fn(Set) -> bool),
-        ("larger ones", |set| set == Set::Deep),
-    ] {
-        let pins: Vec<usize> = (all().iter().filter(|configuration| is_in(configuration.set)))
-            .filter_map(|configuration| configuration.pinned.map(|(states, _)| states))
-            .collect();
-        let millions = pins.iter().sum::<usize>() as f64 / 1e6;
-        let said = format!("{} {what}, {millions:.1} million distinct states", pins.len());
-        assert!(text.contains(&said), "docs/verification.md does not say `{said}`");
+fn the_results_say_how_much_is_exhausted() {
+    let results = include_str!("../../RESULTS.md").replace(',', "");
+    for (set, command) in [(Set::Quick, "check --quick"), (Set::Ci, "check"), (Set::Deep, "check --deep")] {
+        let pinned = of_set(set).into_iter().filter_map(|configuration| configuration.pinned);
+        let others = auxiliary::ALL.into_iter().filter(|model| model.set <= set).map(|model| model.frozen);
+        let states: Vec<usize> = pinned.chain(others).map(|(states, _)| states).collect();
+        let row = format!("| `{command}` | {} | {} |", states.len(), states.iter().sum::<usize>());
+        assert!(results.contains(&row), "models/RESULTS.md has no row {row}");
     }
 }
 
@@ -285,22 +273,25 @@ fn command(arguments: &[&str]) -> (Option<i32>, String, String) {
 #[test]
 fn mistakes_in_arguments_are_answered_in_a_few_words() {
     for (arguments, expected) in [
-        (&["check", "--config", "quick-elction"][..], "but quick-election"),
-        (&["check", "--config", "abstrct"], "but abstract"),
-        (&["check", "--config", "five-cuts"], "`simulate` takes it"),
-        (&["simulate", "actors"], "`check` takes it"),
-        (&["explore", "store"], "`check` takes it"),
-        (&["explore", "actrs"], "but actors"),
-        (&["explore", "actors", "--budget", "crashes=1"], "budgets are of the direct model"),
-        (&["check", "--config", "actors", "--budget", "crashes=1"], "budgets are of the direct model"),
+        (&["check", "--config", "quick-elction"][..], "did you mean quick-election"),
+        (&["check", "--config", "abstrct"], "did you mean abstract"),
+        (&["check", "--config", "five-cuts"], "use `simulate`"),
+        (&["simulate", "actors"], "use `check --config`"),
+        (&["explore", "store"], "use `check --config`"),
+        (&["explore", "actrs"], "did you mean actors"),
+        (&["explore", "actors", "--budget", "crashes=1"], "--budget applies only to the direct model"),
+        (
+            &["check", "--config", "actors", "--budget", "crashes=1"],
+            "--budget applies only to the direct model",
+        ),
         (&["check", "--config", "abstract", "--bug", "votes-twice"], "abstract has none"),
-        (&["bugs", "votes-twise"], "but votes-twice"),
-        (&["bugs", "0"], "there is no such bug; `cargo model list --bugs` shows all"),
+        (&["bugs", "votes-twise"], "did you mean votes-twice"),
+        (&["bugs", "0"], "unknown bug; `cargo model list --bugs` shows all"),
         (&["check", "--threads", "0"], "from 1 to 1024"),
         (&["simulate", "--threads", "20000"], "from 1 to 1024"),
         (&["check", "--no-such-flag"], "Usage: cargo model check"),
-        (&["replay", "cut-links-carry"], "breaks no promise"),
-        (&["replay", "/dev/zero"], "it has more than 16 MiB"),
+        (&["replay", "cut-links-carry"], "violates no property"),
+        (&["replay", "/dev/zero"], "larger than 16 MiB"),
     ] {
         let (status, _, error) = command(arguments);
         assert_eq!(status, Some(2), "{arguments:?}: {error}");

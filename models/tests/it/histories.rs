@@ -1,9 +1,7 @@
-//! Two judges of what clients are told agree: the exact oracle, which knows the log, and stateright's search for an
-//! order, which knows only the answers.
+//! Compares the client oracle with stateright's linearizability tester.
 //!
-//! Where they may differ by construction is said in [`dkv_models::checker::history`]: the oracle asks for more. So
-//! whatever the search refuses the oracle must have refused, always; and under bugs that clients can notice both
-//! must refuse some of the same histories.
+//! The oracle is stricter (see [`dkv_models::checker::history`]), so it must reject every history that the
+//! tester rejects. Under bugs that clients can observe, both must reject some of the same histories.
 
 use dkv::cluster::Shipped;
 use dkv_models::bugs::{Bug, Injected, with_bug};

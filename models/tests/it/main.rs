@@ -1,6 +1,6 @@
-//! The tests of the models, one module a subject.
+//! The tests of the models, one module per subject.
 //!
-//! They are one program, because each program of tests would compile the cluster under the injected rules anew.
+//! They form one binary, because each test binary would compile the cluster with the injected rules again.
 
 mod bounds;
 #[path = "../../../tests/it/browser.rs"]

@@ -1,6 +1,6 @@
-//! What is remembered is what would be computed: the same runs with every step remembered and with none.
+//! The step cache does not change results: runs with and without it are compared.
 //!
-//! Left out: the large configurations. Their counts are asserted against the README by whoever changes it.
+//! Left out: the large configurations. `cargo model check` compares their counts with `counts.txt`.
 
 use std::hash::{Hash, Hasher};
 use std::panic::catch_unwind;

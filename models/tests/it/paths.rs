@@ -1,4 +1,4 @@
-//! A way to a violation is kept, played again, and stays with the tests once what it showed is mended.
+//! Counterexamples can be saved and replayed. Those of fixed bugs stay in `tests/paths` as regression tests.
 
 use std::fs;
 use std::path::Path;
@@ -62,7 +62,7 @@ fn a_violation_is_kept_and_played_again() {
     let text = fs::read_to_string(&kept).expect("it was kept");
     fs::write(&kept, text.replace("restart n0", "restart n1")).expect("it is ours");
     let (status, said) = replay(&[]);
-    assert!(status == Some(3) && said.contains("step 2 is impossible"), "{said}");
+    assert!(status == Some(3) && said.contains("step 2 is not enabled"), "{said}");
     fs::remove_dir_all(&folder).expect("it is ours");
 }
 

@@ -1,5 +1,5 @@
-//! Random walks: the same ones on any number of threads, clean without a bug, and bugs that three members hide or
-//! show late are found by them.
+//! Random walks are the same on any number of threads, pass without a bug, and find bugs that are hard to
+//! reach with three members.
 
 use std::fs;
 use std::num::NonZeroUsize;
@@ -116,7 +116,7 @@ fn the_command_keeps_what_it_finds() {
     let walks = ["simulate", "five-cuts", "--steps", "20000", "--json", "--save", save];
     let clean = command(&walks);
     assert_eq!(clean.status.code(), Some(0));
-    assert_eq!(fs::read_dir(&folder).expect("it was made first").count(), 0, "nothing broke");
+    assert_eq!(fs::read_dir(&folder).expect("it was made first").count(), 0, "no violation was saved");
     let broken = command(&[&walks[..], &["--bug", "progress-out-of-order"]].concat());
     assert_eq!(broken.status.code(), Some(1));
     let report: serde_json::Value = serde_json::from_slice(&broken.stdout).expect("one JSON object");
@@ -144,7 +144,10 @@ fn the_last_lines_add_up_the_steps_and_name_what_did_not_pass() {
     let table = text.lines().skip(1).map_while(|line| line.split_whitespace().nth(2)?.parse::<u64>().ok());
     let steps: u64 = table.sum();
     assert!(steps > 0 && text.contains(&format!("\n{steps} steps in ")), "{text}");
-    assert!(text.contains("\nfive-late-work did not pass: it has not met"), "{text}");
+    assert!(
+        text.contains("\nfive-late-work did not pass: some required witnesses were not reached"),
+        "{text}"
+    );
 }
 
 /// A leader that commits in the step in which a snapshot that it sends is not needed any more takes the next one

@@ -1,7 +1,6 @@
-//! What is explored up to renaming is what is explored in full.
+//! A run with symmetry reduction covers the same states as the full run.
 //!
-//! Left out: the large configurations. How many states their orbits have together is in the README beside the counts of
-//! those that are exhausted both ways.
+//! Left out: the large configurations. `RESULTS.md` compares the reduced and full counts of some of them.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -24,17 +24,17 @@ fn a_trace_says_which_bounds_are_not_those_of_its_configuration() {
 #[test]
 fn what_is_malformed_is_refused_with_its_line() {
     let refused = |text: &str| text.parse::<Trace>().expect_err("it is malformed");
-    assert_eq!(refused(&TEXT.replace("quick", "slow")), "line 2: no configuration `slow`");
-    assert_eq!(refused(&TEXT.replace("no_panic", "no_fear")), "line 3: no property `no_fear`");
+    assert_eq!(refused(&TEXT.replace("quick", "slow")), "line 2: unknown configuration `slow`");
+    assert_eq!(refused(&TEXT.replace("no_panic", "no_fear")), "line 3: unknown property `no_fear`");
     let budget = |text: &str| refused(&TEXT.replace("property", &format!("budget {text}\nproperty")));
-    assert_eq!(budget("crashes"), "line 3: it is a name and a number, as in `crashes=2`");
-    assert_eq!(budget("crashes=300"), "line 3: `300` is no number from 0 to 255");
-    assert!(budget("clashes=3").starts_with("line 3: there is no budget `clashes`, but proposals, "));
-    assert_eq!(budget("reads=5"), "line 3: there is room for 4 reads in quick");
-    assert_eq!(budget("crashes=101"), "line 3: there is room for 100 crashes in quick");
-    assert_eq!(refused(&TEXT.replace("propose", "dispose")), "line 5: `dispose at n0` is no action");
-    assert_eq!(refused("propose at n0"), "no line says `configuration NAME`");
-    assert_eq!(refused("configuration quick"), "no line says `property NAME`");
+    assert_eq!(budget("crashes"), "line 3: expected NAME=COUNT, as in `crashes=2`");
+    assert_eq!(budget("crashes=300"), "line 3: `300` is not a number from 0 to 255");
+    assert!(budget("clashes=3").starts_with("line 3: unknown budget `clashes`; choose one of proposals, "));
+    assert_eq!(budget("reads=5"), "line 3: at most 4 reads are possible in quick");
+    assert_eq!(budget("crashes=101"), "line 3: at most 100 crashes are possible in quick");
+    assert_eq!(refused(&TEXT.replace("propose", "dispose")), "line 5: `dispose at n0` is not an action");
+    assert_eq!(refused("propose at n0"), "the trace has no `configuration NAME` line");
+    assert_eq!(refused("configuration quick"), "the trace has no `property NAME` line");
 }
 
 #[test]

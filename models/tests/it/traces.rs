@@ -1,6 +1,6 @@
-//! The saved evidence of every injected bug still shows it, and nothing of it shows without the bug.
+//! The saved counterexample of every injected bug still fails with the bug, and passes without it.
 //!
-//! `cargo model bugs --save models/traces` looks for all of them afresh.
+//! `cargo model bugs --save models/traces` regenerates them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -43,10 +43,12 @@ fn every_bug_that_breaks_a_promise_was_found() {
 /// `cargo model bugs --save models/traces` makes both.
 #[test]
 fn the_table_of_bugs_says_what_the_files_do() {
-    let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md");
-    let readme = fs::read_to_string(readme).expect("it can be read");
-    let (_, section) = readme.split_once("\n## Injected bugs\n").expect("it has that section");
+    let results = include_str!("../../RESULTS.md");
+    let (_, section) = results.split_once("\n## Injected bugs\n").expect("it has that section");
     let mut files = evidence();
+    let traces = files.values().filter(|path| path.extension().is_some_and(|kind| kind == "trace")).count();
+    let totals = format!("| {} | {} | {traces} | {} |", Bug::ALL.len(), files.len(), files.len() - traces);
+    assert!(section.contains(&totals), "models/RESULTS.md has no row {totals}");
     for line in section.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = line.split('|').map(|cell| cell.trim().trim_matches('`')).collect();
         let ["", name, _, property, found_by, _, steps, _, ""] = cells[..] else { panic!("{line}") };
@@ -93,7 +95,7 @@ fn every_path_leads_to_its_violation() {
         assert!(story.contains("\ncommitted: "), "{bug}: a state is shown: {story}");
         let is_later = played.states.last().is_some_and(|state| state.violated.is_none());
         assert_eq!(
-            story.contains("healed and left alone"),
+            story.contains("after healing, with no further faults"),
             is_later,
             "{bug}: what is wrong is told: {story}"
         );

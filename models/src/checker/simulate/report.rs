@@ -74,8 +74,8 @@ impl Report {
             speed_text(self.steps_per_second()),
         );
         match &self.violation {
-            None if steps == 0 && !self.is_interrupted => text.push_str("nothing can happen"),
-            None => text.push_str("nothing broke"),
+            None if steps == 0 && !self.is_interrupted => text.push_str("no action is enabled"),
+            None => text.push_str("no violation"),
             Some(violation) => {
                 let Violation { walk, steps, broken, trace } = violation;
                 let seed = self.seed;
@@ -89,10 +89,10 @@ impl Report {
             text.push_str(", INTERRUPTED");
         }
         if cut_short > 0 {
-            let _ = write!(text, ", {cut_short} walks ended too long");
+            let _ = write!(text, ", {cut_short} walks hit the length limit");
         }
         if !self.unseen.is_empty() && self.violation.is_none() {
-            let _ = write!(text, ", not met: {}", self.unseen.join(", "));
+            let _ = write!(text, ", witnesses not reached: {}", self.unseen.join(", "));
         }
         text
     }
@@ -148,11 +148,11 @@ pub fn summary(reports: &[Report]) -> String {
     let steps: u64 = reports.iter().map(|report| report.tally.steps).sum();
     let core_seconds = reports.iter().fold(0.0, |sum, report| sum + report.core_seconds);
     let speed = speed_text(per_second(steps as f64, core_seconds));
-    let mut text = format!("{steps} steps in {core_seconds:.1} core-seconds: {speed} steps/s and core");
+    let mut text = format!("{steps} steps in {core_seconds:.1} core-seconds: {speed} steps/s per core");
     for report in reports.iter().filter(|report| report.status() == 1) {
         let _ = write!(text, "\n{} did not pass", report.name);
         if report.violation.is_none() {
-            text.push_str(": it has not met all that it exists for, which longer runs may");
+            text.push_str(": some required witnesses were not reached; try more --steps");
         }
     }
     text

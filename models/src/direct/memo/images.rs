@@ -56,10 +56,12 @@ impl<P: Subject> Tables<P> {
             let event = renaming.event(event, |packet| self.packets.intern(packet).into());
             let (key, known) = self.run(configuration, sync, renaming.position(id), before, &event);
             if known.moved.is_some_and(|moved| moved.midway.is_some()) {
-                return Err(asymmetric("what is compacted as soon as it is committed is not renamed"));
+                return Err(asymmetric(
+                    "symmetry reduction does not support entries that are committed and compacted in one step",
+                ));
             }
             if images.first().is_some_and(|(_, first)| !first.corresponds(&known, renaming)) {
-                return Err(asymmetric(&format!("{event:?} does something else")));
+                return Err(asymmetric(&format!("{event:?} has a different result")));
             }
             images.push((key, known));
         }
@@ -97,7 +99,7 @@ impl<P: Subject> Tables<P> {
         match ledgers.len() {
             0 => {}
             all if all == images.len() => renamings.relate(&ledgers)?,
-            _ => return Err(asymmetric("one verdict is good and another is not")),
+            _ => return Err(asymmetric("the invariants hold in one image and fail in another")),
         }
         Ok(images)
     }

@@ -202,9 +202,9 @@ impl<P: Subject> Memo<P> {
     /// From here on everything new is computed under every renaming of the members. Those of this state, in which
     /// nothing is on its way, become each other's images.
     pub(crate) fn relate(&mut self, state: &State<P>) -> Result<(), Broken> {
-        assert!(self.stepping == Stepping::Memoised, "images are looked up where everything is kept");
+        assert!(self.stepping == Stepping::Memoised, "symmetry reduction needs the step cache");
         if !state.cut.is_empty() || state.packets().next().is_some() {
-            return Err(asymmetric("something is cut or on its way at the start"));
+            return Err(asymmetric("a link is cut or a message is in flight in the initial state"));
         }
         let renamings = Renamings::of(state.count());
         self.rename_by(Some(renamings));

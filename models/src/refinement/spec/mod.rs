@@ -138,25 +138,31 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
     }
 
     fn take(&mut self, id: usize, log: Replica<V>) -> Verdict {
-        ensure(log.known <= log.prefix && log.prefix <= self.committed.len(), "knows what is not committed")?;
+        ensure(
+            log.known <= log.prefix && log.prefix <= self.committed.len(),
+            "treats an uncommitted value as committed",
+        )?;
         let distinct = log.tail.iter().filter(|value| self.open.contains(value)).collect::<BTreeSet<_>>();
-        ensure(distinct.len() == log.tail.len(), "holds what is not proposed, or twice")?;
+        ensure(distinct.len() == log.tail.len(), "holds an unproposed or duplicate value")?;
         self.tell(id, Order::Take(log));
-        ensure(self.is_safe(), "loses what is committed")
+        ensure(self.is_safe(), "loses a committed value")
     }
 
     /// Carries out an action, or says why it is impossible; the cluster then means nothing any more.
     pub fn step(&mut self, action: Action<V>) -> Verdict {
         let len = self.committed.len();
-        let replica = |id: usize| self.replicas.get(&id).ok_or("there is no such replica");
+        let replica = |id: usize| self.replicas.get(&id).ok_or("does not exist");
         match action {
             Action::Lead(at, electorate, commits, proposes) => {
                 let mut log = replica(at)?.clone();
                 if commits > 0 {
-                    ensure(log.prefix == len && log.tail.len() >= commits, "commits what it does not hold")?;
+                    ensure(
+                        log.prefix == len && log.tail.len() >= commits,
+                        "commits a value that it does not hold",
+                    )?;
                     let values = log.tail[..commits].to_vec();
                     let holds = |other: &Replica<V>| other.prefix == len && other.tail.starts_with(&values);
-                    ensure(self.agrees(&electorate, holds), "commits what no majority holds")?;
+                    ensure(self.agrees(&electorate, holds), "commits a value that no majority holds")?;
                     self.open.retain(|value| !values.contains(value));
                     self.committed.extend(values.iter().cloned());
                     self.electorate = electorate;
@@ -165,7 +171,7 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
                     log = Replica { known: len + commits, ..self.replicas[&at].clone() };
                 }
                 let new = |value: &V| !self.open.contains(value) && !self.committed.contains(value);
-                ensure(proposes.iter().all(new), "proposes what was proposed before")?;
+                ensure(proposes.iter().all(new), "proposes a value twice")?;
                 self.open.extend(proposes.iter().cloned());
                 log.tail.extend(proposes);
                 self.tell(at, Order::Take(log));
@@ -173,12 +179,15 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
             Action::Follow(at, log) => {
                 let now = replica(at)?;
                 let reached = self.replicas.keys().any(|id| *id != at && !self.cuts.contains(&(*id, at)));
-                ensure(reached || (now.prefix, &now.tail) == (log.prefix, &log.tail), "hears nobody")?;
-                ensure(log.known >= now.known, "forgets what is committed")?;
+                ensure(
+                    reached || (now.prefix, &now.tail) == (log.prefix, &log.tail),
+                    "changes its log while unreachable",
+                )?;
+                ensure(log.known >= now.known, "lowers its commit index")?;
                 self.take(at, log)?;
             }
             Action::Crash(at, log) => {
-                ensure(log.known <= replica(at)?.known, "learns by a crash")?;
+                ensure(log.known <= replica(at)?.known, "raises its commit index in a crash")?;
                 self.take(at, log)?;
             }
             Action::Cut(links) => self.cuts.extend(links),
@@ -191,7 +200,7 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
                 self.cuts.retain(|(from, to)| *from != id && *to != id);
                 ensure(
                     self.replicas.remove(&id).is_some() && self.is_safe(),
-                    "takes along what is committed",
+                    "leaves a committed value without a majority",
                 )?;
             }
         }

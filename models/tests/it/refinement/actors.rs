@@ -1,4 +1,4 @@
-//! The actor model: exhausted, every step one of the abstract cluster, and the same states as the direct model.
+//! The actor model refines the abstract cluster and reaches the same states as the direct model.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::Hash;
@@ -66,10 +66,10 @@ fn a_layer_is_checked_by_its_name() {
 
 /// A bug, the property that it breaks, how, and after how many actions.
 const FOUND: &[(Bug, &str, &str, usize)] = &[
-    (Bug::MinorityIsEnough, REFINES, "commits what it does not hold", 1),
-    (Bug::AnsweredOnAppend, REFINES, "commits what it does not hold", 1),
-    (Bug::NoUpToDateCheck, REFINES, "loses what is committed", 10),
-    (Bug::ConflictKept, REFINES, "commits what no majority holds", 11),
+    (Bug::MinorityIsEnough, REFINES, "commits a value that it does not hold", 1),
+    (Bug::AnsweredOnAppend, REFINES, "commits a value that it does not hold", 1),
+    (Bug::NoUpToDateCheck, REFINES, "loses a committed value", 10),
+    (Bug::ConflictKept, REFINES, "commits a value that no majority holds", 11),
     (Bug::OldTermsAccepted, NO_PANIC, "two leaders in term 2", 8),
     (Bug::AcknowledgesOneMore, NO_PANIC, "was never sent", 3),
 ];

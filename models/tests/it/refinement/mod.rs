@@ -1,5 +1,5 @@
-//! Three models, each checked against the next: the abstract cluster by itself, the actor model against it, the
-//! direct model against the actor model; and the abstract cluster against the simulated cluster, both ways.
+//! Cross-checks the abstract cluster, the actor model and the direct model. Also compares the abstract
+//! cluster with the simulated cluster, in both directions.
 
 mod actors;
 mod replayed;

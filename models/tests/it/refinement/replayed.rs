@@ -1,12 +1,12 @@
-//! Sequences of actions drawn from the abstract cluster and carried out on the simulated one, which runs to rest
-//! after each. What the abstract cluster becomes is worked out from its own steps alone, and the real one must show
-//! the same: what is committed, who holds which prefix and tail and knows how much of it, what a read returns, what
-//! a client is told.
+//! Samples action sequences from the abstract cluster and runs them on the simulated cluster.
 //!
-//! *At rest*: whoever a leader reaches has its log, and knows that to be committed which a majority holds.
+//! After each action the simulated cluster runs until it is quiescent: every member that a leader reaches has
+//! that leader's log and knows which entries a majority holds. Both clusters must then agree on the committed
+//! log, each replica's prefix, tail and commit index, and the answers to clients.
 //!
-//! From the real cluster comes only what the abstract one does not have: who leads, in which term, and how much a
-//! leader that was replaced without noticing has counted of what the others committed.
+//! The expected state comes from the abstract steps alone. The simulated cluster supplies only what the
+//! abstract one lacks: the leader, its term, and the commit index of a deposed leader that has not stepped
+//! down.
 
 use std::collections::{BTreeMap, BTreeSet};
 

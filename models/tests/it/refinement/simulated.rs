@@ -1,4 +1,4 @@
-//! Every step of simulated clusters, storms and all, is a step of the abstract cluster or none.
+//! Every step of a simulation run, faults included, is a step of the abstract cluster or a stutter.
 
 use dkv::cluster::{Policies, Shipped};
 use dkv::sim::world::World;
@@ -66,16 +66,16 @@ const WORLDS_MAX: u64 = 200;
 
 /// A bug, and why the abstract cluster refuses what the first world does in which it shows.
 const REFUSED: &[(Bug, &str)] = &[
-    (Bug::MinorityIsEnough, "commits what no majority holds"),
-    (Bug::AnsweredOnAppend, "commits what no majority holds"),
-    (Bug::NewMajorityCommits, "commits what no majority holds"),
-    (Bug::SyncedEntryLost, "loses what is committed"),
-    (Bug::DirectoryUnchecked, "forgets what is committed"),
-    (Bug::CommitFalls, "forgets what is committed"),
-    (Bug::ConflictKept, "knows what is not committed"),
-    (Bug::HeartbeatCommitsAll, "knows what is not committed"),
-    (Bug::PreviousEntryUnchecked, "proposes what was proposed before"),
-    (Bug::CutLinksCarry, "hears nobody"),
+    (Bug::MinorityIsEnough, "commits a value that no majority holds"),
+    (Bug::AnsweredOnAppend, "commits a value that no majority holds"),
+    (Bug::NewMajorityCommits, "commits a value that no majority holds"),
+    (Bug::SyncedEntryLost, "loses a committed value"),
+    (Bug::DirectoryUnchecked, "lowers its commit index"),
+    (Bug::CommitFalls, "lowers its commit index"),
+    (Bug::ConflictKept, "treats an uncommitted value as committed"),
+    (Bug::HeartbeatCommitsAll, "treats an uncommitted value as committed"),
+    (Bug::PreviousEntryUnchecked, "proposes a value twice"),
+    (Bug::CutLinksCarry, "changes its log while unreachable"),
 ];
 
 #[test]

@@ -1,4 +1,4 @@
-//! The abstract cluster by itself: all of it within bounds, and what its guards refuse.
+//! Exhausts the abstract cluster alone and tests its guards.
 
 use dkv_models::checker::exhaust::exhaust;
 use dkv_models::checker::report::Verdict;
@@ -53,24 +53,24 @@ fn every_guard_refuses_what_it_is_there_for() {
     let log = |prefix, tail: &[u8], known| Replica { prefix, tail: tail.to_vec(), known };
     let around_2 = [(0, 2), (1, 2), (2, 0), (2, 1)];
     let refused: Vec<(Action<u8>, &str)> = vec![
-        (Action::Lead(7, all.clone(), 0, vec![]), "there is no such replica"),
-        (Action::Lead(0, all.clone(), 1, vec![]), "commits what no majority holds"),
-        (Action::Lead(0, all.clone(), 2, vec![]), "commits what it does not hold"),
-        (Action::Lead(1, all.clone(), 1, vec![]), "commits what it does not hold"),
-        (Action::Lead(0, all.clone(), 0, vec![1]), "proposes what was proposed before"),
-        (Action::Lead(0, all.clone(), 0, vec![2]), "proposes what was proposed before"),
-        (Action::Follow(1, log(0, &[2], 0)), "loses what is committed"),
-        (Action::Crash(1, log(0, &[], 0)), "loses what is committed"),
-        (Action::Follow(0, log(1, &[], 0)), "forgets what is committed"),
-        (Action::Crash(1, log(1, &[], 1)), "learns by a crash"),
-        (Action::Follow(2, log(0, &[], 1)), "knows what is not committed"),
-        (Action::Follow(2, log(2, &[], 0)), "knows what is not committed"),
-        (Action::Follow(2, log(1, &[3], 0)), "holds what is not proposed, or twice"),
-        (Action::Follow(2, log(1, &[2, 2], 0)), "holds what is not proposed, or twice"),
-        (Action::Follow(2, log(0, &[1], 0)), "holds what is not proposed, or twice"),
+        (Action::Lead(7, all.clone(), 0, vec![]), "does not exist"),
+        (Action::Lead(0, all.clone(), 1, vec![]), "commits a value that no majority holds"),
+        (Action::Lead(0, all.clone(), 2, vec![]), "commits a value that it does not hold"),
+        (Action::Lead(1, all.clone(), 1, vec![]), "commits a value that it does not hold"),
+        (Action::Lead(0, all.clone(), 0, vec![1]), "proposes a value twice"),
+        (Action::Lead(0, all.clone(), 0, vec![2]), "proposes a value twice"),
+        (Action::Follow(1, log(0, &[2], 0)), "loses a committed value"),
+        (Action::Crash(1, log(0, &[], 0)), "loses a committed value"),
+        (Action::Follow(0, log(1, &[], 0)), "lowers its commit index"),
+        (Action::Crash(1, log(1, &[], 1)), "raises its commit index in a crash"),
+        (Action::Follow(2, log(0, &[], 1)), "treats an uncommitted value as committed"),
+        (Action::Follow(2, log(2, &[], 0)), "treats an uncommitted value as committed"),
+        (Action::Follow(2, log(1, &[3], 0)), "holds an unproposed or duplicate value"),
+        (Action::Follow(2, log(1, &[2, 2], 0)), "holds an unproposed or duplicate value"),
+        (Action::Follow(2, log(0, &[1], 0)), "holds an unproposed or duplicate value"),
         (Action::Join(1), "joins twice"),
-        (Action::Leave(0), "takes along what is committed"),
-        (Action::Leave(7), "takes along what is committed"),
+        (Action::Leave(0), "leaves a committed value without a majority"),
+        (Action::Leave(7), "leaves a committed value without a majority"),
     ];
     for (action, reason) in refused {
         assert_eq!(one_of_two_committed().step(action.clone()), Err(reason), "{action:?}");
@@ -88,7 +88,10 @@ fn every_guard_refuses_what_it_is_there_for() {
     }
     let mut cluster = one_of_two_committed();
     cluster.step(Action::Cut(around_2.into())).expect("links may fail");
-    assert_eq!(cluster.clone().step(Action::Follow(2, log(1, &[], 0))), Err("hears nobody"));
+    assert_eq!(
+        cluster.clone().step(Action::Follow(2, log(1, &[], 0))),
+        Err("changes its log while unreachable")
+    );
     cluster.step(Action::Restore([(1, 2)].into())).expect("links may work again");
     assert_eq!(cluster.step(Action::Follow(2, log(1, &[], 0))), Ok(()), "one direction is enough");
 }
@@ -102,11 +105,11 @@ fn two_majorities_must_agree_in_a_joint_phase() {
         .expect("a link leads to it");
     let joint: Electorate = vec![(0..3).collect(), [0, 3].into()];
     let commit = Action::Lead(0, joint, 1, Vec::new());
-    assert_eq!(cluster.clone().step(commit.clone()), Err("commits what no majority holds"));
+    assert_eq!(cluster.clone().step(commit.clone()), Err("commits a value that no majority holds"));
     cluster
         .step(Action::Follow(3, Replica { prefix: 1, tail: vec![2], known: 0 }))
         .expect("a link leads to it");
     assert_eq!(cluster.step(commit), Ok(()));
-    assert_eq!(cluster.clone().step(Action::Leave(3)), Err("takes along what is committed"));
+    assert_eq!(cluster.clone().step(Action::Leave(3)), Err("leaves a committed value without a majority"));
     assert_eq!(cluster.step(Action::Leave(2)), Ok(()));
 }
