@@ -18,6 +18,7 @@ mod hostile;
 mod invariants;
 mod linearizability;
 mod maintenance;
+mod manual;
 mod member;
 mod membership;
 mod memory;

@@ -1,32 +1,34 @@
-//! The commands of `docs/operations.md`, run as they stand there.
+//! Runs the shell recipes of `docs/operations.md` and `docs/recovery.md`.
 //!
-//! A recipe is a block of shell with `<!-- recipe: NAME -->` before it. Its machines are addresses of this one, and its
-//! directories lie in one for each of them; nothing else is changed.
+//! A recipe is a shell block that follows `<!-- recipe: NAME -->`. The tests change only its addresses, which become
+//! loopback addresses, and its directories, which move into one scratch directory per machine.
 
 use std::fs::{self, File};
 use std::process::{Command, Output};
 use std::thread;
+use std::time::Duration;
 
 use crate::directory::{Scratch, copy};
+use crate::formats::read;
 use crate::member::Serve;
 use crate::server::{Up, free_port};
 
-/// Three machines, all of them this one.
+/// Three machines, simulated by loopback addresses.
 struct Machines {
     scratch: Scratch,
     clients: u16,
     peers: u16,
 }
 
-/// The names of their members, which are also where each has its files.
+/// The member on each machine. Its name is also that of the machine's directory.
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 impl Machines {
-    /// The command that runs a recipe on one of them.
+    /// The command that runs a recipe on one machine.
     fn shell(&self, recipe: &str, machine: usize) -> Command {
-        let text = fs::read_to_string("docs/operations.md").expect("it is there");
+        let text = read("docs/operations.md") + &read("docs/recovery.md");
         let (_, rest) =
-            text.split_once(&format!("<!-- recipe: {recipe} -->\n```sh\n")).expect("it has the recipe");
+            text.split_once(&format!("<!-- recipe: {recipe} -->\n```sh")).expect("the manual has the recipe");
         let script = rest.split("```").next().expect("it has an end");
         let home = self.scratch.0.join(NAMES[machine]);
         fs::create_dir_all(&home).expect("there is room");
@@ -36,7 +38,7 @@ impl Machines {
             .replace(":2379", &format!(":{}", self.clients))
             .replace(":2380", &format!(":{}", self.peers))
             .replace("/var/lib", place)
-            // So that whoever ends the shell ends the member.
+            // Killing the shell must kill the member.
             .replace("\ndkv serve", "\nexec dkv serve");
         let programs =
             std::path::Path::new(env!("CARGO_BIN_EXE_dkv")).parent().expect("it is in a directory");
@@ -63,12 +65,10 @@ impl Machines {
         let clients = format!("127.0.0.{}:{}", machine + 1, self.clients);
         Serve::begin(&mut shell, clients).unwrap_or_else(|(_, said)| panic!("{recipe}: {said}"))
     }
-}
 
-impl Machines {
-    /// One more machine, whose member is started as the cluster says.
+    /// Adds a fourth member, starts it with the command that `member add` prints, and removes it.
     fn joins_and_leaves(&self, member: &Serve) {
-        let (output, said) = self.run("join");
+        let (output, said) = self.run("add");
         assert!(output.status.success(), "{said}");
         let start = said.lines().find_map(|line| line.trim().strip_prefix("dkv serve "));
         let start = start.unwrap_or_else(|| panic!("{said}")).replace(":2379", &format!(":{}", self.clients));
@@ -76,19 +76,44 @@ impl Machines {
         serve.arg("serve").args(start.split(' ')).current_dir(&self.scratch.0);
         let joined = Serve::begin(&mut serve, format!("127.0.0.4:{}", self.clients));
         let joined = joined.unwrap_or_else(|(_, said)| panic!("{start}: {said}"));
-        // It tells its name as soon as somebody listens.
+        // The member publishes its name after it has joined.
         while !member.asked(&["member", "list", "--json"]).1.contains(r#""name":"d""#) {
             thread::yield_now();
         }
-        let (output, said) = self.run("leave");
+        let (output, said) = self.run("remove");
         assert!(output.status.success(), "{said}");
         let (status, said) = joined.ended();
-        assert!(status.code() == Some(1) && said.contains("it was removed from the cluster"), "{said}");
+        assert!(
+            status.code() == Some(1) && said.contains("this member was removed from the cluster"),
+            "{said}"
+        );
     }
 }
 
 fn puts(member: &Serve, value: &str) {
     assert!((0..5).any(|_| member.asked(&["put", "key", value]).0), "{value}");
+}
+
+#[test]
+fn a_cluster_is_started_and_a_lost_member_is_replaced() {
+    let machines =
+        Machines { scratch: Scratch::new("recipes-replace"), clients: free_port(), peers: free_port() };
+    let [a, _b, c] = [0, 1, 2].map(|machine| machines.serve("start", machine));
+    puts(&c, "before");
+    drop(c);
+    fs::remove_dir_all(machines.scratch.0.join("c/dkv")).expect("the member has a data directory");
+    // This write waits for a new leader, if the lost member was the leader.
+    puts(&a, "after");
+    let (output, said) = machines.run("replace");
+    assert!(output.status.success(), "{said}");
+
+    let c = machines.serve("rejoin", 2);
+    assert!((0..5).any(|_| c.asked(&["get", "key"]) == (true, "key\nafter\n".to_owned())));
+    let all_vote = |_| {
+        thread::sleep(Duration::from_millis(50));
+        a.asked(&["member", "list", "--json"]).1.matches(r#""learner":false"#).count() == 3
+    };
+    assert!((0..600).any(all_vote), "the new member was not promoted");
 }
 
 #[test]
@@ -98,10 +123,10 @@ fn a_cluster_is_saved_restored_and_begun_anew_by_the_book() {
     up.dkv(&["put", "key", "saved"]);
     up.dkv(&["get", "key"]);
     machines.clients = up.endpoints[0].rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
-    // The member that is asked may be one that hears of the write a little later.
+    // The member that is backed up may apply the write later than the leader.
     while !up.dkv(&["get", "key", "--serializable"]).contains("saved") {}
     let (output, said) = machines.run("backup");
-    assert!(output.status.success() && said.contains("monday.backup is whole"), "{said}");
+    assert!(output.status.success() && said.contains("monday.backup is valid"), "{said}");
     drop(up);
 
     machines.clients = free_port();
@@ -114,11 +139,11 @@ fn a_cluster_is_saved_restored_and_begun_anew_by_the_book() {
     let members = [0, 1, 2].map(|machine| machines.serve("restore", machine));
     assert!((0..5).any(|_| members[1].asked(&["get", "key"]) == (true, "key\nsaved\n".to_owned())));
     let (output, said) = machines.run("doctor");
-    assert!(output.status.success() && said.ends_with("\nNothing is wrong.\n"), "{said}");
-    assert!((0..50).any(|_| machines.run("hand-over").0.status.success()));
+    assert!(output.status.success() && said.ends_with("\nNo action is needed.\n"), "{said}");
+    assert!((0..50).any(|_| machines.run("move-leader").0.status.success()));
     machines.joins_and_leaves(&members[0]);
     let refused = machines.shell("restore", 0).output().expect("there is a shell");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("has something in it already"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("is not empty (it contains"), "{refused:?}");
     puts(&members[0], "later");
     assert!((0..5).any(|_| members[2].asked(&["get", "key"]) == (true, "key\nlater\n".to_owned())));
 
@@ -131,7 +156,7 @@ fn a_cluster_is_saved_restored_and_begun_anew_by_the_book() {
     let c = machines.serve("recover", 2);
     assert!((0..5).any(|_| c.asked(&["get", "key"]) == (true, "key\nlater\n".to_owned())));
     puts(&c, "alone");
-    // What was there is as it was, but for the lock, which holds nothing.
+    // The old files are kept unchanged, except for the empty lock file.
     for entry in fs::read_dir(home(2).join("copy")).expect("it is there").flatten() {
         let kept = home(2).join("dkv/before-recovery").join(entry.file_name());
         if entry.file_name() != "lock" {
