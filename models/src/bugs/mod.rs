@@ -195,43 +195,43 @@ bugs! {
     // Quorums.
 
     SmallMajority "small-majority"
-        "Half of the voters, rounded up, are a majority."
+        "Half of the voters, rounded up, count as a majority."
         seen [] rules ["majority"] by [ES, CQ]
     MinorityIsEnough "minority-is-enough"
-        "Half of the voters, rounded down, are a majority."
+        "Half of the voters, rounded down, count as a majority."
         seen [] rules ["majority"] by [ES, CQ]
     EitherMajority "either-majority"
-        "In a joint phase one majority of the two elects."
+        "In a joint phase, either majority alone elects a leader."
         seen [] rules ["joint_decision"] by [ES, LC, LOST]
     NewMajorityElects "new-majority-elects"
-        "In a joint phase the majority of the incoming voters elects."
+        "In a joint phase, the incoming majority alone elects a leader."
         seen [] rules ["joint_decision"] by [ES, LC, LOST]
     EitherIndex "either-index"
-        "In a joint phase one majority of the two commits."
+        "In a joint phase, either majority alone commits an entry."
         seen [] rules ["joint_index"] by [CQ, LC]
     NewMajorityCommits "new-majority-commits"
-        "In a joint phase the majority of the incoming voters commits."
+        "In a joint phase, the incoming majority alone commits an entry."
         seen [] rules ["joint_index"] by [CQ, LC]
     ProgressOutOfOrder "progress-out-of-order"
-        "What the voters have reached is sorted incompletely, unless they are three or fewer."
+        "With more than three voters, the match indexes are sorted incompletely."
         seen ["openraft"] rules ["rank"] by [CQ, LC]
     AnsweredOnAppend "answered-on-append"
-        "What the leader alone has written counts as committed, and its client is answered."
+        "An entry that only the leader has written counts as committed, and its client is answered."
         seen ["redpanda"] rules ["rank"] by [CQ, LIN, LC]
     LearnersCounted "learners-counted"
         "A learner counts as a voter."
         seen [] rules ["electorate"] by [CQ, LC]
     RemovedLeaderCounts "removed-leader-counts"
-        "A leader that the configuration leaves out counts itself."
+        "A leader that is not in the configuration counts itself towards a quorum."
         seen ["camunda", "hashicorp/raft"] rules ["electorate"] by [CQ, LC]
 
     // Terms and votes.
 
     VoteNotWritten "vote-not-written"
-        "A vote goes to disk only together with a new term."
+        "A vote is persisted only if the term changes too."
         seen ["stateright's raft example"] rules ["writes_hard_state"] by [VS, ES]
     TermNotWritten "term-not-written"
-        "A new term goes to disk only together with a vote."
+        "A new term is persisted only together with a vote."
         seen [] rules ["writes_hard_state"] by [TM, ES, PANIC]
     VoteForgotten "vote-forgotten"
         "A restart keeps the term and forgets the vote."
@@ -240,34 +240,34 @@ bugs! {
         "A restart reads missing metadata as term 0 and keeps the log."
         seen ["jraft"] rules ["restore_hard_state"] by [TM, ES, PANIC]
     RequestVoteBeforeSync "request-vote-before-sync"
-        "A candidate asks for votes, and counts its own, before that is on disk."
+        "A candidate requests votes, and counts its own, before its term and vote are durable."
         seen ["sofa-jraft"] rules ["counts_own_vote", "may_leave", "route"] by [VS, ES]
     VoteBeforeSync "vote-before-sync"
-        "A vote leaves before it is on disk."
+        "A vote is sent before it is durable."
         seen [] rules ["route"] by [VS, ES]
     OwnVoteUnsynced "own-vote-unsynced"
         "A candidate counts its own vote before it is on disk."
         seen [] rules ["counts_own_vote"] by [ES, VS]
     LeavesBeforeItsTerm "leaves-before-its-term"
-        "Messages leave at a term that is not on disk."
+        "Messages are sent before their term is durable."
         seen [] rules ["may_leave"] by [TM, ES]
     VoteErased "vote-erased"
         "Stepping down within a term forgets the vote of that term."
         seen ["CCF", "redpanda", "camunda"] rules ["adopt_term"] by [VS, ES]
     VoteKept "vote-kept"
-        "A newer term keeps the vote of the one before."
+        "A node keeps its vote when it moves to a newer term."
         seen [] rules ["adopt_term"] by [LIVE, STABLE]
     OwnVoteNotRecorded "own-vote-not-recorded"
         "A candidate does not record its own vote."
         seen [] rules ["campaign"] by [ES, PANIC]
     CampaignsInItsTerm "campaigns-in-its-term"
-        "A candidate campaigns in the term that it is in."
+        "A candidate campaigns without incrementing its term."
         seen [] rules ["campaign"] by [VS, ES]
     VotesTwice "votes-twice"
-        "A node votes for whoever asks, several times in a term."
+        "A node grants every vote request, even several in one term."
         seen [] rules ["has_vote_left"] by [VS, ES]
     VotesCountedTwice "votes-counted-twice"
-        "A vote that arrives again counts as another node's."
+        "A duplicated vote counts as another node's vote."
         seen [] rules ["record_vote"] by [ES, LC]
     NoUpToDateCheck "no-up-to-date-check"
         "A node votes for a candidate whose log is behind its own."
@@ -279,13 +279,13 @@ bugs! {
         "Logs are compared by their last term and not by their length."
         seen [] rules ["is_up_to_date"] by [LC]
     OldTermsAccepted "old-terms-accepted"
-        "A message of an older term is taken for a current one."
+        "A message from an older term is treated as current."
         seen [] rules ["is_current"] by [SM, LC, PANIC]
     FreshLeaderDisturbed "fresh-leader-disturbed"
-        "A node that was cut off deposes a working leader."
+        "A node that was partitioned deposes a healthy leader."
         seen [] rules ["refuses_disruption"] by [STABLE]
     TransferRefused "transfer-refused"
-        "The target of a transfer gets no vote while the old leader is fresh."
+        "A transfer target gets no votes from nodes that have recently heard from the leader."
         seen [] rules ["refuses_disruption"] by [STABLE]
     LearnersDoNotVote "learners-do-not-vote"
         "A voter does not vote while its own log says that it is a learner."
@@ -294,13 +294,13 @@ bugs! {
         "In a joint phase a candidate asks the incoming voters only, and can never win."
         seen ["openraft"] rules ["is_asked"] by [LIVE]
     StalePreVoteIgnored "stale-pre-vote-ignored"
-        "A node with a lower term asks for pre-votes for ever, and nobody tells it the term."
+        "A pre-vote request with a stale term gets no response, so its sender never learns the term."
         seen ["etcd"] rules ["answers_stale"] by [LIVE]
     StaleLeaderIgnored "stale-leader-ignored"
-        "A node with a higher term ignores its leader, who never learns of that term."
+        "A node ignores a leader with a stale term, so that leader never learns the newer term."
         seen [] rules ["answers_stale"] by [LIVE]
     CheckQuorumSkipped "check-quorum-skipped"
-        "A leader that hears nobody goes on leading those who hear it."
+        "A leader that cannot hear from a quorum does not step down."
         seen [] rules ["keeps_leading"] by [LIVE]
 
     // Durability.
@@ -309,91 +309,91 @@ bugs! {
         "A follower acknowledges entries before they are on disk."
         seen [] rules ["route"] by [CQ, LOST, LC]
     SnapshotAcknowledgedBeforeSync "snapshot-acknowledged-before-sync"
-        "A follower acknowledges a snapshot before its mark is on disk."
+        "A follower acknowledges a snapshot before the snapshot's log record is durable."
         seen [] rules ["route"] by [CQ, LOST, LC]
     StaleAcknowledgement "stale-acknowledgement"
         "An acknowledgement that waited for the disk is sent although the term has changed."
         seen [] rules ["outlives_sync"] by [CQ, LC]
     TruncationNotNoticed "truncation-not-noticed"
-        "A receipt for entries that were cut off counts for those that took their place."
+        "A sync receipt for truncated entries counts for the entries that replaced them."
         seen ["etcd", "openraft"] rules ["truncate_durable"] by [CQ, LC, PANIC]
     ReceiptIgnored "receipt-ignored"
-        "The log never counts as durable beyond where it started."
+        "The durable index never advances."
         seen [] rules ["advance_durable"] by [LIVE]
     AppliesUnsynced "applies-unsynced"
-        "Entries are applied before they are on the own disk."
+        "Entries are applied before they are durable on the local disk."
         seen [] rules ["may_apply"] by [PANIC, LIN, SM]
     AppliesUncommitted "applies-uncommitted"
-        "Entries are applied when they are on the own disk, committed or not."
+        "Entries are applied once they are durable locally, even if they are not committed."
         seen [] rules ["may_apply"] by [PANIC, SM]
     DirectoryUnchecked "directory-unchecked"
         "A member starts from an empty or stale data directory without any check."
         seen [] rules ["admits"] by [TM, VS, LOST, CQ, LC, ES, PANIC]
     SyncedEntryLost "synced-entry-lost"
-        "A crash takes the last entry that was acknowledged as synced."
+        "A crash loses the last entry that was reported as synced."
         seen [] rules ["keeps_synced"] by [LOST, LC, PANIC]
     WriteErrorSwallowed "write-error-swallowed"
-        "Some entries are never written, and what follows them is cut off; the receipts come all the same."
+        "A failed write is reported as synced, and its entries and all later ones are lost."
         seen ["dragonboat"] rules ["persist"] by [CQ, LOST, LC]
     TruncatesAfterAppending "truncates-after-appending"
-        "New entries and the end of the log behind them are two writes: a crash leaves old entries behind new."
+        "Appending and truncating are two writes, so a crash leaves old entries after new ones."
         seen ["braft"] rules ["tear"] by [LM, SM, PANIC]
     EntriesBeforeTheirTerm "entries-before-their-term"
-        "Entries and the term they came with are two writes, and a crash keeps the first."
+        "Entries and their term are two writes, and a crash keeps only the entries."
         seen [] rules ["tear"] by [TM, PANIC]
     WritesReordered "writes-reordered"
-        "A write overtakes the one before it on its way to the disk."
+        "Two writes reach the disk out of order."
         seen [] rules ["enqueue"] by [CQ, LOST, PANIC]
 
     // Replication.
 
     PreviousEntryUnchecked "previous-entry-unchecked"
-        "A follower appends after an entry of any term."
+        "A follower does not check the term of the previous entry."
         seen [] rules ["prev_matches"] by [LM, SM]
     TruncatesWhatAgrees "truncates-what-agrees"
-        "A late append cuts off entries that agree with it."
+        "A delayed append truncates entries that match it."
         seen ["RaftOS"] rules ["conflicts"] by [CQ, LOST, LC, PANIC]
     ConflictKept "conflict-kept"
         "Entries that conflict with the leader's are kept."
         seen [] rules ["conflicts"] by [LM, SM, CQ]
     AcknowledgesItsLast "acknowledges-its-last"
-        "A follower acknowledges the end of its log instead of what the message proved."
+        "A follower acknowledges its last index instead of the last index that the append matched."
         seen ["CCF", "RavenDB"] rules ["acknowledged"] by [CQ, SM, PANIC]
     AcknowledgesOneMore "acknowledges-one-more"
         "A follower acknowledges one entry more than it was sent."
         seen [] rules ["acknowledged"] by [CQ, PANIC]
     CommitsItsLast "commits-its-last"
-        "A follower commits up to the end of its log, whatever of it was compared."
+        "A follower commits up to its last index, including entries that the append did not match."
         seen ["scylladb", "copycat", "WRaft"] rules ["follower_commit"] by [SM]
     CommitFalls "commit-falls"
-        "A late message takes the commit index back."
+        "A delayed message lowers the commit index."
         seen ["PySyncObj"] rules ["follower_commit"] by [CM, PANIC]
     HeartbeatCommitsAll "heartbeat-commits-all"
-        "A heartbeat carries the leader's commit index to a follower whose log was not compared so far."
+        "A heartbeat carries a commit index beyond the follower's match index."
         seen [] rules ["heartbeat_commit"] by [SM, PANIC]
     MatchFalls "match-falls"
-        "A late acknowledgement takes back what a leader knew to match."
+        "A delayed acknowledgement lowers the match index."
         seen [] rules ["advance_match"] by [CM]
     AcknowledgementIgnored "acknowledgement-ignored"
-        "A leader never notes what a follower acknowledges."
+        "A leader never advances a follower's match index."
         seen [] rules ["advance_match"] by [LIVE]
     RefusalSetsMatch "refusal-sets-match"
-        "A refusal overwrites what a leader knows to match by the entry before the conflict."
+        "A rejected append sets the match index to the entry before the conflict."
         seen ["CCF"] rules ["match_after_refusal"] by [CM, CQ, LC, LIVE]
     RefusalsIgnoredForGood "refusals-ignored-for-good"
-        "A refusal that may be an echo of what was given up is ignored for ever, and not until the next heartbeat."
+        "A leader ignores possibly stale append rejections forever, instead of until the next heartbeat."
         seen [] rules ["recover_after_heartbeat"] by [LIVE]
     NextNotAboveMatch "next-not-above-match"
-        "A leader starts over with the entry that matches instead of the one after it, and never gets further."
+        "A leader resets the next index to the match index, and never makes progress."
         seen ["WRaft", "PySyncObj"] rules ["next_after"] by [LIVE, PANIC]
     MatchAssumed "match-assumed"
-        "A new leader assumes that the others have what it has."
+        "A new leader initializes every match index to its own last index."
         seen [] rules ["initial_match"] by [CQ, SM, PANIC]
     LeaderCountsUnsynced "leader-counts-unsynced"
         "A leader counts itself before its own disk has the entry."
         seen [] rules ["leader_match"] by [CQ, LOST, LC]
     CommitsEarlierTerms "commits-earlier-terms"
-        "A leader commits an entry of an earlier term by counting (Figure 8)."
+        "A leader commits an entry of an earlier term by counting replicas (Figure 8)."
         seen ["logcabin", "canonical/raft", "PySyncObj"] rules ["may_commit"] by [LC, SM]
 
     // Reads.
@@ -402,25 +402,25 @@ bugs! {
         "A new leader answers reads before it has committed in its term."
         seen ["etcd", "RedisRaft", "tikv"] rules ["may_read"] by [LIN]
     ReadsUnconfirmed "reads-unconfirmed"
-        "A leader answers reads without asking whether it still leads."
+        "A leader answers reads without confirming its leadership."
         seen ["Xraft-KV"] rules ["confirms_round"] by [LIN]
     EarlierRoundConfirms "earlier-round-confirms"
-        "An answer of the round before confirms the present one."
+        "A heartbeat response from the previous round confirms the current round."
         seen [] rules ["confirms_round"] by [LIN]
     ReadJoinsRound "read-joins-round"
-        "A read is served by the round that was under way when it came."
+        "A read joins a ReadIndex round that began before the read arrived."
         seen [] rules ["joins_round"] by [LIN]
     ServesUnapplied "serves-unapplied"
         "A read runs before its index is applied."
         seen [] rules ["may_serve"] by [LIN]
     AnyReadAnswered "any-read-answered"
-        "An answer to a read of before a restart serves the read that waits now."
+        "A response to a read from before a restart completes a different read."
         seen [] rules ["take_asking"] by [LIN, XO]
 
     // Membership.
 
     ChangesOverlap "changes-overlap"
-        "A change of members starts while another is under way."
+        "A membership change starts while another is in progress."
         seen [] rules ["may_change_configuration"] by [ES, CQ, PANIC]
     ChangesBeforeOwnCommit "changes-before-own-commit"
         "A leader changes the membership before it has committed in its term. Joint consensus makes this harmless."
@@ -438,16 +438,16 @@ bugs! {
         "The joint phase never ends, and no further change is possible."
         seen [] rules ["may_leave_joint"] by [LIVE]
     RemovedMemberCampaigns "removed-member-campaigns"
-        "Who is no voter campaigns."
+        "A member that is not a voter campaigns."
         seen [] rules ["may_campaign"] by [STABLE]
     LeavingVoterSilent "leaving-voter-silent"
-        "A voter on its way out does not campaign, though nobody else can win."
+        "An outgoing voter does not campaign, although no other member can win."
         seen [] rules ["may_campaign"] by [LIVE]
     RemovedLeaderStays "removed-leader-stays"
-        "A leader that is not a voter any more goes on leading."
+        "A leader that is no longer a voter does not step down."
         seen [] rules ["must_step_down"] by [STABLE]
     ConfigurationNotRolledBack "configuration-not-rolled-back"
-        "A configuration stays in force after its entry was cut off."
+        "A configuration stays in effect after its entry is truncated."
         seen [] rules ["falls_back"] by [PANIC, ES, CQ]
 
     // Compaction and snapshots.
@@ -462,43 +462,43 @@ bugs! {
         "An installed snapshot sets the term to that of its last entry."
         seen ["WRaft"] rules ["hard_state_after_snapshot"] by [TM, VS, PANIC]
     OldSnapshotTaken "old-snapshot-taken"
-        "A late snapshot moves a follower back."
+        "A delayed snapshot rolls a follower back."
         seen [] rules ["is_newer_snapshot"] by [CM, SM, PANIC]
     SnapshotAcknowledgedUnseen "snapshot-acknowledged-unseen"
-        "A follower acknowledges a snapshot that it lacks as one that it has overtaken."
+        "A follower acknowledges a newer snapshot without installing it."
         seen [] rules ["is_newer_snapshot"] by [CQ, LC, LIVE, PANIC]
     SuffixKept "suffix-kept"
-        "A follower keeps conflicting entries behind an installed snapshot."
+        "A follower keeps conflicting entries after an installed snapshot."
         seen ["hashicorp/raft", "camunda", "etcd"] rules ["keeps_suffix"] by [LIVE, LM, PANIC]
     SuffixDropped "suffix-dropped"
-        "A follower drops acknowledged entries behind an installed snapshot."
+        "A follower drops acknowledged entries after an installed snapshot."
         seen [] rules ["keeps_suffix"] by [CQ, LOST, LC]
     EntriesInsteadOfSnapshot "entries-instead-of-snapshot"
         "A follower just behind the compaction point gets entries, or nothing, instead of the snapshot."
         seen ["WRaft"] rules ["needs_snapshot"] by [LIVE, PANIC]
     PurgedEntriesCompared "purged-entries-compared"
-        "A late append that starts in the purged part of the log is refused."
+        "A delayed append that starts in the purged part of the log is rejected."
         seen [] rules ["first_comparable"] by [LIVE, PANIC]
     PurgedEntriesAddedAgain "purged-entries-added-again"
-        "An append from the very start adds entries again that are purged."
+        "An append from the start of the log adds purged entries again."
         seen ["WRaft"] rules ["first_comparable", "prev_matches"] by [PANIC, SM, LM]
 
     // Clients and the store.
 
     AnswersWhoeverWaits "answers-whoever-waits"
-        "A client is told of success by whatever entry was applied at its index."
+        "A client is told of success when any entry is applied at its proposal's index."
         seen [] rules ["is_answered_by"] by [LIN]
     ForwardsTwice "forwards-twice"
-        "A doubled packet proposes a forwarded request twice."
+        "A duplicated packet proposes a forwarded request twice."
         seen [] rules ["is_new_forward"] by [LIN, XO]
     ForwardJudgedByAnyone "forward-judged-by-anyone"
-        "A forwarded request is refused by a member that may have taken a copy of it before."
+        "A member refuses a forwarded request although it may have accepted a duplicate earlier."
         seen [] rules ["may_judge_forward"] by [LIN]
     RetriesApplied "retries-applied"
-        "A retry under a session is carried out again."
+        "A retry within a session is applied again."
         seen ["RedisRaft", "ra"] rules ["judge"] by [XO, LIN]
     OldRequestsApplied "old-requests-applied"
-        "A late copy of an older request under a session is carried out."
+        "A delayed duplicate of an older request in a session is applied."
         seen [] rules ["judge"] by [XO, LIN]
     SessionsNotInSnapshot "sessions-not-in-snapshot"
         "A snapshot lacks the sessions."
@@ -513,10 +513,10 @@ bugs! {
         "A restored store keeps its own revision."
         seen [] rules ["restored"] by [SM, LIVE, LIN]
     RevisionCountsCommands "revision-counts-commands"
-        "Every command makes a new revision, also one that changes nothing."
+        "Every command increments the revision, even one that changes nothing."
         seen [] rules ["revision_after"] by [LIN]
     ComparesSeeSteps "compares-see-steps"
-        "The compares of a nested transaction see the steps before it."
+        "The compares of a nested transaction see the effects of earlier operations."
         seen [] rules ["compares_see_earlier_steps"] by [LIN]
 
     // The world's own.

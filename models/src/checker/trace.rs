@@ -2,7 +2,7 @@
 //! plays them.
 //!
 //! ```text
-//! # A vote goes to disk only together with a new term.
+//! # A vote is persisted only if the term changes too.
 //! configuration crash
 //! bug vote-not-written
 //! property vote_stability
