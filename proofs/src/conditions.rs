@@ -1,19 +1,18 @@
-//! Verification conditions: what must be unsatisfiable for the spec to be proved.
+//! Generates the verification conditions, which must all be unsatisfiable:
 //!
-//! - every invariant holds initially (`init`), and is kept by every action (consecution);
-//! - every lemma of an action follows from the state before it and its guards;
-//! - every step property holds of every action;
+//! - every invariant holds initially (`init`) and is preserved by every action (consecution);
+//! - every lemma of an action follows from the pre-state and the guards;
+//! - every step property holds for every action;
 //! - every theorem follows from the invariants.
 //!
-//! Each condition asserts what may be assumed and the negation of its goal, with Skolem constants for
-//! the goal's variables (`x@goal`) and the action's parameters (`x@action`). The state afterwards is not a set of
-//! unknowns: each symbol `f+` is defined by the update of `f`, so that no frame axioms are needed.
+//! A condition asserts its hypotheses and the negation of its goal, with Skolem constants for the goal's variables
+//! (`x@goal`) and the action's parameters (`x@action`). Each post-state symbol `f+` is defined by the update of `f`,
+//! so no frame axioms are needed. If an action changes no symbol of an invariant, that condition holds by frame and
+//! is not generated.
 //!
-//! What a goal may use: axioms, definitions and guards always; all invariants and theorems of the state before;
-//! the lemmas of the action, in order; step properties, in order. So a lemma never rests on itself. Hypotheses
-//! can be left out, which makes a proof harder and never wrong: that is all that [`hints`](crate::hints) do.
-//!
-//! A condition of an action that changes nothing an invariant speaks of holds by frame and is not made.
+//! A goal may use the axioms, definitions and guards, the invariants and theorems of the pre-state, and earlier
+//! lemmas and step properties. A lemma therefore never depends on itself. Omitting hypotheses, as
+//! [`hints`](crate::hints) do, is always sound.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;

@@ -1,23 +1,19 @@
-//! Executions: from the initial state, step by step, to one where a weakened protocol breaks its promise.
+//! Finds executions in which a mutant leads from the initial state to a violation.
 //!
-//! A [counterexample to induction](crate::teeth) begins anywhere. These begin at the beginning, so they show that the
-//! proof refuses some mutants for a reason that a cluster can meet. `smt/executions.list` says who does what in which
-//! order; the solver finds everything else (terms, entries, quorums, what a crash leaves), or that there is no such
-//! execution.
+//! Unlike a [counterexample to induction](crate::teeth), an execution shows that the violation is reachable.
+//! `smt/executions.list` fixes the sequence of actions, and the solver finds the terms, entries, quorums and crash
+//! outcomes. This module does not search for sequences; the models do.
 //!
 //! ```text
-//! (scope SORT SIZE …)                      the elements of the instances
-//! (phase NAME ACTION…)                     an abbreviation
-//! (guard ACTION FORMULA)                   must hold too, so that the solver chooses what a cluster would do
+//! (scope SORT SIZE …)                      the sizes of the finite instances
+//! (phase NAME ACTION…)                     an abbreviation for several actions
+//! (guard ACTION FORMULA)                   an extra guard, so that the solver chooses what a cluster would do
 //! (execution MUTANT BUG PROPERTY [(scope SORT SIZE …)] (NODE STEP…)…)
-//! STEP = an action or a phase              by that node, if it is one of a node
+//! STEP = an action or a phase              taken by that node, if the action has a node
 //! ```
 //!
-//! `MUTANT` is one of `smt/mutants.list`, `BUG` the mistake of `models/src/bugs` that is the same in the code, and
-//! `PROPERTY` the theorem, invariant or step property that is false at the end. Each execution is also told as a
-//! [scenario] for the simulated cluster, which with that bug comes to the same violation.
-//!
-//! Left out: looking for sequences. The models do that.
+//! `MUTANT` names an entry of `smt/mutants.list`, and `BUG` the same bug in `models/src/bugs`. `PROPERTY` is false at
+//! the end. Each execution also becomes a [scenario], which reaches the same violation with that bug injected.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -99,18 +95,18 @@ impl List {
                     match part.call() {
                         Some(("scope", rest)) => execution.sizes.extend(sizes(rest)?),
                         Some((node, steps)) => {
-                            let node = node.parse().map_err(|_| format!("{node} is no node"))?;
+                            let node = node.parse().map_err(|_| format!("{node} is not a node number"))?;
                             for step in steps {
                                 let actions = self.phase(step.name()?);
                                 execution.steps.extend(actions.into_iter().map(|action| (node, action)));
                             }
                         }
-                        None => return Err(format!("{part} is no part of an execution")),
+                        None => return Err(format!("expected a scope or (NODE STEP…), found {part}")),
                     }
                 }
                 self.executions.push(execution);
             }
-            _ => return Err(format!("{form} is no form of the list")),
+            _ => return Err(format!("unknown or malformed form {form}")),
         }
         Ok(())
     }
@@ -133,7 +129,7 @@ impl Execution {
         stop: &AtomicBool,
     ) -> Result<Found, String> {
         let mutant = teeth.mutants.iter().find(|mutant| mutant.name == self.mutant);
-        let mutant = mutant.ok_or_else(|| format!("{} is no mutant", self.mutant))?;
+        let mutant = mutant.ok_or_else(|| format!("unknown mutant {}", self.mutant))?;
         self.find_with(&mutant.changed(spec)?, solver, stop)
     }
 
@@ -146,14 +142,14 @@ impl Execution {
         for (name, formula) in &self.guards {
             let formula = spec.formula(formula)?;
             let action = spec.actions.iter_mut().find(|action| action.name == *name);
-            let action = action.ok_or_else(|| format!("{name} is no action"))?;
+            let action = action.ok_or_else(|| format!("unknown action {name}"))?;
             action.guards.push(("as_in_a_cluster".to_string(), formula));
         }
         spec.check()?;
         let mut instance = Instance::initial(&spec, &self.sizes)?;
         for (node, action) in &self.steps {
             instance
-                .then(spec.action(action).ok_or_else(|| format!("{action} is no action or phase"))?, *node);
+                .then(spec.action(action).ok_or_else(|| format!("unknown action or phase {action}"))?, *node);
         }
         let (property, is_state) = spec.property(&self.breaks)?;
         instance.break_formula(property, is_state);

@@ -1,14 +1,12 @@
-//! Finite instances: the spec with a few elements of each sort, in propositional logic.
+//! Finite instances of a specification, in propositional logic, for finding counterexamples and witnesses.
 //!
-//! Unbounded conditions are easy for a solver to refute a model of, and hard to give one for. Where a model is
-//! wanted (a counterexample to an action that was weakened, a state in which an action can happen) every sort gets
-//! a fixed number of elements and every quantifier is written out. Orders are those of numbers,
-//! quorums are the smallest majorities, or all sets of nodes; the axioms are evaluated under this reading and must hold,
-//! so that a model of an instance is one of the spec. What an axiom says of a relation that is read as `free` is asked of
-//! the solver. That there is no model says nothing beyond the instance.
+//! Solvers rarely find models of unbounded formulas, so each sort gets a fixed size and quantifiers are expanded.
+//! Orders are numeric, and quorums are the smallest majorities or all sets of nodes. The axioms must hold under this
+//! interpretation, so a model of an instance is a model of the specification. Axioms about `free` relations go to
+//! the solver. The absence of a model says nothing about other sizes.
 //!
-//! Every ground fact becomes a propositional variable: `entry.0.1.2` says that `(entry n0 i1 t2)`, and
-//! `payload.0.1=1` that `(payload n0 i1)` is `v1`. `f+` is the state after the step.
+//! Each ground fact is a variable: `entry.0.1.2` means `(entry n0 i1 t2)`, and `payload.0.1=1` means that
+//! `(payload n0 i1)` is `v1`. `f+` is `f` in the post-state.
 
 mod model;
 mod unrolled;
@@ -138,7 +136,7 @@ impl<'a> Instance<'a> {
         for axiom in &spec.axioms {
             let formula = instance.universal(axiom);
             if formula == "false" {
-                return Err(format!("the finite reading breaks the axiom {}", axiom.name));
+                return Err(format!("the finite interpretation violates the axiom {}", axiom.name));
             }
             instance.assert(&formula);
         }

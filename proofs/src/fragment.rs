@@ -1,10 +1,8 @@
-//! Whether the conditions are in the decidable fragment.
+//! Checks that the conditions lie in a decidable fragment: EPR with stratified sorts.
 //!
-//! Satisfiability is decidable for formulas in which no sort leads back to itself, where a sort A leads to a
-//! sort B if a function maps A to B, or if an existential B stands below a universal A (after negations are pushed
-//! inwards): there is a finite bound on the elements that a model needs (EPR, stratified). A solver then answers
-//! on every condition; outside of the fragment it may search for ever, and what it proves today it may lose
-//! with the next lemma (Padon et al., "Paxos Made EPR", OOPSLA 2017).
+//! The sort graph has an edge from A to B if a function maps A to B, or if an existential B occurs under a universal
+//! A in negation normal form. If the graph is acyclic, models have bounded size. Otherwise a solver may diverge, and
+//! any new lemma may break an existing proof (Padon et al., "Paxos Made EPR", OOPSLA 2017).
 
 use std::collections::{BTreeSet, HashMap};
 

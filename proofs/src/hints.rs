@@ -1,9 +1,7 @@
-//! Hints: which hypotheses a solver needed when it last proved a condition.
+//! Hints: the hypotheses that the solver needed when it last proved each condition.
 //!
-//! A hint is an unsatisfiable core, recorded by `cargo prove --record`. With only these hypotheses the same
-//! condition is proved again in a fraction of the time. Leaving hypotheses out can make a proof fail and cannot
-//! make one succeed that should not, so a hint that is stale, wrong or missing costs time, because the condition
-//! is then tried with everything: nothing that a hint says is believed.
+//! `cargo prove --record` saves these unsatisfiable cores, which make later proofs much faster. Hints are not
+//! trusted. They only omit hypotheses, and a condition that fails with its hint is retried with all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,7 +25,8 @@ impl Hints {
 
     fn parse(text: &str) -> Result<Hints, String> {
         let lines = text.lines().map(|line| {
-            let (goal, names) = line.split_once(':').ok_or_else(|| format!("{line:?} is no hint"))?;
+            let (goal, names) =
+                line.split_once(':').ok_or_else(|| format!("the hint {line:?} has no colon"))?;
             Ok((goal.to_string(), names.split_whitespace().map(str::to_string).collect()))
         });
         Ok(Hints(lines.collect::<Result<_, String>>()?))

@@ -1,25 +1,14 @@
-//! The protocol, proved: safety for any number of nodes, terms, entries, reads and crashes.
+//! An inductive proof that the protocol is safe for any number of nodes, terms, entries, reads and crashes.
 //!
-//! What simulation, models and tests show has bounds. Here there are none. `smt/*.spec` says what the core's
-//! protocol is, as a transition system in first-order logic, in the words of the project and with the core's
-//! function beside every action. This crate turns it into [verification conditions](conditions), shows
-//! that they lie in a [decidable fragment](fragment), and has a [solver] refute the negation of each
-//! ([`mod@prove`]). That is a proof by induction: what holds initially and is kept by every step holds always.
+//! `smt/*.spec` describes the protocol as a transition system in first-order logic, in three [theories](Theory).
+//! This crate generates the [verification conditions](conditions), checks that they lie in a
+//! [decidable fragment](fragment), and has a [solver] refute the negation of each ([`mod@prove`]).
+//! [Witnesses and mutants](teeth) in [`finite`] instances show that the proof is not vacuous. Some mutants also have
+//! a whole [execution](executions), which becomes a [`scenario`] for the simulated cluster.
 //!
-//! A proof says nothing if its hypotheses contradict each other, or if it would go through whatever the protocol was.
-//! So [witnesses](teeth) show that every action can happen in a cluster with two elected leaders and a
-//! commit, and [mutants](teeth) that weaken a guard or an update are each refused with a counterexample, in a
-//! [`finite`] cluster of three nodes; for some there is a whole [execution](executions), and a [`scenario`] that the
-//! simulated cluster plays.
-//!
-//! The encoding follows Padon, Losa, Sagiv and Shoham, "Paxos Made EPR" (OOPSLA 2017), and Taube, Losa,
-//! McMillan, Padon, Sagiv, Shoham, Wilcox and Woos, "Modularity for Decidability of Deductive Verification"
-//! (PLDI 2018).
-//!
-//! There are three [theories](Theory): the protocol with one set of quorums, changes of members, and sessions.
-//!
-//! Left out: liveness; and the tie to the code, which is the package in `conformance`. What is trusted and assumed is in
-//! `README.md`.
+//! The encoding follows "Paxos Made EPR" (OOPSLA 2017) and "Modularity for Decidability of Deductive Verification"
+//! (PLDI 2018). `README.md` lists what is trusted and what is not proved. The `conformance` package ties the
+//! specification to the code.
 
 pub mod conditions;
 pub mod executions;

@@ -1,4 +1,4 @@
-//! `cargo prove`: proves the protocol, and shows that the proof has teeth.
+//! `cargo prove`: proves the protocol safe, and checks that the proof is not vacuous.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -21,8 +21,10 @@ use dkv_proofs::{Theory, executions, executions_file};
 use serde::Serialize;
 use serde_json::Value;
 
-/// Proves the protocol for any number of nodes, terms and entries. Exit status: 0 all is proved, 1 something is refuted or nobody
-/// could tell, 2 bad arguments or no solver, 3 interrupted, or nobody reads the output any more.
+/// Prove the protocol safe for any number of nodes, terms and entries.
+///
+/// Exit status: 0 everything is proved, 1 a condition is refuted or undecided, 2 invalid arguments or no solver,
+/// 3 interrupted or output closed.
 #[derive(Parser)]
 #[command(name = "cargo prove", bin_name = "cargo prove", version, args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -32,76 +34,78 @@ struct Arguments {
     proof: Proof,
 }
 
-/// What is proved where no command is given.
+/// Options of the proof itself, which runs if no subcommand is given.
 #[derive(Args)]
 struct Proof {
-    /// Only this theory: protocol, membership or sessions.
+    /// Prove only this theory: protocol, membership or sessions.
     #[arg(long, value_name = "NAME", value_parser = theory)]
     theory: Option<Theory>,
-    /// Only conditions of this action, invariant, theorem, step property or lemma; may be given several times.
+    /// Prove only the conditions of this action, invariant, theorem, step property or lemma (repeatable).
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Leave out this axiom: what is proved all the same does not rest on it. May be given several times.
+    /// Omit this axiom, to see which conditions depend on it (repeatable).
     #[arg(long, value_name = "AXIOM", conflicts_with = "record")]
     without: Vec<String>,
-    /// The solver's seed.
+    /// Random seed of the solver.
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     seed: u32,
-    /// Print every condition, not only sums by action.
+    /// Print every condition instead of totals by action and property.
     #[arg(long)]
     list: bool,
-    /// Use no hints: every condition with all hypotheses.
+    /// Ignore the hints and give every condition all hypotheses.
     #[arg(long)]
     no_hints: bool,
-    /// Prove without hints, and write down which hypotheses were needed.
+    /// Prove without hints, and save the hypotheses that were needed to hints.txt.
     #[arg(long, conflicts_with = "only")]
     record: bool,
     #[command(flatten)]
     how: How,
 }
 
-/// Who answers, and how it is told.
+/// Options that all subcommands share.
 #[derive(Args)]
 struct How {
-    /// The solver, z3 or cvc5: a name on the PATH or a path; else DKV_SOLVER says which, else it is z3.
+    /// Name or path of the solver, z3 or cvc5 (default: DKV_SOLVER, or z3).
     #[arg(long, value_name = "PROGRAM")]
     solver: Option<PathBuf>,
-    /// How many questions are asked side by side; as many as there are cores unless told.
+    /// Number of solver processes (default: one per core).
     #[arg(long, value_name = "COUNT")]
     threads: Option<NonZeroUsize>,
-    /// Print one JSON object for each theory, each on a line.
+    /// Print one line of JSON for each theory.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Shows that each weakened action is refused, with a counterexample to induction.
+    /// Find a counterexample to induction for each mutant (a weakened action).
     Mutants {
-        /// Only these.
+        /// Mutants to check (default: all).
         #[arg(value_name = "NAME")]
         names: Vec<String>,
-        /// Only of this theory: protocol, membership or sessions.
+        /// Check only this theory: protocol, membership or sessions.
         #[arg(long, value_name = "NAME", value_parser = theory)]
         theory: Option<Theory>,
         #[command(flatten)]
         how: How,
     },
-    /// Shows for some weakened actions of the protocol how a cluster gets from its beginning to a broken promise, as
-    /// steps of the spec and as a scenario; `cargo model replay proofs/executions/BUG.scn` plays it.
+    /// Find executions that lead from the initial state to a mutant's violation.
+    ///
+    /// Each is printed as specification steps and as a scenario. `cargo model replay proofs/executions/BUG.scn` plays
+    /// the scenario.
     Executions {
-        /// Only those of these mutants.
+        /// Mutants to check (default: all in executions.list).
         #[arg(value_name = "MUTANT")]
         names: Vec<String>,
         #[command(flatten)]
         how: How,
     },
-    /// Shows that every action can happen, in a cluster with two elected leaders and a commit.
+    /// Find a non-trivial state in which each action is enabled.
     Witnesses {
-        /// Only these actions.
+        /// Actions to check (default: all).
         #[arg(value_name = "ACTION")]
         names: Vec<String>,
-        /// Only of this theory: protocol, membership or sessions.
+        /// Check only this theory: protocol, membership or sessions.
         #[arg(long, value_name = "NAME", value_parser = theory)]
         theory: Option<Theory>,
         #[command(flatten)]
@@ -112,7 +116,7 @@ enum Command {
 fn theory(name: &str) -> Result<Theory, String> {
     let names = Theory::ALL.map(Theory::name).join(", ");
     let named = Theory::ALL.into_iter().find(|theory| theory.name() == name);
-    named.ok_or_else(|| format!("there is no such theory; there are {names}"))
+    named.ok_or_else(|| format!("unknown theory; choose one of {names}"))
 }
 
 impl Arguments {
@@ -153,7 +157,7 @@ fn main() -> ExitCode {
     let stop = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&stop);
     if let Err(error) = ctrlc::set_handler(move || flag.store(true, Ordering::Relaxed)) {
-        eprintln!("Ctrl-C will not be tidy: {error}");
+        eprintln!("warning: cannot handle Ctrl-C, so an interrupt will print no report: {error}");
     }
     match run(&arguments, &stop) {
         Ok(status) => ExitCode::from(status),
@@ -171,7 +175,7 @@ fn run(arguments: &Arguments, stop: &AtomicBool) -> Result<u8, String> {
     let mut statuses = Vec::new();
     for (theory, spec) in theories {
         if stop.load(Ordering::Relaxed) {
-            eprintln!("{}: not begun", theory.name());
+            eprintln!("{}: skipped, because the run was stopped", theory.name());
             statuses.push(3);
             continue;
         }
@@ -301,7 +305,7 @@ fn run_proof(
         if matches!(outcome.verdict, Verdict::Undecided(_)) {
             let unanswered = unanswered.fetch_add(1, Ordering::Relaxed) + 1;
             if unanswered == done && done == UNANSWERED_MAX && done < all {
-                progress.note("nothing was answered so far, and nothing more is asked");
+                progress.note("stopping: the solver has answered no condition so far");
                 stop.store(true, Ordering::Relaxed);
             }
         }
@@ -312,7 +316,7 @@ fn run_proof(
     if arguments.record && report.status() == 0 {
         let text = report.hints().text();
         std::fs::write(theory.hints_file(), text)
-            .map_err(|error| format!("the hints are not written: {error}"))?;
+            .map_err(|error| format!("cannot write the hints: {error}"))?;
     }
     if arguments.how.json {
         print_json(&Output::Proof { theory: theory.name(), report: report.json(&settings) });
@@ -342,9 +346,9 @@ fn print_report(report: &Report, settings: &Settings, list: bool) {
     }
     match &report.order {
         Ok(_) if !is_whole => {}
-        Ok(order) => print(format_args!("decidable: sorts lead only to later ones in {}", order.join(" > "))),
+        Ok(order) => print(format_args!("decidable: the sorts are stratified as {}", order.join(" > "))),
         Err(cycle) => {
-            print(format_args!("NOT DECIDABLE: sorts lead back to themselves among {}", cycle.join(", ")));
+            print(format_args!("NOT DECIDABLE: the sort graph has a cycle among {}", cycle.join(", ")));
         }
     }
     for outcome in report.failures() {
@@ -377,7 +381,7 @@ fn print_sums(
         }
     }
     let solver = settings.solver.name();
-    print(format_args!("{title:36} proved by {solver:>8}   by frame   seconds   longest"));
+    print(format_args!("{title:36} proved by {solver:>8}   by frame   seconds   slowest"));
     for wanted in keys {
         let members = || report.outcomes.iter().filter(|outcome| key(&outcome.goal) == wanted);
         let proved = members().filter(|outcome| outcome.verdict == Verdict::Proved).count();

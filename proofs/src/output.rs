@@ -1,4 +1,4 @@
-//! What commands print. Whoever reads may go away at any time, as `head` does.
+//! Prints results and progress. The reader may close the pipe at any time, as `head` does.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
@@ -63,7 +63,7 @@ pub fn is_read(line: impl Display) -> bool {
         Ok(()) => true,
         Err(error) if error.kind() == ErrorKind::BrokenPipe => false,
         Err(error) => {
-            eprintln!("error: the output cannot be written: {error}");
+            eprintln!("error: cannot write the output: {error}");
             process::exit(1);
         }
     }

@@ -1,9 +1,8 @@
-//! Proving a spec: every condition, by a few attempts each, on a few threads.
+//! Proves the conditions of a specification in parallel.
 //!
-//! The first attempt has the hinted hypotheses only, and several conditions are put to one process; what is not proved like that has one
-//! of its own, with the same; then with all of them, again with another seed, and once more with a
-//! long time limit. A model counts as a refutation only with all hypotheses. A condition on which no attempt
-//! ends in an answer is not proved. Nothing is remembered from one run to the next but hints.
+//! Conditions with hints first go to the solver in batches. A condition that remains unproved is retried alone: with
+//! its hint, with all hypotheses, with another seed, and with a long time limit. A model refutes a condition only if
+//! all hypotheses were present. A condition without an answer is not proved. Only hints persist between runs.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;

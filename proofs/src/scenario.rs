@@ -1,26 +1,22 @@
-//! An execution of the spec, told to the simulated cluster.
+//! Translates an execution of the specification into a scenario for the simulated cluster.
 //!
-//! Most actions are one line of a scenario (`src/cluster/scenario` in the package `dkv`), with every disk held, so that
-//! it syncs when the execution says so, and with links only between the two who have to do with each other.
+//! The scenario holds every disk until the execution syncs it, and connects only the two nodes that interact.
 //!
-//! | action | in the cluster |
+//! | action | in the scenario |
 //! |---|---|
-//! | all up to the first `become_leader` | a cluster begins with member 0 as leader of term 1, for whom all voted |
-//! | `campaign` | `campaign`, up to the sync, with a link to who votes next |
-//! | `grant_vote`, `become_leader` | the request arrives, the vote arrives |
-//! | `adopt_term` | a heartbeat of that term's leader arrives, and the term is synced: before that nobody campaigns |
+//! | all up to the first `become_leader` | nothing: a cluster starts with member 0 as the unanimous leader of term 1 |
+//! | `campaign` | `campaign`, with a link to the next voter |
+//! | `grant_vote`, `become_leader` | delivery of the vote request, and of the vote |
+//! | `adopt_term` | a heartbeat from that term's leader, then a sync, which a later campaign requires |
 //! | `step_down` | `timeout … check-quorum` |
-//! | `propose` | `submit put`; a new leader's first is the no-op, which it appends by itself |
-//! | `receive_append_…` | a heartbeat, and what leader and follower say then, until nothing moves |
-//! | `advance_commit` | what is on its way arrives |
+//! | `propose` | `submit put`, except for a new leader's no-op |
+//! | `receive_append_…` | a heartbeat, then delivery of all messages between leader and follower |
+//! | `advance_commit` | delivery of all messages in flight |
 //! | `sync`, `crash`, `begin_read` | `sync`; `crash` and `restart`; `submit read` |
-//! | `write`, `request_votes`, `send_vote`, `send_append`, `accept_append`, `answer_read` | happen by themselves |
+//! | `write`, `request_votes`, `send_vote`, `send_append`, `accept_append`, `answer_read` | nothing: these are automatic |
 //!
-//! So the cluster does what the execution says, and sometimes more; if that made a difference, the violation would not
-//! come, and a test plays them all. It may come before the end, since the cluster looks at more than the one property.
-//! Without the bug some lines find nothing to do, hence `strict=off`.
-//!
-//! Left out: actions that no execution of the list has.
+//! Other actions are not supported. The cluster may take extra steps and may report the violation earlier, so a test
+//! plays every scenario. Without the bug some lines have no effect, which is why scenarios set `strict=off`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -33,11 +29,14 @@ use crate::finite::Taken;
 /// # Errors
 /// It does something that is not told here, or it does not begin as a cluster does.
 pub fn tell(execution: &Execution, steps: &[Taken]) -> Result<String, String> {
-    let founded = steps.iter().position(|step| step.action == "become_leader").ok_or("nobody leads")?;
+    let founded = steps
+        .iter()
+        .position(|step| step.action == "become_leader")
+        .ok_or("the execution elects no leader")?;
     let (founding, rest) = steps.split_at(founded + 1);
     let voters = founding.iter().filter(|step| step.action == "send_vote" && step.value("c") == Ok(0));
     if founding[founded].value("n")? != 0 || voters.count() != execution.nodes() {
-        return Err("a cluster begins with member 0 as leader, for whom all voted".to_string());
+        return Err("an execution must start by electing node 0 unanimously".to_string());
     }
     let mut story = Story::default();
     story.leaders.insert(founding[founded].value("t")?, 0);
@@ -50,7 +49,7 @@ pub fn tell(execution: &Execution, steps: &[Taken]) -> Result<String, String> {
         sent.map(|step| Ok(step.value("e")? - step.value("p")?)).collect::<Result<Vec<_>, String>>()?;
     let most = sent.into_iter().max().unwrap_or(0).max(1);
     let mut text = format!(
-        "# With {} this violates {}, as the proof says of {}.\ncluster nodes={} append_entries={most} strict=off\n",
+        "# With {} this violates {}, like the proof's mutant {}.\ncluster nodes={} append_entries={most} strict=off\n",
         execution.bug,
         execution.breaks,
         execution.mutant,
@@ -121,7 +120,7 @@ impl Story {
                 let node = node()?;
                 let waiting = self.unsynced.remove(&node).unwrap_or_default();
                 if waiting.last() != Some(&step.value("kept")?) {
-                    return Err("a disk keeps its newest write".to_string());
+                    return Err("a sync must cover the node's newest write".to_string());
                 }
                 self.line(&format!("sync {node}"));
             }
@@ -133,7 +132,7 @@ impl Story {
             }
             "begin_read" => self.line(&format!("submit read a at={}", node()?)),
             "request_votes" | "send_vote" | "send_append" | "accept_append" | "answer_read" => {}
-            _ => return Err("there is no line of a scenario for it".to_string()),
+            _ => return Err("no scenario command corresponds to this action".to_string()),
         }
         Ok(())
     }
@@ -144,7 +143,7 @@ impl Story {
     }
 
     fn leader_of(&self, term: usize) -> Result<usize, String> {
-        self.leaders.get(&term).copied().ok_or_else(|| format!("nobody leads term {term}"))
+        self.leaders.get(&term).copied().ok_or_else(|| format!("term {term} has no leader"))
     }
 
     /// Lets messages travel between these two only. What was on its way between others is lost.

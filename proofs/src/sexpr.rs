@@ -1,7 +1,7 @@
-//! S-expressions: the notation of the spec, and of the solvers.
+//! Parses S-expressions, the notation of the specification and of the solvers.
 //!
-//! A file is a sequence of lists. A semicolon begins a comment that ends with the line. Nothing is quoted, so
-//! an atom is any run of characters without parentheses, white space and semicolons.
+//! A file is a sequence of lists. A semicolon starts a comment that runs to the end of the line. There is no quoting:
+//! an atom is any run of characters other than parentheses, white space and semicolons.
 
 use std::fmt;
 
@@ -47,7 +47,7 @@ impl Expr {
     pub fn name(&self) -> Result<&str, String> {
         match self {
             Expr::Atom(name) => Ok(name),
-            Expr::List(_) => Err(format!("a name is expected in place of {self}")),
+            Expr::List(_) => Err(format!("expected a name, found {self}")),
         }
     }
 
@@ -55,7 +55,7 @@ impl Expr {
     pub fn items(&self) -> Result<&[Expr], String> {
         match self {
             Expr::List(items) => Ok(items),
-            Expr::Atom(name) => Err(format!("a list is expected in place of {name}")),
+            Expr::Atom(name) => Err(format!("expected a list, found {name}")),
         }
     }
 
@@ -93,7 +93,7 @@ pub fn parse(text: &str) -> Result<Vec<(usize, Expr)>, String> {
                 }
                 name => match open.last_mut() {
                     Some((_, around)) => around.push(Expr::atom(name)),
-                    None => return Err(format!("line {number}: {name} stands outside of any list")),
+                    None => return Err(format!("line {number}: {name} is outside any list")),
                 },
             }
         }
@@ -122,6 +122,6 @@ mod tests {
     fn mistakes_are_named_by_their_line() {
         assert_eq!(parse("(a)\n)").expect_err("unmatched"), "line 2: ) without (");
         assert_eq!(parse("\n(a").expect_err("unmatched"), "line 2: ( without )");
-        assert_eq!(parse("a").expect_err("alone"), "line 1: a stands outside of any list");
+        assert_eq!(parse("a").expect_err("alone"), "line 1: a is outside any list");
     }
 }

@@ -1,9 +1,8 @@
-//! A solver: a program that reads SMT-LIB text and answers.
+//! Runs an SMT solver as a child process: `--solver`, else `DKV_SOLVER`, else `z3` on the `PATH`.
 //!
-//! No library is linked. A process of z3 takes longer to start than to answer most questions, so several are put to one, which forgets
-//! each before the next (`reset`). Of these answers only `unsat` counts; whatever else it says, the question is asked again, of a process
-//! of its own. Which one: `--solver`, else `DKV_SOLVER`, else `z3` on the PATH. Anything that it says but `unsat` and
-//! `sat` is no answer: `unknown`, a message about an error, silence, or no end within the time.
+//! z3 takes longer to start than to answer most queries, so queries are batched with a `reset` between them. Only
+//! `unsat` counts in a batch; any other query is repeated in its own process. Output other than `sat` or `unsat`,
+//! including an error or a timeout, is treated as no answer.
 
 use std::env;
 use std::io::{Read as _, Write as _};
@@ -60,7 +59,7 @@ impl Solver {
             .output()
             .map_err(|error| {
                 let program = program.display();
-                format!("the solver {program} does not run: {error}; install z3, or name one with --solver or DKV_SOLVER")
+                format!("cannot run the solver {program}: {error}; install z3, or name one with --solver or DKV_SOLVER")
             })?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let version = text.lines().next().unwrap_or_default().trim().to_string();
@@ -72,7 +71,7 @@ impl Solver {
             if answer != expected {
                 let program = program.display();
                 return Err(format!(
-                    "{program} is no solver: asked whether {formula} can hold, it says {answer:?}"
+                    "{program} is not an SMT solver: it answered (assert {formula}) with {answer:?}"
                 ));
             }
         }
@@ -116,7 +115,7 @@ impl Solver {
                     "unsat" => Answer::Unsat,
                     "sat" => Answer::Sat,
                     "timeout" => Answer::None(format!("no answer within {seconds} s")),
-                    "" => Answer::None("the solver said nothing".to_string()),
+                    "" => Answer::None("the solver printed nothing".to_string()),
                     other => Answer::None(other.to_string()),
                 };
                 (answer, rest.to_string())

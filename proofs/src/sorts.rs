@@ -1,7 +1,6 @@
-//! Whether the formulas of a spec are well-sorted.
+//! Checks that the formulas of a specification are well-sorted.
 //!
-//! A solver would say so too, of the first condition that uses the formula and in words about generated text.
-//! Here the place in the spec is known.
+//! A solver would find the same errors, but would report them in generated text instead of the specification.
 
 use std::collections::HashMap;
 
@@ -53,10 +52,10 @@ pub(crate) fn check(spec: &Spec) -> Result<(), String> {
         }
         for (name, (formals, body)) in &action.updates {
             let Some(symbol) = spec.state_symbol(name) else {
-                return Err(place(format!("{name} is no part of the state")));
+                return Err(place(format!("{name} is not a state symbol")));
             };
             if !symbol.arguments.iter().eq(formals.iter().map(|(_, sort)| sort)) {
-                return Err(place(format!("{name} has arguments of other sorts")));
+                return Err(place(format!("{name} is updated with the wrong argument sorts")));
             }
             let mut scope = scope.clone();
             scope.extend(formals.iter().cloned());
@@ -76,14 +75,14 @@ pub(crate) fn check(spec: &Spec) -> Result<(), String> {
 impl Checker<'_> {
     fn sort(&self, sort: &str) -> Result<(), String> {
         let known = sort == BOOL || self.sorts.iter().any(|known| known == sort);
-        if known { Ok(()) } else { Err(format!("{sort} is no sort")) }
+        if known { Ok(()) } else { Err(format!("unknown sort {sort}")) }
     }
 
     fn scope(&self, binders: &[Binder]) -> Result<Scope, String> {
         for (name, sort) in binders {
             self.sort(sort)?;
             if self.signatures.contains_key(name.as_str()) {
-                return Err(format!("the variable {name} hides a symbol"));
+                return Err(format!("the variable {name} shadows a symbol"));
             }
         }
         Ok(binders.iter().cloned().collect())
@@ -102,7 +101,7 @@ impl Checker<'_> {
 
     fn expect(&self, expr: &Expr, sort: &str, scope: &Scope) -> Result<(), String> {
         let found = self.sort_of(expr, scope)?;
-        if found == sort { Ok(()) } else { Err(format!("{expr} is of sort {found} and not {sort}")) }
+        if found == sort { Ok(()) } else { Err(format!("{expr} has sort {found}, expected {sort}")) }
     }
 
     fn sort_of(&self, expr: &Expr, scope: &Scope) -> Result<String, String> {
@@ -116,7 +115,9 @@ impl Checker<'_> {
                 _ => Err(format!("{name} is unknown")),
             };
         }
-        let Some((head, rest)) = expr.call() else { return Err(format!("{expr} has no head")) };
+        let Some((head, rest)) = expr.call() else {
+            return Err(format!("{expr} does not start with a name"));
+        };
         match (head, rest) {
             ("and" | "or", _) | ("=>", [_, _, ..]) | ("not", [_]) => {
                 rest.iter().try_for_each(|part| self.formula(part, scope))?;
@@ -141,7 +142,7 @@ impl Checker<'_> {
             ("post", [part]) if self.two_state => self.sort_of(part, scope),
             _ => {
                 let Some((arguments, sort)) = self.signatures.get(head) else {
-                    return Err(format!("{head} is unknown, or not to be used here or so"));
+                    return Err(format!("{head} is unknown, or not allowed here with these arguments"));
                 };
                 if arguments.len() != rest.len() {
                     return Err(format!("{head} takes {} arguments", arguments.len()));

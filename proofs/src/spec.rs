@@ -1,36 +1,35 @@
-//! The spec: a transition system in many-sorted first-order logic, read from text.
+//! Parses a specification: a transition system in many-sorted first-order logic.
 //!
 //! # Grammar
 //!
-//! A spec is a set of files (`smt/*.spec`), each a sequence of lists. The order of files and of forms does not
-//! matter, but for theorems: each is proved from the invariants and the theorems before it.
+//! A specification is a set of files (`smt/*.spec`), each a sequence of lists. Order matters only for theorems:
+//! each is proved from the invariants and the earlier theorems.
 //!
 //! ```text
 //! (sort S)
-//! (immutable NAME (S…) S HOW)           never changes; HOW a finite instance reads it: see `finite`
-//! (axiom NAME (BINDER…) FORMULA)        assumed of what is immutable
-//! (state NAME (S…) S)                   changes; S is Bool for a relation
+//! (immutable NAME (S…) S HOW)           a constant symbol; HOW is its interpretation in `finite`
+//! (axiom NAME (BINDER…) FORMULA)        an assumption about immutable symbols
+//! (state NAME (S…) S)                   a mutable symbol; S is Bool for a relation
 //! (derived NAME (BINDER…) FORMULA)      a relation that is defined by the state
 //! (macro NAME (BINDER…) FORMULA)        an abbreviation, without quantifiers
 //! (init FORMULA)                        holds in every initial state
 //! (action NAME (BINDER…) CLAUSE…)       a step, for some values of the bound variables
-//! (invariant NAME (BINDER…) FORMULA)    holds initially and is kept by every action
+//! (invariant NAME (BINDER…) FORMULA)    holds initially and is preserved by every action
 //! (theorem NAME (BINDER…) FORMULA)      follows from the invariants
-//! (step NAME (BINDER…) FORMULA [(except ACTION…)])   holds of every step: (post F) is F afterwards
+//! (step NAME (BINDER…) FORMULA [(except ACTION…)])   holds for every step; (post F) is F in the post-state
 //!
 //! BINDER = (VARIABLE S)
-//! CLAUSE = (paper SECTION…)                       where the publications describe it; D is the dissertation
-//!        | (core MODULE::FUNCTION…)               what it stands for in src/raft
-//!        | (guard NAME FORMULA)                   must hold for the step to be possible
-//!        | (set RELATION (BINDER…) FORMULA)       its value afterwards; what is not set stays
-//!        | (lemma NAME (BINDER…) FORMULA)         holds of every such step; proved first, then used
+//! CLAUSE = (paper SECTION…)                       sections of the Raft paper; D is the dissertation
+//!        | (core MODULE::FUNCTION…)               the functions that implement the action
+//!        | (guard NAME FORMULA)                   must hold for the action to be enabled
+//!        | (set RELATION (BINDER…) FORMULA)       the new value; other symbols are unchanged
+//!        | (lemma NAME (BINDER…) FORMULA)         holds for every such step; proved first, then used
 //! FORMULA = true | false | VARIABLE | (NAME FORMULA…) | (and F…) | (or F…) | (not F) | (=> F… F) | (= F F)
 //!         | (ite F F F) | (forall (BINDER…) F) | (exists (BINDER…) F) | (post F)
 //! ```
 //!
-//! Bound variables of axioms, invariants, theorems, steps and lemmas are universal. Names are checked here and
-//! sorts in `sorts.rs`, so that a slip of the pen is an error with a place and not an unprovable
-//! condition, or worse, a provable one.
+//! Bound variables of axioms, invariants, theorems, steps and lemmas are universal. This module checks names and
+//! `sorts.rs` checks sorts, so that a typo is reported with its location and cannot silently change a condition.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -122,7 +121,7 @@ type Macros = HashMap<String, (Vec<Binder>, Expr)>;
 pub fn binders(expr: &Expr) -> Result<Vec<Binder>, String> {
     let pair = |item: &Expr| match item.items()? {
         [name, sort] => Ok((name.name()?.to_string(), sort.name()?.to_string())),
-        _ => Err(format!("{item} is no variable with its sort")),
+        _ => Err(format!("expected (VARIABLE SORT), found {item}")),
     };
     expr.items()?.iter().map(pair).collect()
 }
@@ -132,13 +131,13 @@ fn named(rest: &[Expr]) -> Result<Named, String> {
         [name, variables, body] => {
             Ok(Named { name: name.name()?.to_string(), binders: binders(variables)?, body: body.clone() })
         }
-        _ => Err("a name, variables and a formula are expected".to_string()),
+        _ => Err("expected a name, variables and a formula".to_string()),
     }
 }
 
 fn symbol(rest: &[Expr], reading: Option<&Expr>) -> Result<Symbol, String> {
     let [name, arguments, result] = rest else {
-        return Err("a name, the sorts of the arguments and the sort of the value are expected".to_string());
+        return Err("expected a name, the argument sorts and the result sort".to_string());
     };
     let arguments = arguments.items()?.iter().map(|sort| sort.name().map(str::to_string));
     Ok(Symbol {
@@ -176,7 +175,7 @@ impl Spec {
             sources.push((path.file_name().unwrap_or_default().to_string_lossy().into_owned(), text));
         }
         if sources.is_empty() {
-            return Err(format!("{} holds no spec", folder.display()));
+            return Err(format!("{} contains no .spec file", folder.display()));
         }
         Spec::parse(&sources)
     }
@@ -212,7 +211,9 @@ impl Spec {
     }
 
     fn add(&mut self, form: &Expr) -> Result<(), String> {
-        let Some((head, rest)) = form.call() else { return Err(format!("{form} has no head")) };
+        let Some((head, rest)) = form.call() else {
+            return Err(format!("{form} does not start with a name"));
+        };
         match (head, rest) {
             ("sort", [name]) => self.sorts.push(name.name()?.to_string()),
             ("immutable", [symbolic @ .., reading]) => {
@@ -247,7 +248,7 @@ impl Spec {
                 clauses.iter().try_for_each(|clause| action.add(clause))?;
                 self.actions.push(action);
             }
-            _ => return Err(format!("{head} is no form of a spec, or has not the parts that it needs")),
+            _ => return Err(format!("the form {head} is unknown or has the wrong arguments")),
         }
         Ok(())
     }
@@ -294,15 +295,15 @@ impl Spec {
         {
             // Solvers see primed symbols and Skolem constants with marks of their own.
             if name.contains(['+', '@', '|']) {
-                return Err(format!("{name} holds a mark that the driver uses"));
+                return Err(format!("the name {name} contains a reserved character"));
             }
             if !taken.insert(name) {
-                return Err(format!("{name} is the name of two things"));
+                return Err(format!("{name} is defined twice"));
             }
         }
         for step in &self.steps {
             if let Some(unknown) = step.except.iter().find(|name| self.action(name).is_none()) {
-                return Err(format!("{} excepts {unknown}, which is no action", step.property.name));
+                return Err(format!("{} excepts {unknown}, which is not an action", step.property.name));
             }
         }
         Ok(())
@@ -338,7 +339,7 @@ impl Spec {
         let states = self.invariants.iter().chain(&self.theorems).map(|property| (property, true));
         let mut all = states.chain(self.steps.iter().map(|step| (&step.property, false)));
         let found = all.find(|(property, _)| property.name == name);
-        found.ok_or_else(|| format!("{name:?}, which is no invariant, theorem or step property"))
+        found.ok_or_else(|| format!("{name:?}, which is not an invariant, theorem or step property"))
     }
 
     /// The state symbols that the value of a formula depends on.
@@ -369,7 +370,9 @@ impl Spec {
 
 impl Action {
     fn add(&mut self, clause: &Expr) -> Result<(), String> {
-        let Some((head, rest)) = clause.call() else { return Err(format!("{clause} has no head")) };
+        let Some((head, rest)) = clause.call() else {
+            return Err(format!("{clause} does not start with a name"));
+        };
         match (head, rest) {
             ("paper", _) => self.paper = names(rest)?,
             ("core", _) => self.core = names(rest)?,
@@ -381,7 +384,7 @@ impl Action {
                     return Err(format!("{} sets {name} twice", self.name));
                 }
             }
-            _ => return Err(format!("{head} is no clause of an action")),
+            _ => return Err(format!("the action clause {head} is unknown or has the wrong arguments")),
         }
         Ok(())
     }

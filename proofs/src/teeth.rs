@@ -1,31 +1,27 @@
-//! Teeth: that the proof is not empty, and that it fails where the protocol would.
+//! Mutants and witnesses, which show that the proof is not vacuous and that it fails for a wrong protocol.
 //!
-//! `smt/mutants.list` is a list of forms.
+//! Each theory's `mutants.list` has these forms:
 //!
 //! ```text
-//! (scope SORT SIZE …)                the elements of a finite instance, unless a mutant says otherwise
-//! (witness FORMULA)                  what is asked of the state after an action that is to happen
-//! (assume FORMULA)                   what is asked of the state before the step, in every instance
-//! (mutant NAME ACTION CLAUSE…)       the action, changed
-//! CLAUSE = (drop GUARD)              without this guard
-//!        | (guard GUARD FORMULA)     with this in place of that guard
-//!        | (keep RELATION)           without the update of it
-//!        | (set RELATION (BINDER…) FORMULA)   with this update of it
-//!        | (breaks NAME)             the invariant or step property that does not survive
-//!        | (rule RULE…)              the rules of src/raft/rules.rs that say so in the code
+//! (scope SORT SIZE …)                the default sizes of a finite instance
+//! (witness FORMULA)                  must hold after the step of each witness
+//! (assume FORMULA)                   must hold before the step, in every instance
+//! (mutant NAME ACTION CLAUSE…)       a modified action
+//! CLAUSE = (drop GUARD)              removes a guard
+//!        | (guard GUARD FORMULA)     replaces a guard
+//!        | (keep RELATION)           removes an update
+//!        | (set RELATION (BINDER…) FORMULA)   replaces an update
+//!        | (breaks NAME)             the property that the mutant violates
+//!        | (rule RULE…)              the corresponding rules in the code's rules.rs
 //!        | (scope SORT SIZE …)
 //! ```
 //!
-//! A mutant is refused if there is a state in which all invariants hold, from which a step of the changed
-//! action leads to one where the named property does not: a counterexample to induction. It shows that
-//! the proof rests on what was changed. It is not yet an execution, since nothing says that the state can be reached;
-//! [`executions`](crate::executions) begin at the beginning.
+//! Each mutant needs a counterexample to induction: a state that satisfies all invariants, from which the modified
+//! action violates the named property. That state may be unreachable; [`executions`](crate::executions) start from
+//! the initial state instead. A witness is a state that satisfies all invariants and that the action changes.
 //!
-//! What is assumed beyond the invariants is true of every state that can be reached, and outside of the decidable
-//! fragment ("every node has a term"). It keeps the instances from being strange.
-//!
-//! A witness of an action is a state in which all invariants and the guards hold, and a step that
-//! changes it into one of which the formula of the list is true.
+//! An `assume` formula is true of every reachable state but lies outside the decidable fragment, such as "every node
+//! has a term". It excludes degenerate instances.
 
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
@@ -78,10 +74,10 @@ pub struct Teeth {
 pub(crate) fn sizes(rest: &[Expr]) -> Result<Sizes, String> {
     let pair = |pair: &[Expr]| match pair {
         [sort, size] => {
-            let size = size.name()?.parse().map_err(|_| format!("{size} is no size"))?;
+            let size = size.name()?.parse().map_err(|_| format!("the size {size} is not a number"))?;
             Ok((sort.name()?.to_string(), size))
         }
-        _ => Err("a sort has no size".to_string()),
+        _ => Err("a scope needs a size after each sort".to_string()),
     };
     rest.chunks(2).map(pair).collect()
 }
@@ -116,14 +112,14 @@ impl Teeth {
                 };
                 clauses.iter().try_for_each(|clause| mutant.add(clause, spec))?;
                 if self.mutants.iter().any(|other| other.name == mutant.name) {
-                    return Err(format!("{} is the name of two mutants", mutant.name));
+                    return Err(format!("the mutant {} is defined twice", mutant.name));
                 }
                 // Read once here, so that a slip is found without a solver.
                 mutant.changed(spec)?;
                 mutant.broken(spec)?;
                 self.mutants.push(mutant);
             }
-            _ => return Err(format!("{form} is no form of the list")),
+            _ => return Err(format!("unknown or malformed form {form}")),
         }
         Ok(())
     }
@@ -147,7 +143,7 @@ impl Mutant {
                     rules.iter().map(|rule| rule.name().map(str::to_string)).collect::<Result<_, _>>()?;
             }
             Some(("scope", rest)) => self.sizes.extend(sizes(rest)?),
-            _ => return Err(format!("{clause} is no clause of a mutant")),
+            _ => return Err(format!("unknown or malformed mutant clause {clause}")),
         }
         Ok(())
     }
@@ -159,7 +155,7 @@ impl Mutant {
     pub fn changed(&self, spec: &Spec) -> Result<Spec, String> {
         let mut spec = spec.clone();
         let action = spec.actions.iter_mut().find(|action| action.name == self.action);
-        let action = action.ok_or_else(|| format!("{} is no action", self.action))?;
+        let action = action.ok_or_else(|| format!("unknown action {}", self.action))?;
         self.edits.iter().try_for_each(|edit| edit.apply(action))?;
         spec.check()?;
         Ok(spec)
@@ -188,7 +184,7 @@ impl Mutant {
     ) -> Result<String, String> {
         let changed = self.changed(spec)?;
         let (formula, is_invariant) = self.broken(&changed)?;
-        let action = changed.action(&self.action).ok_or("the action is gone")?;
+        let action = changed.action(&self.action).ok_or("the mutated action is missing")?;
         let mut instance = Instance::new(&changed, &self.sizes)?;
         teeth.assumed.iter().for_each(|formula| instance.assume(formula, false));
         instance.take(action);
@@ -203,11 +199,11 @@ impl Edit {
         let position = |name: &String| guards.iter().position(|(guard, _)| guard == name);
         match self {
             Edit::Drop(name) => {
-                let at = position(name).ok_or_else(|| format!("{name} is no guard"))?;
+                let at = position(name).ok_or_else(|| format!("unknown guard {name}"))?;
                 guards.remove(at);
             }
             Edit::Guard(name, formula) => {
-                let at = position(name).ok_or_else(|| format!("{name} is no guard"))?;
+                let at = position(name).ok_or_else(|| format!("unknown guard {name}"))?;
                 guards[at].1 = formula.clone();
             }
             Edit::Keep(name) => {
@@ -246,7 +242,7 @@ pub fn witness(
 pub(crate) fn solve(instance: &Instance<'_>, solver: &Solver, stop: &AtomicBool) -> Result<Model, String> {
     match solver.ask(&instance.question(), LIMIT, 0, stop) {
         (Answer::Sat, printed) => instance.model(&printed),
-        (Answer::Unsat, _) => Err("there is no such state of this size".to_string()),
+        (Answer::Unsat, _) => Err("no model exists in this finite instance".to_string()),
         (Answer::None(why), _) => Err(why),
         (Answer::Interrupted, _) => Err("interrupted".to_string()),
     }

@@ -1,8 +1,6 @@
-//! The theories: sets of specs, each proved by itself.
+//! The three theories, each a set of specification files that is proved separately.
 //!
-//! The protocol is proved for one set of quorums, and once more for those of configurations that change, in a spec that leaves out
-//! what followers know to be committed. What sessions make of the committed log is proved apart. `README.md` says how they
-//! are joined, and what of that is not checked by a machine.
+//! `README.md` explains how they combine. That argument is not checked by machine.
 
 use std::path::PathBuf;
 
@@ -43,7 +41,7 @@ impl Theory {
         let spec = Spec::read(&folder)?;
         let is_missing = |name: &&&str| spec.theorems.iter().all(|theorem| theorem.name != **name);
         match self.theorems().iter().find(is_missing) {
-            Some(name) => Err(format!("{}: no file there has the theorem {name}", folder.display())),
+            Some(name) => Err(format!("{}: the required theorem {name} is missing", folder.display())),
             None => Ok(spec),
         }
     }

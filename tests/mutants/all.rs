@@ -1,14 +1,9 @@
-//! What every mutant of `src/raft`, `src/replica` and `src/kv` is tried with: the core and its quick tests as one
-//! program.
+//! The tests that run against each mutant of `src/raft`, `src/replica` and `src/kv`.
 //!
-//! A mutant costs a build and a run, and there are fifteen hundred. Here the core is not a dependency of its
-//! tests but the same crate, which the compiler builds anew by what changed; and nothing is here that is slow to
-//! build, no models and no command. The unit tests of the core are in it, the sentences of the paper, the
-//! scenarios with their goldens, the exams; and with the feature `thorough`, for what these do not notice, quorums
-//! against brute force, the abstract reference, and simulated worlds. `stages` runs them, `run` tries the
-//! mutants, and `docs/verification.md` says what became of them and why the rest cannot be told from the original.
-//!
-//! Left out, for time: the models, and tests of what is not mutated.
+//! Every mutant needs a build, so the core and its quick tests form one crate that recompiles incrementally. The
+//! models and the command line are omitted because they are slow to build. The feature `thorough` adds slower tests
+//! for mutants that survive the quick ones. `stages` runs the tests, and `run` drives cargo-mutants.
+//! `docs/verification.md` lists the equivalent mutants.
 #![allow(
     dead_code,
     missing_docs,

@@ -1,7 +1,6 @@
-//! What mutants of the store are tried with first: the store, its bytes, and their unit tests, without anything that
-//! replicates it. It builds in half the time of the program beside this, which takes what it leaves.
+//! The first tests for mutants of `src/kv`: the store and its codec, without a cluster.
 //!
-//! Left out: whatever needs a cluster.
+//! This crate builds in half the time of `all.rs`, which then gets the survivors.
 #![allow(
     dead_code,
     missing_docs,

@@ -1,6 +1,6 @@
-//! Whole simulated worlds, as many as there is time for: `SEEDS` says how many.
+//! Short simulation runs for mutants. `SEEDS` sets their number.
 //!
-//! Left out: long ones, and those of seeds that failed, which `cargo test` runs.
+//! Long runs and the seeds that once failed are left to `cargo test`.
 
 use dkv::sim::Run;
 

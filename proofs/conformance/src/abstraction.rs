@@ -1,14 +1,9 @@
-//! The abstraction: what a member shows of itself, in the elements of the spec.
+//! The abstraction function, which maps a member's state to elements of the specification.
 //!
-//! Terms and indexes are their numbers, nodes their ids. A value is what an entry carries: 0 nothing, n the n-th
-//! command that was met ([`Names`]). In memory a node has a term, a vote, a log with its compaction point, a
-//! commit index and a role. On disk it has the states in which a crash may leave it, one for each number of unsynced writes
-//! that survive; these are asked of the simulated disk, by crashes that are tried out on copies.
-//!
-//! What was sent, who accepted what, who ever led and what was committed is nowhere in a member. That is history, which
-//! the spec's own state keeps ([`explain`](crate::explain)).
-//!
-//! Entries that change members are told apart from others, with what they say ([`Journal::changes`]).
+//! Terms, indexes and node ids map to their numbers. Value 0 is an empty entry, and value n is the n-th distinct
+//! command ([`Names`]). Membership entries are recorded separately ([`Journal::changes`]). A disk maps to the set of
+//! states that a crash may leave, found by crashing copies of the simulated disk. History, such as sent messages and
+//! past leaders, exists only in the specification state ([`explain`](crate::explain)).
 
 use std::collections::BTreeMap;
 use std::iter;

@@ -1,7 +1,6 @@
-//! The spec's state while one member's step is explained: what it says, what was done to it, and whether the member
-//! agrees with it.
+//! Holds the specification state while one step is explained, applies actions to it, and compares it with the member.
 //!
-//! Left out: which actions explain what ([`explain`](crate::explain), and [`members`](crate::members) while members change).
+//! [`explain`](crate::explain) and [`members`](crate::members) choose the actions.
 
 use std::fmt;
 
@@ -59,10 +58,12 @@ impl fmt::Display for Finding {
             Finding::Refused { node, refusal: Refusal { action, guard } } => {
                 write!(f, "n{node} {action}: guard {guard} does not hold")
             }
-            Finding::Differs { node, how } => write!(f, "n{node} does not do what the spec says: {how}"),
+            Finding::Differs { node, how } => write!(f, "n{node} differs from the specification: {how}"),
             Finding::Unproved { property, action } => write!(f, "{property} does not hold after {action}"),
-            Finding::Broken(what) => write!(f, "the spec allows it, and {what}"),
-            Finding::Unnamed { node, change } => write!(f, "there is no element for {change} by n{node}"),
+            Finding::Broken(what) => write!(f, "the specification allows the step, but {what}"),
+            Finding::Unnamed { node, change } => {
+                write!(f, "the finite structure has no element for {change} by n{node}")
+            }
         }
     }
 }
@@ -78,7 +79,7 @@ macro_rules! relations {
         impl $relations {
             pub(crate) fn new(protocol: &$crate::protocol::Protocol) -> Result<$relations, String> {
                 let find = |name: &str| {
-                    protocol.layout.find(name).cloned().ok_or_else(|| format!("the spec does not know {name}"))
+                    protocol.layout.find(name).cloned().ok_or_else(|| format!("the specification has no symbol {name}"))
                 };
                 Ok($relations {
                     $($name: find(stringify!($name))?,)*
@@ -477,16 +478,20 @@ impl Course<'_> {
         self.is_only(|facts| &facts.voted, &[node], memory.vote)?;
         self.is_only(|facts| &facts.leads, &[node], memory.leads.then_some(memory.term))?;
         self.is_only(|facts| &facts.durable_term, &[node], Some(memory.durable_term))?;
-        self.is_equal("whether it campaigns", self.campaign().is_some(), memory.votes.is_some())?;
-        self.is_equal("its commit index", self.commit(), memory.commit)?;
-        self.is_equal("its compaction point", self.base().0, memory.log.base)?;
+        self.is_equal("the candidate flag", self.campaign().is_some(), memory.votes.is_some())?;
+        self.is_equal("the commit index", self.commit(), memory.commit)?;
+        self.is_equal("the compaction point", self.base().0, memory.log.base)?;
         let tables: [Named; 3] = [|facts| &facts.last, |facts| &facts.entry, |facts| &facts.payload];
         self.agree_on_log(tables, &[node], &memory.log)
     }
 
     /// Whether a crash may leave on the disk what the spec says, and nothing else.
     pub(crate) fn agree_on_disks(&self, disks: &[Kept]) -> Result<(), Finding> {
-        self.is_equal("how many states a crash may leave", usize::from(self.survivors()), disks.len())?;
+        self.is_equal(
+            "the number of possible post-crash states",
+            usize::from(self.survivors()),
+            disks.len(),
+        )?;
         for (write, kept) in (0..).zip(disks) {
             let disk = [self.node, write];
             self.is_only(|facts| &facts.disk_term, &disk, Some(kept.term))?;

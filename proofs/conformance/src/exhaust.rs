@@ -1,14 +1,10 @@
-//! Every step that a configuration allows, explained.
+//! Explains every step of a model configuration by breadth-first search, so the first finding has a shortest path.
 //!
-//! The search is breadth first, over pairs of a state of the cluster and a state of the spec. The spec remembers what was
-//! ever said, so one state of the cluster may stand beside several of the spec. What is found first is a shortest path.
+//! The search runs over pairs of a cluster state and a specification state, identified by a 64-bit hash. The
+//! specification keeps history, so one cluster state may occur in several pairs. Steps that make a membership change
+//! without an element are skipped, and the search repeats with the new elements until none is missing.
 //!
-//! Identity is that of the models: a pair is known by 64 bits of its content.
-//!
-//! Where members change, a search leaves out the steps that change them in a way that has no name yet, and is made again
-//! with names for all of these, until none is left.
-//!
-//! Left out: convergence, witnesses and answers to clients, which `cargo model check` judges on the same states.
+//! `cargo model check` covers convergence, witnesses and client replies on the same states.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::num::NonZeroUsize;
@@ -58,7 +54,7 @@ fn explain_all<P: Subject>(
     if [Budget::Duplicates, Budget::Reads].iter().all(|budget| configuration.budgets.get(*budget) > 0) {
         let name = configuration.name;
         return Err(format!(
-            "in {name} a question about a read may come twice, and would begin two reads of one name"
+            "cannot check {name}: it can duplicate a read request, and the specification requires unique read ids"
         ));
     }
     let start = Instant::now();

@@ -1,25 +1,21 @@
-//! Explains what a member did by actions of the spec.
+//! Maps a member's step to actions of the `protocol` theory.
 //!
-//! Every input of a replica is a short sequence of actions. Which, follows from the input, from what the node was and
-//! became, and from what left: nothing is searched for. Where the code has a choice that the spec names, the one that
-//! the code took is put to the spec, also if another would have been right. Then the spec decides. Each action's guards
-//! are evaluated as they are written in `proofs/smt`, its updates make the next state, and at the end the node must
-//! have in memory, and may have on disk, what the spec says.
+//! The actions follow from the input, the node's states before and after, and its output; there is no search. Where
+//! the code makes a choice, the specification checks that choice, even if another would have been legal.
 //!
-//! | the code | actions |
+//! | in the code | actions |
 //! |---|---|
-//! | a receipt | `sync` for each write |
-//! | a message | `adopt_term`, then `grant_vote`, `receive_append_extend`, `receive_append_truncate` or `receive_heartbeat` |
-//! | a change of role | `campaign`, `send_vote` to itself, `become_leader`, `step_down` |
-//! | new entries, a new commit index, a new compaction point | `propose`; `accept_append` and `advance_commit`; `compact` |
-//! | a record for the disk | `write` |
-//! | a round of reads | `begin_read`, `confirm_leadership`, `answer_read` |
-//! | what leaves | `request_votes`, `send_vote`, `send_append`, `accept_append`, `send_heartbeat`, `send_snapshot`, … |
+//! | a disk receipt | `sync` for each write |
+//! | an incoming message | `adopt_term`, then `grant_vote`, `receive_append_extend`, `receive_append_truncate` or `receive_heartbeat` |
+//! | a role change | `campaign`, `send_vote` to itself, `become_leader`, `step_down` |
+//! | new entries; a new commit index; compaction | `propose`; `accept_append` and `advance_commit`; `compact` |
+//! | a disk record | `write` |
+//! | a read round | `begin_read`, `confirm_leadership`, `answer_read` |
+//! | an outgoing message | `request_votes`, `send_vote`, `send_append`, `accept_append`, `send_heartbeat`, `send_snapshot`, … |
 //!
-//! **Liberties.** Elements for which there is a choice that decides nothing are taken as low as possible: names of
-//! writes, and tags of commit indexes. Names of writes begin at 0 with the oldest that may survive, and what the spec
-//! remembers of others is erased, since it is never looked at. What was said before is not said again: a copy
-//! is the same fact. What says nothing is left out: that logs agree up to index 0, a heartbeat that tells of no commit.
+//! States are normalised. Write ids and commit tags take the lowest possible element. Write ids start at 0 with the
+//! oldest write that may survive, and facts about other writes are erased because no action reads them. Repeated
+//! messages are skipped, as are empty ones: agreement up to index 0, or a heartbeat without a commit index.
 
 use crate::abstraction::{Cause, Memory, Message, Moment, Position, Record, Says, small};
 use crate::course::{Course, Finding};
@@ -301,7 +297,9 @@ impl Course<'_> {
                 for (index, sent) in (prev.index + 1..).zip(entries) {
                     let carried = self.facts().payload.get(self.state(), &[node, index]);
                     if (self.term_at(index), carried) != *sent {
-                        return Err(self.differs(format!("it sends another entry {index} than it holds")));
+                        return Err(self.differs(format!(
+                            "the entry {index} that it sends differs from the one in its log"
+                        )));
                     }
                 }
                 let end = prev.index + small(entries.len() as u64);

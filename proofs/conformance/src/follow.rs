@@ -1,9 +1,8 @@
-//! The spec's state beside the code's: how it begins, and what each step of the code makes of it.
+//! Builds the initial specification state and advances it with each step of the code.
 //!
-//! What a member does depends on the member and the event, and how that is explained on these and on the spec's state. So
-//! each distinct member's step is run and written down once, and each distinct pair of such a step and a state of the spec
-//! is explained once. Equal hashes mean equal content, as in [`dkv_models::direct::memo`]: a table that finds two contents
-//! under one hash stops the run. Only members on random walks are in no table, and their hashes are trusted.
+//! Each distinct member step runs once, and each distinct pair of such a step and a specification state is explained
+//! once. As in [`dkv_models::direct::memo`], a hash collision in these tables stops the run. Members on random walks
+//! are in no table, so their hashes are trusted.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashSet};
@@ -306,7 +305,7 @@ impl<P: Subject> Follower<P> {
         let structure = match self.structures.entry(hash) {
             Entry::Occupied(known) => {
                 let is_same = **known.get() == structure;
-                assert!(is_same, "two structures have one content hash: nothing can be concluded");
+                assert!(is_same, "two structures have the same hash, so the result would be unreliable");
                 known.get().clone()
             }
             Entry::Vacant(free) => free.insert(Arc::new(structure)).clone(),

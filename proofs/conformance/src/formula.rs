@@ -1,11 +1,8 @@
-//! The spec's formulas, made ready to be evaluated in finite structures.
+//! Compiles the specification's well-sorted formulas for evaluation in a finite [`Structure`].
 //!
-//! A formula is translated once: variables become places in a row of elements, symbols become bits of a
-//! [`Structure`], what is defined is written out. On the way quantifiers move inwards. `for all x and y, A(x) and B(x, y)
-//! imply C(y)` asks for y only where A holds of x. That is worth a factor of hundreds on invariants with eight
-//! variables.
-//!
-//! Left out: whether a formula is well-sorted. That was checked when the spec was read.
+//! Variables become slots, symbols become bit positions, and definitions are inlined. Quantifiers move inwards:
+//! `for all x and y, A(x) and B(x, y) imply C(y)` enumerates y only where A(x) holds. This makes invariants with
+//! eight variables hundreds of times faster.
 
 use dkv_proofs::sexpr::Expr;
 use dkv_proofs::spec::{Binder, Spec, binders};
@@ -308,11 +305,11 @@ impl<'a> Translator<'a> {
             "or" => return Ok(any(parts)),
             "not" => return Ok(not(parts.remove(0))),
             "=>" => {
-                let conclusion = parts.pop().ok_or("nothing follows")?;
+                let conclusion = parts.pop().ok_or("=> needs a conclusion")?;
                 return Ok(any(parts.into_iter().map(not).chain([conclusion])));
             }
             "ite" => {
-                let parts = <[Formula; 3]>::try_from(parts).map_err(|_| "ite takes three parts")?;
+                let parts = <[Formula; 3]>::try_from(parts).map_err(|_| "ite takes three arguments")?;
                 let [condition, then, otherwise] = parts;
                 return Ok(either(condition, then, otherwise));
             }
@@ -337,7 +334,7 @@ impl<'a> Translator<'a> {
             (Some("least"), _) => Ok(Formula::Constant(0)),
             (Some("order"), Ok(sides)) => Ok(Formula::LessOrEqual(Box::new(sides))),
             (Some("majority" | "subset"), Ok(sides)) => Ok(Formula::Member(Box::new(sides))),
-            _ => Err(format!("{name} has no reading in a finite structure")),
+            _ => Err(format!("{name} has no interpretation in a finite structure")),
         }
     }
 }

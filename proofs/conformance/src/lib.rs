@@ -1,24 +1,19 @@
-//! What ships does what is proved: every step of the shipped code, explained by the protocol of `proofs/smt`.
+//! Checks that the production code refines the specification that `cargo prove` proves.
 //!
 //! ```text
-//!   dkv-models ── steps of the shipped replicas ──► abstraction ── what a member shows, in the spec's elements
-//!                                                        │
-//!   proofs/smt ── protocol ── guards and updates ──► explain ── which actions a step is
-//!                    │                                   │
-//!                 formula, structure                  follow ── the spec's state beside the code's
-//!                                                        │
+//!   dkv-models ── steps of production replicas ──► abstraction ── a member's state, in the spec's elements
+//!                                                       │
+//!   proofs/smt ── protocol ── guards and updates ──► explain ── maps a step to actions
+//!                    │                                  │
+//!                 formula, structure                 follow ── pairs spec states with cluster states
+//!                                                       │
 //!                                          exhaust, walk, simulation
 //! ```
 //!
-//! `cargo prove` shows that the protocol is safe for clusters and histories of any size. It says nothing of the code. Here
-//! the spec's own text is evaluated: beside each state of the models stands a state of the spec; for each step of the
-//! code, `explain` names the actions that it is; their guards must hold, and afterwards the member must have in memory,
-//! and may have on disk, what the spec says. By induction over steps the shipped code then refines the
-//! protocol, in everything that a configuration lets happen.
-//!
-//! Where members change it is another theory that explains the steps: [`members`]. A third one is about the store alone: [`stores`].
-//!
-//! Left out: whatever is at the top of the models.
+//! Each cluster state is paired with a specification state. A step of the code is *explained* if it maps to enabled
+//! actions, after which the member's memory and disk match the specification. By induction, the code then refines
+//! the specification within the bounds of the model configuration. [`members`] covers membership changes, and
+//! [`stores`] covers sessions. Anything that the models omit is omitted here too.
 
 mod abstraction;
 mod course;

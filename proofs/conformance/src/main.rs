@@ -1,4 +1,4 @@
-//! `cargo conform`: explains every step of the shipped code by the protocol that is proved.
+//! `cargo conform`: checks that every step of the production code is a step of the proved specification.
 
 use std::collections::HashSet;
 use std::num::NonZeroUsize;
@@ -29,8 +29,10 @@ use serde_json::Value;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Explains every step of the shipped code by actions of the protocol that is proved. Exit status: 0 all are
-/// explained, 1 one is not, 2 bad arguments, 3 truncated or interrupted, or nobody reads the output any more.
+/// Check that every step of the production code is a step of the proved specification.
+///
+/// Exit status: 0 every step conforms, 1 a step does not, 2 invalid arguments, 3 truncated, interrupted or output
+/// closed.
 #[derive(Parser)]
 #[command(
     name = "cargo conform",
@@ -45,29 +47,29 @@ struct Arguments {
     exhaustive: Exhaustive,
 }
 
-/// What is exhausted where no command is given.
+/// Options of the exhaustive search, which runs if no subcommand is given.
 #[derive(Args)]
 struct Exhaustive {
-    /// Only this configuration of the models; may be given several times.
+    /// Check only this model configuration (repeatable).
     #[arg(long = "config", value_name = "NAME")]
     configurations: Vec<String>,
-    /// The small set of every test run.
+    /// Check only the small configurations, as `cargo test` does.
     #[arg(long, conflicts_with = "configurations")]
     quick: bool,
-    /// Stop a configuration after this many pairs of states; it is then truncated.
+    /// Truncate each search after this many state pairs.
     #[arg(long, value_name = "COUNT")]
     states_max: Option<NonZeroUsize>,
     #[command(flatten)]
     how: How,
 }
 
-/// What there is to say of every search.
+/// Options that all searches share.
 #[derive(Args)]
 struct How {
-    /// Plant this bug, one of `models/src/bugs`.
+    /// Inject this bug; `cargo model list --bugs` lists the names.
     #[arg(long, value_name = "NAME", value_parser = bug)]
     bug: Option<Bug>,
-    /// How many threads; as many as there are cores unless told.
+    /// Number of threads (default: one per core).
     #[arg(long, value_name = "COUNT")]
     threads: Option<NonZeroUsize>,
     /// Print one JSON object.
@@ -77,59 +79,58 @@ struct How {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Plays the models' saved paths to injected bugs, and tells which guard forbids each.
+    /// Replay the models' saved counterexamples, and name the guard that each bug violates.
     Bugs {
-        /// Only these, with what happened on the way.
+        /// Replay only these bugs, and print their paths.
         #[arg(value_name = "NAME", value_parser = bug)]
         bugs: Vec<Bug>,
         /// Print one JSON object.
         #[arg(long)]
         json: bool,
     },
-    /// Walks at random through what is too large to be exhausted, and evaluates every property on the way.
+    /// Check random walks through configurations that are too large for an exhaustive search.
     Walk {
-        /// These configurations; those of five members unless told.
+        /// Configurations to walk (default: the five-member ones).
         #[arg(value_name = "CONFIG")]
         configurations: Vec<String>,
-        /// The same seed makes the same walks.
+        /// Random seed.
         #[arg(long, default_value_t = 0)]
         seed: u64,
-        /// Steps in each configuration.
+        /// Steps per configuration.
         #[arg(long, value_name = "COUNT", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..))]
         steps: u64,
-        /// Evaluate every property at one of so many steps.
+        /// Evaluate all proved properties once per this many steps.
         #[arg(long, value_name = "COUNT", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
         judge_every: u64,
         #[command(flatten)]
         how: How,
     },
-    /// Runs the worlds of `dkv sim`, and explains their steps for as long as the spec speaks of them.
+    /// Check the runs of `dkv sim`, each until it exceeds the checker's finite bounds.
     Sim {
-        /// The first seed.
+        /// First seed.
         #[arg(long, default_value_t = 0)]
         seed: u64,
-        /// How many seeds.
+        /// Number of seeds.
         #[arg(long, value_name = "COUNT", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
         seeds: u64,
-        /// Steps of each seed until its last calm, as `dkv sim --steps` takes them.
+        /// Steps per seed, as in `dkv sim --steps`.
         #[arg(long, value_name = "COUNT", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
         steps: u64,
-        /// Evaluate every property at one of so many steps.
+        /// Evaluate all proved properties once per this many steps.
         #[arg(long, value_name = "COUNT", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
         judge_every: u64,
-        /// Go on while members change, by the theory of membership.
+        /// Use the membership theory, and continue through membership changes.
         #[arg(long)]
         members: bool,
         #[command(flatten)]
         how: How,
     },
-    /// Lets two stores apply every short log of requests that are in it twice, and explains what they do by the theory of
-    /// sessions.
+    /// Check two stores against the sessions theory, on every short log of retried requests.
     Stores {
-        /// Logs of so many entries.
+        /// Entries per log.
         #[arg(long, value_name = "ENTRIES", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=8))]
         length: u8,
-        /// Plant this bug of the store, one of `models/src/bugs`.
+        /// Inject this store bug; `cargo model list --bugs` lists the names.
         #[arg(long, value_name = "NAME", value_parser = bug)]
         bug: Option<Bug>,
         /// Print one JSON object.
@@ -139,8 +140,7 @@ enum Command {
 }
 
 fn bug(name: &str) -> Result<Bug, String> {
-    Bug::from_name(name)
-        .ok_or_else(|| "there is no such bug; `cargo model list --bugs` shows them".to_owned())
+    Bug::from_name(name).ok_or_else(|| "unknown bug; `cargo model list --bugs` lists the names".to_owned())
 }
 
 fn main() -> ExitCode {
@@ -148,7 +148,7 @@ fn main() -> ExitCode {
     let watch = Arc::new(Watch::default());
     let watched = watch.clone();
     if let Err(error) = ctrlc::set_handler(move || watched.stop()) {
-        eprintln!("an interrupt will end this without a report: {error}");
+        eprintln!("warning: cannot handle Ctrl-C, so an interrupt will print no report: {error}");
     }
     match watch.narrating(|| run(&arguments, &watch)) {
         Ok(status) => ExitCode::from(status),
@@ -180,7 +180,8 @@ fn run(arguments: &Arguments, watch: &Watch) -> Result<u8, String> {
         }
         Some(Command::Sim { seed, seeds, steps, judge_every, members, how }) => {
             let last = seed.checked_add(seeds - 1);
-            let last = last.ok_or_else(|| format!("there are no {seeds} seeds from {seed} on"))?;
+            let last =
+                last.ok_or_else(|| format!("--seed {seed} with --seeds {seeds} exceeds the largest seed"))?;
             let follow = if *members { Simulation::of_members } else { Simulation::new };
             let simulation = follow(*steps, *judge_every)?;
             let worlds = run_worlds(&simulation, *seed..=last, how, watch)?;
@@ -192,7 +193,7 @@ fn run(arguments: &Arguments, watch: &Watch) -> Result<u8, String> {
             print(if *json { logs.json().to_string() } else { logs.text() });
             if let (Some(bug), false, &Verdict::Explained) = (bug, *json, &logs.verdict) {
                 print(format_args!(
-                    "{} is not noticed here: `cargo conform --bug` looks at members",
+                    "{} was not detected in the store; `cargo conform --bug` checks consensus bugs",
                     bug.name()
                 ));
             }
@@ -244,16 +245,16 @@ fn run_bugs(bugs: &[Bug], as_json: bool) -> u8 {
     } else {
         for (bug, objection) in &told {
             let found = text(&objection.finding);
-            let found = found.as_deref().unwrap_or("allowed as far as the path goes");
+            let found = found.as_deref().unwrap_or("the specification allows the whole path");
             print(format_args!("{:<34} {found}", bug.name()));
             let path = objection.path.iter().filter(|_| !bugs.is_empty());
             path.for_each(|line| print(format_args!("    {line}")));
         }
         let refused = told.iter().filter(|(_, objection)| is_refused(objection)).count();
-        print(format_args!("the spec objects to {refused} of {} paths", told.len()));
+        print(format_args!("the specification rejects {refused} of {} paths", told.len()));
         for bug in wanted.iter().filter(|bug| !bugs.is_empty() && told.iter().all(|(told, _)| *told != *bug))
         {
-            print(format_args!("{}: no path is kept that the spec could follow", bug.name()));
+            print(format_args!("{}: there is no saved path that the specification can check", bug.name()));
         }
     }
     let is_found = |bug: &Bug| told.iter().any(|(told, objection)| *told == bug && is_refused(objection));
@@ -262,8 +263,10 @@ fn run_bugs(bugs: &[Bug], as_json: bool) -> u8 {
 
 fn unknown(name: &str) -> String {
     match auxiliary::named(name) {
-        Some(_) => format!("{name} is no configuration of the direct model, whose members are followed"),
-        None => format!("there is no configuration {name}; `cargo model list` shows them"),
+        Some(_) => {
+            format!("{name} is an auxiliary model; only configurations of the direct model can be checked")
+        }
+        None => format!("unknown configuration {name}; `cargo model list` lists the names"),
     }
 }
 
@@ -273,9 +276,9 @@ fn run_exhaustive(arguments: &Exhaustive, watch: &Watch) -> Result<u8, String> {
         of_size(if arguments.quick { Size::Quick } else { Size::Full })
     } else {
         let named = |name: &String| match configurations::named(name) {
-            Some(configuration) if configuration.set == Set::Simulation => {
-                Err(format!("{name} is too large to be exhausted; `cargo conform walk {name}` samples it"))
-            }
+            Some(configuration) if configuration.set == Set::Simulation => Err(format!(
+                "{name} is too large for an exhaustive search; `cargo conform walk {name}` samples it"
+            )),
             found => found.ok_or_else(|| unknown(name)),
         };
         arguments.configurations.iter().map(named).collect::<Result<_, _>>()?
@@ -310,13 +313,11 @@ fn run_exhaustive(arguments: &Exhaustive, watch: &Watch) -> Result<u8, String> {
         let open = reports.iter().filter(|report| report.verdict != Verdict::Explained);
         let open: Vec<_> = open.map(|report| report.name).collect();
         let end = match (how.bug, open.is_empty()) {
-            (Some(bug), true) => format!("all explained: {} is not noticed here", bug.name()),
-            (None, true) => "all explained".to_owned(),
-            _ => format!("not all explained in {}", open.join(", ")),
+            (Some(bug), true) => format!("all steps conform, so {} was not detected", bug.name()),
+            (None, true) => "all steps conform".to_owned(),
+            _ => format!("conformance is not shown for {}", open.join(", ")),
         };
-        print(format_args!(
-            "{steps} steps of clusters, {distinct} distinct ones of members by what they show and the state of the spec; {end}"
-        ));
+        print(format_args!("{steps} cluster steps checked, {distinct} distinct member steps; {end}"));
     }
     Ok(status(reports.iter().map(|report| &report.verdict)))
 }

@@ -1,27 +1,25 @@
-//! Explains what a member did while members change, by the theory of membership (`proofs/smt/membership`).
+//! Maps a member's step to actions of the `membership` theory (`proofs/smt/membership`).
 //!
-//! | the code | actions |
+//! | in the code | actions |
 //! |---|---|
-//! | a receipt, a record for the disk | `sync` for each write; `write` |
-//! | a message | `adopt_term`, then `grant_vote` or `receive_append` |
-//! | a snapshot that has arrived | `install_snapshot` |
-//! | a change of role | `campaign`, `send_vote` to itself, `become_leader`, `step_down` |
-//! | new entries of a leader | `propose`, or `change_members` where one changes members; `receive_append` of its own log |
-//! | a new commit index of a leader | `accept_append` of its own, `advance_commit` |
-//! | a round of reads | `begin_read`, `confirm_leadership`, `answer_read` |
-//! | what leaves | `request_votes`, `send_vote`, `accept_append`, `confirm_leadership`; of the rest it is asked whether it is true |
+//! | a disk receipt; a disk record | `sync` for each write; `write` |
+//! | an incoming message | `adopt_term`, then `grant_vote` or `receive_append` |
+//! | a received snapshot | `install_snapshot` |
+//! | a role change | `campaign`, `send_vote` to itself, `become_leader`, `step_down` |
+//! | a leader's new entries | `propose` or `change_members`; `receive_append` of its own log |
+//! | a leader's new commit index | its own `accept_append`, `advance_commit` |
+//! | a read round | `begin_read`, `confirm_leadership`, `answer_read` |
+//! | an outgoing message | `request_votes`, `send_vote`, `accept_append`, `confirm_leadership`; other messages must be true |
 //!
-//! Afterwards term, vote and the end of the log, in memory and in every state in which a crash may leave the disk, must be what
-//! the theory says. Every log must be the start of a leader's log, whatever anybody takes for committed
-//! must have been committed by a leader, and everybody must count by the configuration that the theory has in force there.
+//! Afterwards the term, the vote and the last entry must match the theory, in memory and after any crash. Every log
+//! must be a prefix of a leader's log, a leader must have committed each commit index, and each member must use the
+//! theory's current configuration.
 //!
-//! **Names of configurations.** A [`Change`] is an element of the theory with its place in a history that never changes: what
-//! it follows, and whose quorums meet. So it must be there from the beginning, and nobody knows then what will happen. A
-//! run that meets one without a name says so ([`Finding::Unnamed`]) and is begun again with it; the theory's axioms are
-//! asked of the larger structure first.
+//! Each [`Change`] is an element with an immutable history, so it must exist from the start. A run that meets a new
+//! change reports [`Finding::Unnamed`] and restarts with a larger structure, which must satisfy the axioms.
 //!
-//! Left out: how a follower learns what is committed, and what was purged, of which this theory does not speak. Reads of a leader
-//! that was the only voter: it confirms them at once, and shows them when they are applied, so nobody knows when that was.
+//! Not checked: how followers learn the commit index, compaction, and reads at a sole voter. Such a leader confirms
+//! reads at once but reveals them only when they are applied.
 
 use std::fmt;
 use std::iter;
@@ -52,7 +50,7 @@ pub struct Change {
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the change of members in entry {} of term {}", self.index, self.term)
+        write!(f, "the membership change in entry {} of term {}", self.index, self.term)
     }
 }
 
@@ -105,7 +103,7 @@ impl Members {
             "within" => is_within(tuple[0], tuple[1]),
             "follows" => before(tuple[1]) == tuple[0],
             "quorum_of" => counts(all[usize::from(tuple[0])], quorums[usize::from(tuple[1])]),
-            other => panic!("nobody knows what {other} is"),
+            other => panic!("no interpretation for the symbol {other}"),
         };
         let protocol = Protocol::read(&spec, &sizes, quorums.clone(), is_so)?;
         let facts = Facts::new(&protocol)?;
@@ -430,7 +428,11 @@ impl Deed<'_> {
             Says::ReadIndex { read, index } => return self.answered_at(*read, *index, term),
             Says::PreVote | Says::Heartbeat(_) | Says::Nothing => true,
         };
-        if is_true { Ok(()) } else { Err(self.course.differs(format!("it says {says:?} in term {term}"))) }
+        if is_true {
+            Ok(())
+        } else {
+            Err(self.course.differs(format!("its message {says:?} in term {term} is not true")))
+        }
     }
 
     /// An answer to a heartbeat confirms every read that has begun by now.
@@ -481,8 +483,8 @@ impl Deed<'_> {
         self.course.is_only(|facts| &facts.voted, &[node], memory.vote)?;
         self.course.is_only(|facts| &facts.durable_term, &[node], Some(memory.durable_term))?;
         let campaigns = self.course.holds(|facts| &facts.candidate, &[node]);
-        self.course.is_equal("whether it campaigns", campaigns, memory.votes.is_some())?;
-        self.course.is_equal("the end of its log", self.last(), memory.log.end())?;
+        self.course.is_equal("the candidate flag", campaigns, memory.votes.is_some())?;
+        self.course.is_equal("the end of the log", self.last(), memory.log.end())?;
         self.agree_on_log(&memory.log)?;
         let is_elected = self.course.holds(|facts| &facts.elected, &[node, memory.term]);
         if memory.leads && !is_elected {
@@ -492,7 +494,11 @@ impl Deed<'_> {
         // Who has joined and heard of nobody yet counts nobody.
         if memory.configuration != Configuration::default() {
             let in_force = self.course.least(|facts| &facts.in_force, &[end.term, end.index]);
-            self.course.is_equal("who takes part", self.theory.members(in_force), &memory.configuration)?;
+            self.course.is_equal(
+                "the configuration",
+                self.theory.members(in_force),
+                &memory.configuration,
+            )?;
         }
         let commit = memory.commit;
         let term = memory.log.at(commit).map_or(memory.log.base_term, |(term, _)| term);
@@ -504,13 +510,13 @@ impl Deed<'_> {
         if commit == 0 || committed_to.last_argument().any(commits) {
             return Ok(());
         }
-        Err(self.course.differs(format!("it takes entry {commit} for committed, and no leader did that")))
+        Err(self.course.differs(format!("its commit index is {commit}, but no leader committed that entry")))
     }
 
     /// Whether a crash may leave on the disk what the theory says, and nothing else.
     fn agree_on_disks(&self, disks: &[Kept]) -> Result<(), Finding> {
         let survivors = usize::from(self.course.survivors());
-        self.course.is_equal("how many states a crash may leave", survivors, disks.len())?;
+        self.course.is_equal("the number of possible post-crash states", survivors, disks.len())?;
         for (write, kept) in (0..).zip(disks) {
             let disk = [self.course.node, write];
             self.course.is_only(|facts| &facts.disk_term, &disk, Some(kept.term))?;

@@ -1,8 +1,7 @@
-//! The protocol of the spec as something that runs: initial state, actions, properties, in a finite structure.
+//! Executes the specification in a finite structure: its initial state, actions and properties.
 //!
-//! What an action allows is decided by its guards and what it does by its updates, as they stand in `proofs/smt`. An
-//! update speaks of every tuple of its relation, and nearly all of them stay as they were. So where an update says
-//! nothing new unless a variable equals a parameter, only that element is looked at.
+//! Guards and updates come directly from `proofs/smt`. Most updates change a tuple only where a variable equals a
+//! parameter, so only those tuples are evaluated.
 
 use std::collections::HashMap;
 
@@ -106,7 +105,7 @@ impl Protocol {
         let initial = initial(spec, &layout, is_so)?;
         let protocol = Protocol { initial, actions, properties, steps, layout };
         match axioms.iter().find(|(_, axiom)| !protocol.holds(axiom, &protocol.initial, &protocol.initial)) {
-            Some((name, _)) => Err(format!("the finite reading breaks the axiom {name}")),
+            Some((name, _)) => Err(format!("the finite interpretation violates the axiom {name}")),
             None => Ok(protocol),
         }
     }
@@ -126,7 +125,7 @@ impl Protocol {
     /// There is no such action, or it has other parameters.
     pub fn take(&self, name: &str, parameters: &[Element], state: &Structure) -> Result<Structure, Refusal> {
         let action = self.actions.get(name).unwrap_or_else(|| panic!("the spec has no action {name}"));
-        assert_eq!(parameters.len(), action.parameters.len(), "{name} has other parameters");
+        assert_eq!(parameters.len(), action.parameters.len(), "wrong number of parameters for {name}");
         let refused =
             |guard: &str| Refusal { action: self.describe(name, parameters), guard: guard.to_string() };
         let mut values = [0; VARIABLES_MAX];
@@ -229,7 +228,7 @@ fn initial(
     for init in &spec.inits {
         let formula = Translator::new(spec, layout).formula(init, false)?;
         if formula.value(scene, &mut [0; VARIABLES_MAX]) == 0 {
-            return Err(format!("nobody knows how to begin: {init}"));
+            return Err(format!("unsupported initial condition {init}"));
         }
     }
     Ok(state)
@@ -247,7 +246,7 @@ impl Ready {
             Ok((name.clone(), translator.formula(formula, false)?))
         };
         let updates = action.updates.iter().map(|(name, update)| {
-            let table = layout.find(name).ok_or_else(|| format!("{name} is no part of the state"))?;
+            let table = layout.find(name).ok_or_else(|| format!("{name} is not a state symbol"))?;
             ReadyUpdate::new(spec, layout, action, table, update)
         });
         Ok(Ready {

@@ -1,4 +1,4 @@
-//! What a run came to, as a line, as JSON, as an exit status.
+//! The result of a run, as text, as JSON and as an exit status.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
@@ -68,13 +68,14 @@ impl Verdict {
     #[must_use]
     pub fn text(&self) -> String {
         match self {
-            Verdict::Explained => "all explained".to_owned(),
-            Verdict::Truncated => "TRUNCATED: nothing is known of the rest".to_owned(),
+            Verdict::Explained => "all steps conform".to_owned(),
+            Verdict::Truncated => "TRUNCATED: the remaining steps were not checked".to_owned(),
             Verdict::Incomplete { states } => {
-                format!("all explained, but the models know {states} STATES OF THE CLUSTER")
+                format!("INCOMPLETE: all steps conform, but the models count {states} cluster states")
             }
             Verdict::Found { finding, path } => {
-                let what = if finding.is_objection() { "NOT A STEP OF THE PROTOCOL" } else { "BROKEN" };
+                let what =
+                    if finding.is_objection() { "NOT A STEP OF THE PROTOCOL" } else { "PROPERTY VIOLATED" };
                 path.iter().fold(format!("{what}: {finding}"), |mut text, line| {
                     let _ = write!(text, "\n    {line}");
                     text
@@ -101,7 +102,7 @@ impl Report {
     pub fn head() -> String {
         format!(
             "{:<16} {:>10} {:>10} {:>11} {:>10} {:>10} {:>8}",
-            "config", "clusters", "pairs", "steps", "of members", "distinct", "seconds"
+            "config", "states", "pairs", "steps", "by member", "distinct", "seconds"
         )
     }
 

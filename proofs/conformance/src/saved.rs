@@ -1,7 +1,6 @@
-//! The saved paths of the models to injected bugs: which guard forbids what the code does there.
+//! Replays the models' saved counterexamples and reports which guard each injected bug violates.
 //!
-//! `cargo model bugs` found each path by a property that breaks at its end. The spec objects where the code departs
-//! from the protocol, which is often much earlier.
+//! The specification rejects the first step that leaves the protocol, often long before a model property fails.
 
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::explorer::saved_path_of;

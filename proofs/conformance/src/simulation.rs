@@ -1,15 +1,8 @@
-//! Worlds of `dkv sim`, each step of theirs explained for as long as the spec speaks of it.
+//! Explains the steps of `dkv sim` runs, and evaluates all properties on a sample, as [walks](crate::walk) do.
 //!
-//! They are the very worlds that the same seeds make there: the shipped store behind its codec, snapshots, workers that
-//! take their time, and every fault. Whatever a member is given is given to a copy of it as well, and of the copy every
-//! input can be looked at. Of a sample of the steps all properties of the spec are evaluated, as on
-//! [walks](crate::walk).
-//!
-//! **How far.** The structure in which the spec is evaluated has so many terms, entries, … and no more. A world
-//! is left where it needs others, or where its members change ([`Bound`]). Until then nothing is skipped. A disk that is
-//! swapped is no reason: its member crashes, and never starts again.
-//!
-//! Left out: shrinking what is found. `dkv sim --replay SEED --trace` shows the same world once more.
+//! A seed gives the same run as in `dkv sim`. Each member's inputs also go to a copy, whose steps can be inspected.
+//! No step is skipped until the run exceeds a [`Bound`] of the finite structure. A member whose disk is swapped counts
+//! as crashed for good. Findings are not shrunk; `dkv sim --replay SEED --trace` shows the run again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Write as _};
@@ -96,6 +89,21 @@ pub enum Bound {
     Writes(usize),
 }
 
+impl Bound {
+    /// Why checking stopped, for the text report.
+    fn reason(self) -> String {
+        match self {
+            Bound::Alone => "the cluster has only one member".to_owned(),
+            Bound::Members => "the membership changed".to_owned(),
+            Bound::Terms(most) => format!("a term exceeded {most}"),
+            Bound::Entries(most) => format!("a log index exceeded {most}"),
+            Bound::Writes(most) => format!("a disk had more than {most} unsynced writes"),
+            Bound::Nodes | Bound::Commands(_) | Bound::Reads(_) => self.to_string(),
+        }
+    }
+}
+
+/// These strings are keys of the JSON report and must not change.
 impl fmt::Display for Bound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -179,7 +187,7 @@ impl Worlds {
                 End::Over => worlds.complete += 1,
                 End::Left(bound) => *worlds.left.entry(bound).or_default() += 1,
                 End::Found { finding, mut path } => {
-                    path.insert(0, format!("the world of seed {seed}:"));
+                    path.insert(0, format!("the run of seed {seed}:"));
                     worlds.verdict = Verdict::Found { finding, path };
                 }
             }
@@ -192,11 +200,11 @@ impl Worlds {
     pub fn text(&self) -> String {
         let Worlds { worlds, steps, judged, properties, complete, left, verdict } = self;
         let mut text = format!(
-            "{steps} steps of {worlds} worlds, {properties} properties after {judged} of them\n\
-             {complete:>7} followed to their end\n"
+            "{steps} steps in {worlds} runs; {properties} properties evaluated on {judged} of the steps\n\
+             {complete:>7} checked to the end\n"
         );
         for (bound, count) in left {
-            let _ = writeln!(text, "{count:>7} left where {bound}");
+            let _ = writeln!(text, "{count:>7} stopped because {}", bound.reason());
         }
         text + &verdict.text()
     }
@@ -365,7 +373,7 @@ impl Simulation {
             }
             debug_assert!(
                 advanced.is_err() || beside.is_equal(run.world().cluster().members()),
-                "who is given the same does the same"
+                "a member and its copy must produce the same output from the same input"
             );
             let broken = match &advanced {
                 Ok(_) => run.world().failure().map(ToString::to_string),

@@ -1,15 +1,11 @@
-//! The shipped store, held to the theory of sessions (`proofs/smt/sessions`): requests that are in the log twice.
+//! Checks the production store against the `sessions` theory (`proofs/smt/sessions`).
 //!
-//! Every log of a few entries is made of puts, with and without a session, sessions that begin, are closed or are not used for
-//! long, and what carries no command. Two stores apply it in every order of steps: the next entry, or a newer snapshot of the
-//! other one in place of what was. Each step is the theory's action, and afterwards the store must have carried out the entries
-//! that it says, and remember the answers that it says.
+//! Two stores process every short log of puts, session requests and empty entries, in every order. A step applies the
+//! next entry or installs the other store's newer snapshot. Afterwards the store's effects and remembered replies
+//! must match the theory. Each put writes a key named after its entry, so the keys reveal the effects. The theory
+//! lets a session end at any entry, so a store that applies the log alone decides when it does.
 //!
-//! A put writes a key that is named after its entry, so what took effect is read from the keys. When a session has ended is
-//! no part of the theory, which lets it end at any entry: that is asked of a store that applies the log alone.
-//!
-//! Left out: what commands do and what clients are answered, which the models compare with what commands mean
-//! (`cargo model check --config store`).
+//! `cargo model check --config store` checks the semantics of commands and replies.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -53,7 +49,7 @@ impl fmt::Display for Letter {
         match self {
             Letter::NoCommand => f.write_str("nothing"),
             Letter::Put => f.write_str("a put"),
-            Letter::Open => f.write_str("a session begins"),
+            Letter::Open => f.write_str("a session is opened"),
             Letter::Close(client) => write!(f, "session {client} is closed"),
             Letter::Request(client, number) => write!(f, "request {number} of session {client}"),
         }
@@ -102,7 +98,7 @@ impl Logs {
     /// A line, and below it the path to what was found.
     #[must_use]
     pub fn text(&self) -> String {
-        format!("{} steps of stores with {} logs; {}", self.steps, self.logs, self.verdict.text())
+        format!("{} store steps over {} logs; {}", self.steps, self.logs, self.verdict.text())
     }
 
     /// One JSON object.
@@ -204,7 +200,11 @@ impl Sessions {
         let is_next = |name: &str, tuple: &[Element]| name == "next" && tuple[0] + 1 == tuple[1];
         let protocol = Protocol::read(&spec, &sizes, Vec::new(), is_next)?;
         let find = |name: &str| {
-            protocol.layout.find(name).cloned().ok_or_else(|| format!("the spec does not know {name}"))
+            protocol
+                .layout
+                .find(name)
+                .cloned()
+                .ok_or_else(|| format!("the specification has no symbol {name}"))
         };
         Ok(Sessions {
             request: find("request")?,
@@ -354,7 +354,7 @@ impl Sessions {
         for (index, _) in (1..).zip(log).filter(writes) {
             let is_written = code.get(key(index).as_bytes()).expect("memory does not fail").is_some();
             if self.effect.holds(spec, &[store, index]) != is_written {
-                let what = if is_written { "is carried out" } else { "is not carried out" };
+                let what = if is_written { "took effect" } else { "did not take effect" };
                 return Some(format!("entry {index} {what}"));
             }
         }

@@ -1,8 +1,7 @@
-//! A finite structure: all facts of one moment, as bits.
+//! A finite structure: one specification state, packed into a few hundred bytes that are cheap to copy and hash.
 //!
-//! Every sort has a few elements, which are numbers from 0. Each relation has a bit for every tuple and each function
-//! a small number, at a place that a [`Table`] knows. So a moment of the protocol is some hundred bytes that are copied,
-//! compared and hashed as a whole.
+//! The elements of a sort are numbers from 0. A relation has one bit per tuple and a function one small number, at
+//! the position that its [`Table`] gives.
 
 use dkv_models::support::interned::content_hash;
 use dkv_proofs::finite::Sizes;
@@ -48,9 +47,9 @@ impl Table {
     /// # Panics
     /// An argument is no element of its sort: the sizes are those of another world.
     fn bit(&self, tuple: &[Element]) -> u32 {
-        assert_eq!(tuple.len(), self.arguments.len(), "{} takes other arguments", self.name);
+        assert_eq!(tuple.len(), self.arguments.len(), "wrong number of arguments for {}", self.name);
         tuple.iter().zip(&self.arguments).fold(self.first, |bit, (element, (size, stride))| {
-            assert!(element < size, "{} knows no element {element}", self.name);
+            assert!(element < size, "element {element} is out of range for {}", self.name);
             bit + u32::from(*element) * stride
         })
     }
@@ -154,7 +153,7 @@ impl Layout {
     /// Says which sort has no size, or too many elements.
     pub fn new(spec: &Spec, sizes: &Sizes, quorums: Vec<u8>) -> Result<Layout, String> {
         if sizes.get("Node").is_some_and(|nodes| *nodes > NODES_MAX) {
-            return Err(format!("there are at most {NODES_MAX} nodes"));
+            return Err(format!("at most {NODES_MAX} nodes are supported"));
         }
         let mut sizes = sizes.clone();
         sizes.insert("Quorum".to_string(), quorums.len());
@@ -201,7 +200,7 @@ impl Layout {
     pub fn size(&self, sort: &str) -> Result<Element, String> {
         let size = self.sizes.get(sort).ok_or_else(|| format!("the sort {sort} has no size"))?;
         let size = Element::try_from(*size).ok().filter(|size| *size > 0);
-        size.ok_or_else(|| format!("the sort {sort} has 1 to {} elements", Element::MAX))
+        size.ok_or_else(|| format!("the sort {sort} must have 1 to {} elements", Element::MAX))
     }
 
     /// The table of a relation or function that changes.

@@ -1,11 +1,8 @@
-//! Random walks, for what is too large to be exhausted; and every property of the spec evaluated along them.
+//! Seeded random walks through configurations that are too large for an exhaustive search.
 //!
-//! A walk takes one of the possible actions after the other until nothing is left that changes anything. Every step is
-//! explained. Of a sample the properties are evaluated as well, all invariants and theorems after each action of the
-//! spec and all step properties of it: they are proved, so one that does not hold is a mistake of the proof, of its
-//! assumptions, or of this program.
-//!
-//! The same seed makes the same walks.
+//! A walk takes enabled actions until none changes the state. Every step is explained. On a sample of steps, all
+//! invariants, theorems and step properties are evaluated too. They are proved, so a violation means an error in the
+//! proof, its assumptions or this program.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -61,7 +58,7 @@ impl Walks {
     pub fn line(&self) -> String {
         let Walks { name, walks, steps, judged, properties, seconds, verdict, .. } = self;
         format!(
-            "{name:<16} {steps} steps of {walks} walks, {properties} properties after {judged} of them, \
+            "{name:<16} {steps} steps in {walks} walks; {properties} properties evaluated on {judged} of the steps; \
              {seconds:.1} s  {}",
             verdict.text()
         )

@@ -1,4 +1,4 @@
-//! Which configurations of the models are followed.
+//! The model configurations that `cargo conform` checks.
 
 use dkv_models::configurations::{self, Configuration};
 

@@ -1,4 +1,4 @@
-//! What decides who runs next: loom, shuttle, or the machine. The one file here that names them.
+//! Selects the scheduler: loom, shuttle or the operating system. No other file here depends on the choice.
 
 /// What an engine can show.
 pub(crate) struct Bounds {
@@ -24,8 +24,8 @@ mod chosen {
     pub(crate) use loom::thread;
 
     pub(crate) const BOUNDS: Bounds = Bounds {
-        words: "loom: every interleaving with at most 4 preemptions, 2 where parts act together as in a server, \
-                and 1 where another member does too",
+        words: "loom: every interleaving with at most 4 preemptions, 2 for combined parts, \
+                and 1 with a second member",
         finds_deadlocks: true,
     };
 
@@ -52,7 +52,7 @@ mod chosen {
     pub(crate) use shuttle::thread;
 
     pub(crate) const BOUNDS: Bounds = Bounds {
-        words: "shuttle: 1,000 random schedules and 1,000 with at most 3 changes of priority, 8 clients",
+        words: "shuttle: 1,000 random schedules and 1,000 with at most 3 priority changes, 8 clients",
         finds_deadlocks: true,
     };
 
@@ -77,7 +77,7 @@ mod chosen {
     pub(crate) use std::thread;
 
     pub(crate) const BOUNDS: Bounds =
-        Bounds { words: "real threads: 1,000 times, 8 clients", finds_deadlocks: false };
+        Bounds { words: "real threads: 1,000 runs, 8 clients", finds_deadlocks: false };
 
     pub(crate) fn load(_small: Load) -> Load {
         Load { clients: 8, each: 20 }

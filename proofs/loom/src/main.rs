@@ -1,9 +1,8 @@
-//! `explore`: runs every case under one engine, and every planted mistake where the engine can notice it.
+//! `explore`: checks the thread interleavings of `dkv::handoff`, and that each injected bug is detected.
 //!
-//! The engine is chosen when this is built: loom with `--cfg loom`, shuttle with `--cfg shuttle`, and real threads
-//! otherwise; with `--cfg threads` these are built without the rest of the server.
-//! `cargo test -p dkv-proofs interleavings` builds and runs all three. Each case has a process of its own, since loom ends the process
-//! when all threads of a model sleep; `explore CASE` runs one in this process and shows what it says.
+//! The build selects the engine: `--cfg loom`, `--cfg shuttle`, or real threads otherwise. `--cfg threads` builds
+//! real threads without the rest of the server. `cargo test -p dkv-proofs interleavings` runs all three engines.
+//! Each case runs in its own process, because loom aborts on a deadlock. `explore CASE` runs one case directly.
 
 mod engine;
 mod mistakes;
@@ -78,8 +77,8 @@ const CASES: &[Case] = &[
     fails("wakes-nobody", DEADLOCK, part(1, 1), queue_delivers::<WakesNobody>),
     fails("wakes-one", DEADLOCK, part(2, 1), watch_advances::<WakesOne>),
     fails("keeps-the-first-waker", DEADLOCK, part(1, 1), queue_wakes_the_latest::<KeepsTheFirstWaker>),
-    fails("never-full", "wait where", part(2, 1), queue_delivers::<NeverFull>),
-    fails("ends-at-once", "lost or doubled", part(1, 1), queue_delivers::<EndsAtOnce>),
+    fails("never-full", "exceed the capacity", part(2, 1), queue_delivers::<NeverFull>),
+    fails("ends-at-once", "lost or duplicated", part(1, 1), queue_delivers::<EndsAtOnce>),
     fails("goes-on-early", "is not reached at", part(1, 1), watch_advances::<GoesOnEarly>),
     fails(
         "announces-before-sync",
@@ -108,7 +107,7 @@ fn main() -> ExitCode {
     for name in names {
         let Some(case) = CASES.iter().find(|case| case.name == name) else {
             let known: Vec<&str> = CASES.iter().map(|case| case.name).collect();
-            eprintln!("there is no case {name:?}; there are {}", known.join(", "));
+            eprintln!("unknown case {name:?}; choose from {}", known.join(", "));
             return ExitCode::from(2);
         };
         let runs = Arc::new(AtomicUsize::new(0));
@@ -134,10 +133,12 @@ fn judge(case: &Case, output: &Output) -> Result<String, String> {
     let complained = String::from_utf8_lossy(&output.stderr);
     match (case.convicted, output.status.success()) {
         (None, true) => Ok(said.lines().find(|line| line.ends_with(DONE)).unwrap_or_default().to_string()),
-        (None, false) => Err(format!("fails\n{said}{complained}")),
-        (Some(_), true) => Err("is not noticed".to_string()),
-        (Some(words), false) if complained.contains(words) => Ok(format!("is noticed: {words}")),
-        (Some(words), false) => Err(format!("fails without {words:?}\n{said}{complained}")),
+        (None, false) => Err(format!("failed\n{said}{complained}")),
+        (Some(_), true) => Err("bug not detected".to_string()),
+        (Some(words), false) if complained.contains(words) => Ok(format!("bug detected: {words}")),
+        (Some(words), false) => {
+            Err(format!("failed without the expected message {words:?}\n{said}{complained}"))
+        }
     }
 }
 

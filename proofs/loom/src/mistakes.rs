@@ -1,4 +1,4 @@
-//! Planted mistakes: each takes one rule away, and a case must notice.
+//! Injected bugs. Each disables one rule, and one case must detect it.
 
 use std::task::{Poll, Waker};
 

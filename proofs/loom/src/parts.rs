@@ -1,4 +1,4 @@
-//! Queue, watch and answer by themselves: what each promises, as a body that any engine can run.
+//! Cases that check the queue, the watch and the answer separately, under any engine.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -32,7 +32,11 @@ pub(crate) fn queue_delivers<R: Rules>(load: Load) {
     drop(sender);
     let (mut batch, mut taken) = (Vec::new(), Vec::new());
     while block_on(receiver.take(&mut batch)).is_ok() {
-        assert!((1..=capacity).contains(&batch.len()), "{} wait where {capacity} may", batch.len());
+        assert!(
+            (1..=capacity).contains(&batch.len()),
+            "{} queued items exceed the capacity {capacity}",
+            batch.len()
+        );
         taken.append(&mut batch);
     }
     for client in 0..load.clients {
@@ -45,7 +49,7 @@ pub(crate) fn queue_delivers<R: Rules>(load: Load) {
     assert_eq!(
         (all.len(), distinct.len()),
         (load.clients * load.each, all.len()),
-        "lost or doubled: {all:?}"
+        "lost or duplicated: {all:?}"
     );
 }
 
@@ -111,7 +115,7 @@ pub(crate) fn watch_advances<R: Rules>(load: Load) {
             assert!(view.version >= awaited, "{awaited} is not reached at {}", view.version);
             let after = watch.latest();
             assert!(before.version <= view.version && view.version <= after.version, "a view went back");
-            assert!(view.value == view.version && after.value == after.version, "a view of two versions");
+            assert!(view.value == view.version && after.value == after.version, "a view mixes two versions");
             before = after;
         }
         let end = block_on(watch.reached(last + 1));
@@ -138,7 +142,7 @@ pub(crate) fn shutdown_answers_everybody<R: Rules>(load: Load) {
                     let (responder, pending) = answer_under::<_, R>();
                     let taken = sender.push(((client, number), responder)).is_ok();
                     if let Ok(answer) = block_on(pending) {
-                        assert!(taken && answer == (client, number), "the answer to another");
+                        assert!(taken && answer == (client, number), "received another request's answer");
                     }
                 }
             })

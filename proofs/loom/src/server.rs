@@ -1,4 +1,4 @@
-//! Queue, watch and answer together, as a server uses them: group commit, and reads that share a confirmation.
+//! Cases that combine the queue, the watch and the answer as a server does: group commit and batched reads.
 
 use std::collections::VecDeque;
 use std::future::{Future as _, poll_fn};

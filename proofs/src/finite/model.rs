@@ -1,4 +1,4 @@
-//! What a solver found: reading it, and saying it.
+//! Parses a solver's model and formats it for people.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -26,7 +26,7 @@ impl Instance<'_> {
                     [name, value] => {
                         values.insert(name.name()?.to_string(), value.name()? == "true");
                     }
-                    _ => return Err(format!("{pair} is no value")),
+                    _ => return Err(format!("cannot parse {pair} in the solver's model")),
                 }
             }
         }

@@ -1,10 +1,8 @@
-//! Many steps, one after the other, from the initial state.
+//! Unrolls a fixed sequence of steps from the initial state.
 //!
-//! What the facts of the state are called moves on with the steps: `entry+7.0.1.2` says what `entry.0.1.2` says, of the
-//! state after the seventh, and `t@7` is a parameter of it. A symbol that a step leaves alone keeps its name.
-//!
-//! The initial state is known, and whoever acts is given. So most facts are known in every state, and are written out
-//! as `true` or `false` where a later formula speaks of them; the solver is left with what is open.
+//! `entry+7.0.1.2` is `entry.0.1.2` after step 7, and `t@7` is a parameter of that step. A symbol that a step does not
+//! change keeps its name. The initial state and the acting nodes are known, so most facts are folded to `true` or
+//! `false` before the solver sees them.
 
 use std::collections::HashMap;
 

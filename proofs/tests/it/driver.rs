@@ -1,4 +1,4 @@
-//! What the driver does when something is not as it should be.
+//! Tests how the driver handles wrong specifications, bad solvers and bad arguments.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -78,14 +78,14 @@ fn slips_of_the_pen_are_errors_with_a_place() {
     let cases = [
         ("(invariant bad ((a N)) (att a))", "bad: att is unknown"),
         ("(invariant bad ((a N)) (at a a))", "bad: at takes 1 arguments"),
-        ("(invariant bad ((a M)) true)", "bad: M is no sort"),
-        ("(invariant bad ((a N)) a)", "bad: a is of sort N and not Bool"),
+        ("(invariant bad ((a M)) true)", "bad: unknown sort M"),
+        ("(invariant bad ((a N)) a)", "bad: a has sort N, expected Bool"),
         ("(invariant bad () (post (at zero)))", "bad: post is unknown"),
-        ("(invariant bad ((zero N)) true)", "bad: the variable zero hides a symbol"),
-        ("(theorem one () true)", "one is the name of two things"),
-        ("(step bad () true (except fall))", "bad excepts fall, which is no action"),
-        ("(action bad () (set at ((a N) (b N)) true))", "bad: at has arguments of other sorts"),
-        ("(action bad () (set le ((a N) (b N)) true))", "bad: le is no part of the state"),
+        ("(invariant bad ((zero N)) true)", "bad: the variable zero shadows a symbol"),
+        ("(theorem one () true)", "one is defined twice"),
+        ("(step bad () true (except fall))", "bad excepts fall, which is not an action"),
+        ("(action bad () (set at ((a N) (b N)) true))", "bad: at is updated with the wrong argument sorts"),
+        ("(action bad () (set le ((a N) (b N)) true))", "bad: le is not a state symbol"),
         ("(macro bad ((a N)) (forall ((b N)) (le a b)))", "toy.spec:8: the macro bad binds variables"),
     ];
     for (text, expected) in cases {
@@ -145,7 +145,7 @@ fn who_answers_nothing_is_not_asked_for_long() {
     let output = run(&["--theory", "protocol"], &path);
     let (told, text) = (String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("nothing was answered so far, and nothing more is asked"), "{told}");
+    assert!(told.contains("stopping: the solver has answered no condition so far"), "{told}");
     assert!((4..20).contains(&text.matches("NOT PROVED").count()), "{text}");
 }
 
@@ -176,10 +176,10 @@ fn bad_arguments_and_a_missing_solver_are_told_apart_from_failures() {
     assert_eq!(run(&["mutants", "no_such_mutant"], &good).status.code(), Some(2));
     let output = run(&[], Path::new("/nonexistent/z3"));
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("/nonexistent/z3 does not run"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("cannot run the solver /nonexistent/z3"));
     let output = run(&[], Path::new("ls"));
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("ls is no solver"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("ls is not an SMT solver"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! Some mutants are refused with a whole execution, which is told as a scenario.
+//! Checks the executions of mutants against their scenarios in `proofs/executions`.
 //!
-//! The scenarios are kept in `proofs/executions`; the tests of the models play them, with the bug and without.
-//! `UPDATE_GOLDENS=1 cargo test -p dkv-proofs executions` writes them anew.
+//! The tests of the models play these scenarios with and without the bug.
+//! `UPDATE_GOLDENS=1 cargo test -p dkv-proofs executions` regenerates them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -47,7 +47,7 @@ fn no_execution_breaks_the_protocol_as_it_is() {
         on_all(&list, |execution| (execution, execution.find_with(&spec, &solver, &stop)))
     {
         let error = found.map(|found| found.text).expect_err(&execution.mutant);
-        assert_eq!(error, "there is no such state of this size", "{}", execution.mutant);
+        assert_eq!(error, "no model exists in this finite instance", "{}", execution.mutant);
     }
 }
 

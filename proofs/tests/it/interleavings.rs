@@ -1,6 +1,7 @@
-//! The hand-over between threads (`proofs/loom`) under three engines: real threads, shuttle and loom. Each is a build of its
-//! own, with a flag of its own and a target directory of its own, so that it neither waits for the build around it nor
-//! undoes it.
+//! Runs `proofs/loom` on real threads, under shuttle and under loom.
+//!
+//! Each engine needs its own compiler flag. It also gets its own target directory, so that its build neither waits
+//! for the outer build nor invalidates it.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,8 +1,6 @@
-//! The proof as tests: everything is proved, every mutant refused, every action possible; and what the driver does
-//! when something is not so. Beside it, every interleaving of the hand-over between threads.
+//! Runs the proof, its mutants and witnesses, the driver's tests and the thread interleavings.
 //!
-//! Without a solver the tests that need one say that they were skipped, where a person sees it; where `CI` is set they
-//! fail.
+//! Without a solver, the tests that need one print that they were skipped. If `CI` is set, they fail instead.
 
 mod driver;
 mod executions;

@@ -1,4 +1,4 @@
-//! Everything is proved.
+//! Proves every condition of the three theories.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;

@@ -1,4 +1,4 @@
-//! What the theory of membership assumes of quorums (`smt/membership/background.spec`) holds of those that the core counts.
+//! Checks that the core's quorums satisfy the axioms of `smt/membership/background.spec`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The proof fails where the protocol would, and is not empty.
+//! Checks that every mutant has a counterexample and every action has a witness.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
@@ -63,7 +63,7 @@ fn assert_unchanged_stands(theory: Theory, solver: &Solver) {
     for result in on_all(&some, |mutant| (mutant, mutant.refute(&spec, &teeth, solver, &stop))) {
         let (mutant, result) = result;
         let error = result.expect_err("nothing is changed");
-        assert_eq!(error, "there is no such state of this size", "{}", mutant.name);
+        assert_eq!(error, "no model exists in this finite instance", "{}", mutant.name);
     }
 }
 

@@ -1,5 +1,6 @@
-//! The names of the spec are those of the core: its invariants, its functions, its rules. That the steps are
-//! the same is shown by `cargo conform`, and that the models use these names by its tests.
+//! Checks that the specification names the core's real invariants, functions and rules.
+//!
+//! `cargo conform` checks that the steps match too.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

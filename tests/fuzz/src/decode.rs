@@ -1,7 +1,6 @@
-//! Any bytes, decoded as every type that comes from outside. What is accepted has no other encoding, and
-//! the consensus core takes it without a panic.
+//! Decodes arbitrary bytes as each type that dkv reads from outside. The first byte selects the type.
 //!
-//! The first byte of the input chooses the type, the rest are its bytes.
+//! An accepted value must have only one encoding, and the consensus core must handle it without a panic.
 #![no_main]
 
 use dkv::codec::{Wire, from_bytes, to_bytes};

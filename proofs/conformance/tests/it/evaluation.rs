@@ -1,4 +1,4 @@
-//! The spec is evaluated as it is written: against a second evaluator that knows no shortcuts.
+//! Compares the optimised evaluator with a naive one.
 
 use std::collections::HashMap;
 

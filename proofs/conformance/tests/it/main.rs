@@ -1,5 +1,4 @@
-//! That the shipped code does what is proved, on small worlds; that a mistake is told by its guard; that the spec is
-//! evaluated as it is written; and that everybody uses the same names.
+//! Tests conformance on small configurations, the detection of injected bugs, and the evaluator.
 
 mod evaluation;
 mod members;

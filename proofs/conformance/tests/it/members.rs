@@ -1,4 +1,4 @@
-//! While members change, the theory of membership explains what the shipped code does, and objects to mistakes.
+//! Checks that the `membership` theory explains membership changes and rejects injected bugs.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -73,5 +73,5 @@ fn the_guard_that_forbids_a_mistake_is_named() {
 fn voters_that_change_at_once_break_an_axiom() {
     let found = finding(Bug::VotersChangeAtOnce, "replacement");
     let Finding::Differs { how, .. } = &found else { panic!("{found}") };
-    assert!(how.ends_with("breaks the axiom neighbours_intersect"), "{how}");
+    assert!(how.ends_with("violates the axiom neighbours_intersect"), "{how}");
 }

@@ -1,4 +1,4 @@
-//! Injected bugs: the spec says which guard forbids what the code did.
+//! Checks that each injected bug violates the expected guard.
 
 use dkv_conformance::Finding;
 use dkv_conformance::exhaust::exhaust;

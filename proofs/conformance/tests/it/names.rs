@@ -1,4 +1,4 @@
-//! One list of names: what the core calls an invariant, the models take as a property and the spec proves.
+//! Checks that the core, the models and the specification use the same invariant names.
 
 use std::collections::BTreeSet;
 

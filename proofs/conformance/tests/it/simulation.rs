@@ -1,4 +1,4 @@
-//! Worlds of `dkv sim`: their steps are steps of the protocol, and a mistake is told by its guard.
+//! Checks that runs of `dkv sim` conform, and that injected bugs violate the expected guards there.
 
 use dkv::cluster::Shipped;
 use dkv::sim::Run;

@@ -1,4 +1,4 @@
-//! The theory of sessions explains what the shipped store does with requests that are in the log twice.
+//! Checks that the `sessions` theory explains how the store handles retried requests.
 
 use dkv_conformance::Finding;
 use dkv_conformance::report::Verdict;
@@ -19,8 +19,8 @@ fn what_stores_do_with_every_short_log_is_explained() {
 #[test]
 fn what_a_mistaken_store_does_is_not() {
     let mistakes = [
-        (Bug::RetriesApplied, "entry 3 is carried out"),
-        (Bug::OldRequestsApplied, "entry 3 is carried out"),
+        (Bug::RetriesApplied, "entry 3 took effect"),
+        (Bug::OldRequestsApplied, "entry 3 took effect"),
         (Bug::SessionsNotInSnapshot, "session 1 is not open"),
     ];
     for (bug, expected) in mistakes {

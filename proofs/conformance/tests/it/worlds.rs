@@ -1,4 +1,4 @@
-//! The small worlds, exhausted, and walks through the large ones.
+//! Checks the small configurations exhaustively, and the large ones by random walks.
 
 use std::collections::BTreeSet;
 
