@@ -1,6 +1,5 @@
-//! The documents do not drift: every offset of the exam formats that `docs/formats.md` states is pinned
-//! here, its hex dumps are read and compared with what the code writes, and `docs/protocol.md` names every
-//! message, rule and invariant.
+//! Checks the documents against the code. The exam formats are pinned byte by byte. The hex dumps and field lists
+//! in `docs/formats.md` must match the encoder, and `docs/protocol.md` must list every message, rule and invariant.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,12 +7,13 @@ use std::fs;
 use dkv::cluster::workload::Generator;
 use dkv::cluster::{Cluster, Outcome, exams};
 use dkv::codec::{from_bytes, to_bytes};
-use dkv::kv::{Command, Delete, KeyRange, Op, Put, Store};
+use dkv::kv::{Command, Delete, KeyRange, Op, Put, Response, Store};
 use dkv::raft::rules::Route;
 use dkv::raft::{
-    Bytes, Entry, EntryId, Envelope, Index, Invariant, Message, NodeId, Payload, Raft, RequestId, Rules,
-    SnapshotMeta, Term,
+    Bytes, Entry, EntryId, Envelope, Index, Invariant, Limits, Message, NodeId, Payload, Raft, RequestId,
+    Rules, SnapshotMeta, Term,
 };
+use dkv::replica::{Forward, Packet, SnapshotPolicy};
 
 use crate::cases::root;
 
@@ -149,8 +149,7 @@ fn the_generator_starts_as_documented() {
 
 // --- dumps ---------------------------------------------------------------------------------------------
 
-/// The bytes of the dump that a document marks with this name: lines of an offset, bytes, and a remark
-/// after a bar.
+/// The bytes of the named hex dump in a document. Each line has an offset, bytes and an optional remark after a bar.
 pub(crate) fn dump(document: &str, name: &str) -> Vec<u8> {
     let mark = format!("<!-- dump: {name} -->\n```\n");
     let block = document.split(&mark).nth(1).unwrap_or_else(|| panic!("no dump of {name}"));
@@ -194,9 +193,91 @@ fn the_dump_of_an_append_is_what_the_code_writes() {
     assert_eq!(from_bytes(&bytes), Ok(envelope));
 }
 
+// --- field lists ---------------------------------------------------------------------------------------
+
+/// The fields of the line `name  fields` in a document, including its indented continuation lines.
+fn layout(document: &str, name: &str) -> String {
+    let start = format!("{name}  ");
+    let mut lines = document.lines().skip_while(|line| !line.starts_with(&start));
+    let first = lines.next().unwrap_or_else(|| panic!("no layout of {name}"));
+    lines
+        .take_while(|line| line.starts_with(' '))
+        .fold(first[start.len()..].to_string(), |all, line| all + line)
+}
+
+/// Encodes values in the order and with the types of a documented field list, such as `term u64, command bytes`.
+fn encode_as_documented(fields: &str, values: &[(&str, &[u8])]) -> Vec<u8> {
+    let words: Vec<&str> = fields.split([' ', ',']).filter(|word| !word.is_empty()).collect();
+    let mut bytes = Vec::new();
+    for field in words.chunks(2) {
+        let [name, kind] = *field else { panic!("{field:?} has no type") };
+        let (_, value) =
+            values.iter().find(|(known, _)| *known == name).unwrap_or_else(|| panic!("unknown field {name}"));
+        match (kind, value.len()) {
+            ("bool", 1) | ("u32", 4) | ("u64", 8) => {}
+            ("bytes", length) => bytes.extend(u32::try_from(length).expect("a short value").to_le_bytes()),
+            (_, length) => panic!("{name} is documented as {kind}, but has {length} bytes"),
+        }
+        bytes.extend_from_slice(value);
+    }
+    bytes
+}
+
+#[test]
+fn a_forwarded_proposal_has_the_documented_fields() {
+    let command = to_bytes(&documented_put());
+    let forward =
+        Forward::Propose { request: RequestId(5), term: Term(3), command: Bytes::from(command.clone()) };
+    let packet = Packet::<Bytes, Response>::Forward { from: NodeId(1), to: NodeId(2), forward };
+
+    let formats = read("docs/formats.md");
+    let documented = row(&formats, 1, "propose");
+    let tag: u8 = documented[0].parse().expect("a tag");
+    let values: [(&str, &[u8]); 3] = [("request", &word(5)), ("term", &word(3)), ("command", &command)];
+    let fields = encode_as_documented(documented[2], &values);
+    has_fields(&to_bytes(&packet), &[(0, &[1]), (1, &word(1)), (9, &word(2)), (17, &[tag]), (18, &fields)]);
+}
+
+#[test]
+fn the_snapshot_policy_has_the_documented_fields() {
+    let policy = SnapshotPolicy { every_entries: 2, keep_entries: 3, by_size: true, log_bytes: 4 };
+    let values: [(&str, &[u8]); 4] =
+        [("every_entries", &word(2)), ("keep_entries", &word(3)), ("by_size", &[1]), ("log_bytes", &word(4))];
+    let fields = layout(&read("docs/formats.md"), "policy");
+    assert_eq!(encode_as_documented(&fields, &values), to_bytes(&policy));
+}
+
+#[test]
+fn the_limits_have_the_documented_fields() {
+    let limits = Limits {
+        append_entries_max: 2,
+        append_bytes_max: 3,
+        inflight_appends_max: 4,
+        inflight_bytes_max: 5,
+        unapplied_entries_max: 6,
+        waiting_reads_max: 7,
+        remembered_forwards_max: 8,
+        chunk_bytes_max: 9,
+        eager_commit: true,
+    };
+    let values: [(&str, &[u8]); 9] = [
+        ("append_entries_max", &2u32.to_le_bytes()),
+        ("append_bytes_max", &word(3)),
+        ("inflight_appends_max", &4u32.to_le_bytes()),
+        ("inflight_bytes_max", &word(5)),
+        ("unapplied_entries_max", &word(6)),
+        ("waiting_reads_max", &7u32.to_le_bytes()),
+        ("remembered_forwards_max", &8u32.to_le_bytes()),
+        ("chunk_bytes_max", &9u32.to_le_bytes()),
+        ("eager_commit", &[1]),
+    ];
+    let fields = layout(&read("docs/formats.md"), "limits");
+    assert_eq!(encode_as_documented(&fields, &values), to_bytes(&limits));
+}
+
 // --- names ---------------------------------------------------------------------------------------------
 
-/// The smallest message of each kind; compared with the kinds in the source, so that a new one is missed.
+/// The smallest message of each kind. A test compares the list with the source, so a new kind must be added here.
 fn smallest() -> Vec<Message<Bytes>> {
     let (id, request) = (EntryId::new(Term(1), Index(1)), RequestId(1));
     let snapshot = SnapshotMeta { last: id, ..SnapshotMeta::default() };
@@ -292,5 +373,7 @@ fn the_checks_of_documents_can_fail() {
     let document = "<!-- dump: x -->\n```\n0000  01 ff | words\n0002  02\n```\n| `a` | | b |\n";
     assert_eq!(dump(document, "x"), [1, 255, 2]);
     assert_eq!(row(document, 0, "a"), ["`a`", "", "b"]);
+    let fields = layout("x  b bytes\n   a bool\ny  c u64\n", "x");
+    assert_eq!(encode_as_documented(&fields, &[("a", &[1]), ("b", &[7])]), [1, 0, 0, 0, 7, 1]);
     assert!(rules("src/raft/rules.rs").contains("may_commit"));
 }
