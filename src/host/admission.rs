@@ -200,18 +200,16 @@ pub enum Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::OtherDirectory => {
-                f.write_str("its directory is not the one that it last ran with, but a new one or another's")
-            }
+            Refusal::OtherDirectory => f.write_str("its data directory is new or belongs to another member"),
             Refusal::OlderGeneration { found, known } => {
                 write!(
                     f,
-                    "its directory is an older copy: {found} starts are counted in it, and {known} are known"
+                    "its directory is an older copy: it records {found} starts, but a peer has seen {known}"
                 )
             }
             Refusal::OlderLog { found, known } => write!(
                 f,
-                "its directory is an older copy: it ends at entry {} in term {}, and the member has told of entry {} \
+                "its directory is an older copy: its log ends at entry {} in term {}, but a peer has seen entry {} \
                  in term {}",
                 found.last, found.term, known.last, known.term
             ),

@@ -126,8 +126,8 @@ impl Hello {
 /// A peer speaks only these protocol versions, and this build speaks none of them.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "it speaks versions {} to {} of the peer protocol, and this member {} to {}: upgrade one release at a time, one \
-     member after the other",
+    "the peer supports protocol versions {} to {}, but this member supports {} to {}: upgrade one release at a \
+     time",
     .0.start(), .0.end(), VERSIONS.start(), VERSIONS.end()
 )]
 pub(super) struct VersionMismatch(RangeInclusive<u16>);

@@ -151,7 +151,7 @@ impl Acceptor {
             Err(Verdict::OtherCluster)
         } else if hello.to != self.own.member {
             Err(Verdict::Unavailable(format!(
-                "member {:x} is there, and not {:x}",
+                "this address belongs to member {:x}, not to member {:x}",
                 self.own.member, hello.to
             )))
         } else {
