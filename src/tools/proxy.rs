@@ -83,6 +83,10 @@ pub(super) struct Proxy {
     forwards_unknown: bool,
     /// The slot of each member id.
     slots: Mutex<BTreeMap<u64, usize>>,
+    /// The address on which each slot's member listens.
+    addresses: Mutex<BTreeMap<usize, String>>,
+    /// Two slots whose connections reach the other one's member.
+    crossed: watch::Sender<Option<[usize; 2]>>,
     links: Vec<Link>,
     random: Mutex<Random>,
 }
@@ -131,7 +135,8 @@ impl Proxy {
         };
         let links = (0..members * members).map(link).collect();
         let (slots, random) = (Mutex::default(), Mutex::new(Random::new(seed)));
-        Arc::new(Proxy { members, forwards_unknown, slots, links, random })
+        let (addresses, crossed) = (Mutex::default(), watch::Sender::new(None));
+        Arc::new(Proxy { members, forwards_unknown, slots, addresses, crossed, links, random })
     }
 
     /// Assigns the member with this id to a slot.
@@ -157,19 +162,40 @@ impl Proxy {
         }
     }
 
+    /// Swaps the addresses of two members. All connections are closed, so that the members connect again.
+    pub(super) fn cross(&self, slots: [usize; 2]) {
+        self.crossed.send_replace(Some(slots));
+    }
+
     /// Removes all faults.
     pub(super) fn heal(&self) {
+        self.crossed.send_if_modified(|crossed| crossed.take().is_some());
         self.set(|_, _| Some(LinkFaults::default()));
     }
 
     /// Forwards connections to the member in slot `to`, which listens on `address`.
     pub(super) async fn serve(self: Arc<Proxy>, listener: TcpListener, to: usize, address: String) {
+        self.addresses.lock().expect("no holder of the lock panics").insert(to, address);
         loop {
             if let Ok((stream, _)) = listener.accept().await {
-                let (proxy, address) = (Arc::clone(&self), address.clone());
                 // After an error the sender sees a closed connection and reconnects.
-                tokio::spawn(async move { proxy.forward(stream, to, &address).await });
+                tokio::spawn(Arc::clone(&self).route(stream, to));
             }
+        }
+    }
+
+    /// Forwards a connection to the member that has the address of slot `to` now, until addresses change.
+    async fn route(self: Arc<Proxy>, source: TcpStream, to: usize) -> io::Result<()> {
+        let mut crossed = self.crossed.subscribe();
+        let reached = match *crossed.borrow_and_update() {
+            Some([one, other] | [other, one]) if one == to => other,
+            _ => to,
+        };
+        let address = self.addresses.lock().expect("no holder of the lock panics").get(&reached).cloned();
+        let address = address.ok_or(io::ErrorKind::ConnectionRefused)?;
+        tokio::select! {
+            ended = self.forward(source, to, &address) => ended,
+            _ = crossed.changed() => Ok(()),
         }
     }
 

@@ -137,6 +137,11 @@ impl Process {
         self.running.is_some()
     }
 
+    /// The id of the process while it runs.
+    pub(super) fn id(&self) -> Option<u32> {
+        self.running.as_ref()?.child.id()
+    }
+
     /// Starts the process without waiting for it.
     pub(super) fn start(&mut self) -> Result<(), Error> {
         let mut child = self.command.spawn().map_err(|source| Error::Spawn {

@@ -62,9 +62,9 @@ pub(super) fn check(entries: &[Entry]) -> (Vec<Finding>, bool) {
     let verdict = linearizable::check(&operations(&without), &Start::default(), STEPS_MAX);
     let is_undecided = matches!(verdict, Verdict::Undecided { .. });
     if let Verdict::Violation(violation) = verdict {
-        findings.push(find(violation, "what clients saw is not linearizable", &without));
+        findings.push(find(violation, "the history is not linearizable", &without));
     } else if let Err(violation) = linearizable::check_revisions(&operations(&with_all), &Start::default()) {
-        findings.push(find(violation, "a member showed what never was", &with_all));
+        findings.push(find(violation, "a serializable read returned a state that never existed", &with_all));
     }
     findings.extend(find_regression(entries));
     (findings, is_undecided)
@@ -112,7 +112,7 @@ fn find_regression(entries: &[Entry]) -> Option<Finding> {
             floors.insert(at, *seen);
         } else if let Some((floor, by)) = floors.remove(&at).filter(|(floor, _)| *floor > revision) {
             let detail = format!(
-                "member {} showed revision {floor}, and then {revision}:\n  {}\n  {}",
+                "member {} returned revision {floor}, and then {revision}:\n  {}\n  {}",
                 of.0 + 1,
                 entries[by].operation,
                 entries[at].operation
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn a_serializable_read_must_return_an_earlier_state() {
         let early = vec![entry((1, 2), 0, Some(Some(1)), 2), entry((3, 4), 0, None, 2)];
-        assert_eq!(check(&early).0[0].what, "a member showed what never was");
+        assert_eq!(check(&early).0[0].what, "a serializable read returned a state that never existed");
     }
 
     #[test]

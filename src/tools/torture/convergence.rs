@@ -41,7 +41,7 @@ pub(super) async fn check(addresses: &[String], recorder: &Recorder) -> Option<F
             Ok(finding) => return finding,
             Err(pending) if Instant::now() > deadline => {
                 let detail = format!("{TIMEOUT:?} after all faults were healed, {pending}");
-                return Some(Finding::new("the members do not become equal", detail));
+                return Some(Finding::new("the members do not converge", detail));
             }
             Err(_) => sleep(Duration::from_millis(100)).await,
         }

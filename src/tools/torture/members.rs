@@ -234,6 +234,14 @@ impl Members {
         (0..self.slots.len()).filter(|slot| self.slots[*slot].id.is_some()).collect()
     }
 
+    pub(super) fn data_dir(&self, slot: usize) -> PathBuf {
+        self.settings.out.join(&self.slots[slot].name)
+    }
+
+    pub(super) fn snapshot_count(&self) -> u64 {
+        self.settings.snapshot_count
+    }
+
     /// The process of a slot that holds or held a member.
     pub(super) fn process(&mut self, slot: usize) -> &mut Process {
         self.slots[slot].process.as_mut().expect("a member has occupied the slot")
@@ -250,7 +258,7 @@ impl Members {
             Ok(status) => status?,
             Err(_) => return Err(self.failure(slot, MemberFailure::ExitTimeout(PROCESS_TIMEOUT))),
         };
-        remove_data(&self.settings.out.join(&self.slots[slot].name));
+        remove_data(&self.data_dir(slot));
         Ok(())
     }
 

@@ -24,7 +24,9 @@ mod members;
 mod nemesis;
 mod report;
 mod requests;
+mod snapshots;
 mod summary;
+mod thread;
 
 use std::fs;
 use std::io::{self, IsTerminal};
@@ -84,8 +86,8 @@ pub(crate) struct Options {
 struct Run {
     /// The faults that could be chosen.
     kinds: Vec<Kind>,
-    /// A requested fault that this machine cannot inject, and why.
-    skipped: Option<&'static str>,
+    /// The requested faults that this machine cannot inject, and why.
+    skipped: Option<String>,
     history: History,
     findings: Vec<Finding>,
     is_interrupted: bool,
@@ -133,15 +135,22 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         some => some.to_vec(),
     };
     let progress = Progress::new(options);
-    progress.log(&format!("seed {seed}, {nodes} members, everything in {}", out.display()));
+    progress.log(&format!("seed {seed}, {nodes} members, output in {}", out.display()));
 
     let needs_disk = kinds.contains(&Kind::FullDisk);
     let disk = needs_disk.then(|| SmallDisk::mount(&out.join("n1"))).flatten();
-    let skipped = (needs_disk && disk.is_none()).then_some("full-disk: a small disk cannot be mounted here");
-    if let Some(skipped) = skipped {
-        kinds.retain(|kind| *kind != Kind::FullDisk);
-        progress.log(&format!("SKIPPED {skipped}"));
+    let mut skipped = Vec::new();
+    if needs_disk && disk.is_none() {
+        skipped.push((Kind::FullDisk, "full-disk: a small disk cannot be mounted here"));
     }
+    if kinds.contains(&Kind::Stall) && !thread::can_stop() {
+        skipped.push((Kind::Stall, "stall: ptrace is not available here"));
+    }
+    for (skipped, reason) in &skipped {
+        kinds.retain(|kind| kind != skipped);
+        progress.log(&format!("SKIPPED {reason}"));
+    }
+    let skipped = skipped.into_iter().map(|(_, reason)| reason.to_owned()).reduce(|a, b| format!("{a}; {b}"));
     let faults = kinds.iter().map(|kind| kind.name()).collect();
     let header = Header { version: lines::VERSION, seed, members: nodes, clients, faults };
     let recorder = Recorder::new(&out.join(HISTORY), &header)?;
@@ -176,7 +185,7 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     let elapsed = recorder.now();
     let mut findings = match result {
         Ok(()) => Vec::new(),
-        Err(Error::Cluster(error)) => vec![Finding::new("a member is gone", error.to_string())],
+        Err(Error::Cluster(error)) => vec![Finding::new("a member failed", error.to_string())],
         Err(Error::Harness(error)) => return Err(error),
     };
     stop_clients.send_replace(true);

@@ -17,6 +17,7 @@ use super::error::Error;
 use super::history::Recorder;
 use super::members::{ELECTION_MS, Members};
 use super::requests::endpoint;
+use super::thread::StoppedThread;
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::client::call;
 use crate::cluster::random::Random;
@@ -51,6 +52,14 @@ pub(crate) enum Kind {
     FullDisk,
     /// Add a new member and remove another one
     ReplaceMember,
+    /// Stop a member's log, apply or snapshot thread, as a hung disk does
+    Stall,
+    /// Corrupt the snapshots that a lagging member needs
+    DamageSnapshot,
+    /// Keep members from writing and receiving snapshots
+    BlockSnapshot,
+    /// Swap the peer addresses of two members
+    CrossAddresses,
 }
 
 impl Kind {
@@ -70,6 +79,10 @@ impl Kind {
             Kind::RollingRestart => "rolling-restart",
             Kind::FullDisk => "full-disk",
             Kind::ReplaceMember => "replace-member",
+            Kind::Stall => "stall",
+            Kind::DamageSnapshot => "damage-snapshot",
+            Kind::BlockSnapshot => "block-snapshot",
+            Kind::CrossAddresses => "cross-addresses",
         }
     }
 }
@@ -150,12 +163,12 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    fn is_stopped(&self) -> bool {
+    pub(super) fn is_stopped(&self) -> bool {
         *self.stop.borrow()
     }
 
     /// Waits for `duration` or until the nemesis is stopped. Fails if a member exits meanwhile.
-    async fn wait(&mut self, duration: Duration) -> Result<(), Error> {
+    pub(super) async fn wait(&mut self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
         while Instant::now() < end && !self.is_stopped() {
             sleep(CHECK_INTERVAL.min(end.saturating_duration_since(Instant::now()))).await;
@@ -164,7 +177,7 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    fn between(&mut self, low_ms: u64, high_ms: u64) -> Duration {
+    pub(super) fn between(&mut self, low_ms: u64, high_ms: u64) -> Duration {
         Duration::from_millis(self.random.between(low_ms, high_ms))
     }
 
@@ -193,7 +206,7 @@ impl Nemesis<'_> {
         (victim, if leader.is_some() { format!("{name}, the leader,") } else { name })
     }
 
-    async fn statuses(&self) -> Vec<StatusResponse> {
+    pub(super) async fn statuses(&self) -> Vec<StatusResponse> {
         let occupied = self.members.occupied().into_iter();
         statuses(occupied.map(|slot| self.members.slots[slot].client_address.clone())).await
     }
@@ -212,13 +225,13 @@ impl Nemesis<'_> {
             Kind::Kill => {
                 let ((victim, name), down) = (self.victim().await, self.between(0, 1500));
                 let what =
-                    self.announce(format!("{name} is killed, and started after {} ms", down.as_millis()));
+                    self.announce(format!("{name} is killed and restarted after {} ms", down.as_millis()));
                 self.members.process(victim).kill().await;
                 self.wait(down).await?;
                 Ok(what)
             }
             Kind::PowerCut => {
-                let what = self.announce("all are killed at once".to_owned());
+                let what = self.announce("all members are killed at once".to_owned());
                 self.members.kill_all().await;
                 Ok(what)
             }
@@ -241,20 +254,21 @@ impl Nemesis<'_> {
                         self.members.occupied().into_iter().filter(|member| group[*member] == side);
                     occupied.map(|member| self.name(member)).collect::<Vec<_>>().join(" ")
                 };
-                let what = self.announce(format!("[{}] and [{}] are cut apart", names(true), names(false)));
+                let what = self.announce(format!("[{}] and [{}] are partitioned", names(true), names(false)));
                 self.proxy.set(|from, to| (group[from] != group[to]).then_some(CUT));
                 self.wait_for_elections().await?;
                 Ok(what)
             }
             Kind::Slow => {
                 let delay = self.random.between(10, 300);
-                let what = self.announce(format!("packets take up to {delay} ms"));
+                let what = self.announce(format!("packets are delayed by up to {delay} ms"));
                 self.proxy.set(|_, _| Some(slow(delay)));
                 self.wait_for_elections().await?;
                 Ok(what)
             }
             Kind::Lossy => {
-                let what = self.announce("packets are lost and doubled, and connections break".to_owned());
+                let what =
+                    self.announce("packets are dropped and duplicated, and connections are reset".to_owned());
                 self.proxy.set(|_, _| Some(LOSSY));
                 self.wait_for_elections().await?;
                 Ok(what)
@@ -262,7 +276,7 @@ impl Nemesis<'_> {
             Kind::Hold => {
                 let held_links: Vec<bool> =
                     (0..self.members.slots.len().pow(2)).map(|_| self.random.chance(300)).collect();
-                let what = self.announce("packets on some ways are held up".to_owned());
+                let what = self.announce("some links hold their packets".to_owned());
                 let members = self.members.slots.len();
                 let held = LinkFaults { is_held: true, ..LinkFaults::default() };
                 self.proxy.set(|from, to| held_links[from * members + to].then_some(held));
@@ -272,8 +286,23 @@ impl Nemesis<'_> {
             Kind::HuntLeaders => self.attack_leaders().await,
             Kind::RestlessVotes => self.restart_voters().await,
             Kind::ReplaceMember => self.replace_member().await,
+            Kind::Stall => self.stall().await,
+            Kind::DamageSnapshot => self.damage_snapshots().await,
+            Kind::BlockSnapshot => self.block_snapshots().await,
+            Kind::CrossAddresses => {
+                let (one, _) = self.victim().await;
+                let others: Vec<_> =
+                    self.members.occupied().into_iter().filter(|slot| *slot != one).collect();
+                // A single member swaps with the free slot.
+                let other = if others.is_empty() { 1 - one } else { *self.random.pick(&others) };
+                let what =
+                    self.announce(format!("{} and {} swap addresses", self.name(one), self.name(other)));
+                self.proxy.cross([one, other]);
+                self.wait_for_elections().await?;
+                Ok(what)
+            }
             Kind::RollingRestart => {
-                let what = self.announce("each is stopped and started in its turn".to_owned());
+                let what = self.announce("the members are restarted one at a time".to_owned());
                 for member in self.members.occupied() {
                     self.members.stop(member).await;
                     self.members.start(member).await?;
@@ -308,8 +337,8 @@ impl Nemesis<'_> {
     async fn pause(&mut self) -> Result<String, Error> {
         let ((victim, name), is_cut) = (self.victim().await, self.random.chance(500));
         let still = self.between(if is_cut { 2 * ELECTION_MS } else { 100 }, 4 * ELECTION_MS);
-        let how = if is_cut { ", and is cut off until it has gone on for a while" } else { "" };
-        let what = self.announce(format!("{name} stands still for {} ms{how}", still.as_millis()));
+        let how = if is_cut { " and stays isolated for a while after it resumes" } else { "" };
+        let what = self.announce(format!("{name} is paused for {} ms{how}", still.as_millis()));
         if is_cut {
             self.cut_off(victim);
         }
@@ -321,6 +350,19 @@ impl Nemesis<'_> {
         Ok(what)
     }
 
+    /// Stops one of a member's storage threads, often for longer than the member's watchdog allows.
+    async fn stall(&mut self) -> Result<String, Error> {
+        let (victim, _) = self.victim().await;
+        let (thread, duration) = (*self.random.pick(&["log", "apply", "snapshots"]), self.between(500, 5000));
+        let stopped = self.members.process(victim).id().and_then(|id| StoppedThread::stop(id, thread));
+        let name = self.name(victim);
+        let what = self.announce(match stopped {
+            Some(_) => format!("the {thread} thread of {name} is stopped for {} ms", duration.as_millis()),
+            None => format!("the {thread} thread of {name} could not be stopped"),
+        });
+        self.wait(duration).await.map(|()| what)
+    }
+
     fn cut_off(&self, member: usize) {
         self.proxy.set(|from, to| (from == member || to == member).then_some(CUT));
     }
@@ -328,9 +370,9 @@ impl Nemesis<'_> {
     async fn isolate(&mut self) -> Result<String, Error> {
         let (victim, name) = self.victim().await;
         let (hears, is_heard, how) = match self.random.below(4) {
-            0 => (true, false, "hears the others and is not heard"),
-            1 => (false, true, "is heard and hears nobody"),
-            _ => (false, false, "is cut off"),
+            0 => (true, false, "can receive but not send"),
+            1 => (false, true, "can send but not receive"),
+            _ => (false, false, "is isolated"),
         };
         let what = self.announce(format!("{name} {how}"));
         self.proxy.set(|from, to| {
@@ -343,7 +385,7 @@ impl Nemesis<'_> {
 
     /// Kills, pauses or isolates several leaders in a row.
     async fn attack_leaders(&mut self) -> Result<String, Error> {
-        let what = self.announce("leaders are hunted".to_owned());
+        let what = self.announce("one leader after another is killed, paused or isolated".to_owned());
         for _ in 0..self.random.between(3, 8) {
             let Some(leader) = self.leader().await else {
                 self.wait(Duration::from_millis(ELECTION_MS / 5)).await?;
@@ -365,8 +407,7 @@ impl Nemesis<'_> {
     /// Restarts all members at once on a slow network, so that several campaign in one term. Then kills and restarts a
     /// member that has just voted, so that it gets a second vote request.
     async fn restart_voters(&mut self) -> Result<String, Error> {
-        let what =
-            self.announce("on a slow network, whoever has just voted is killed and started".to_owned());
+        let what = self.announce("on a slow network, members are restarted just after they vote".to_owned());
         self.proxy.set(|_, _| Some(slow(ELECTION_MS / 2)));
         for _ in 0..self.random.between(2, 6) {
             self.members.kill_all().await;

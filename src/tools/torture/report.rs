@@ -46,7 +46,7 @@ pub(super) fn html(run: &Run, summary: &Summary) -> String {
         summary.refused,
         summary.unknown,
     );
-    if let Some(skipped) = run.skipped {
+    if let Some(skipped) = &run.skipped {
         let _ = write!(page, "<p class=bad>Skipped: {}</p>", escape(skipped));
     }
     for finding in &run.findings {
@@ -54,7 +54,7 @@ pub(super) fn html(run: &Run, summary: &Summary) -> String {
         page.push_str(&lanes(&run.history.entries, &finding.entries));
         let _ = write!(page, "<pre>{}</pre>", escape(&finding.detail));
     }
-    page.push_str("<h2>What happened</h2>");
+    page.push_str("<h2>Timeline</h2>");
     page.push_str(&timeline(run));
     page.push_str("<h2>Faults</h2><table>");
     for fault in &run.history.faults {
@@ -163,7 +163,8 @@ fn lanes(entries: &[Entry], proof: &[usize]) -> String {
         format!("<svg viewBox=\"0 0 {} {}\">", LEFT + WIDTH + 10.0, (clients.len() as f64 + 1.0) * ROW);
     for (row, client) in clients.iter().enumerate() {
         let y = row as f64 * ROW;
-        let name = if *client == FINAL_CLIENT { "last reads".to_owned() } else { format!("client {client}") };
+        let name =
+            if *client == FINAL_CLIENT { "final reads".to_owned() } else { format!("client {client}") };
         let _ = write!(drawing, "<text x=0 y={}>{name}</text>", y + 12.0);
         for at in shown.iter().filter(|at| entries[**at].client == *client) {
             let entry = &entries[*at];

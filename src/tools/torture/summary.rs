@@ -24,7 +24,7 @@ pub(crate) struct Summary {
     pub(crate) latency_ms: Latencies,
     /// How often each kind of fault was injected.
     pub(crate) faults: BTreeMap<&'static str, u64>,
-    skipped: Option<&'static str>,
+    skipped: Option<String>,
     pub(crate) findings: Vec<FindingSummary>,
     /// Whether the run had enough operations and faults for a bug to show.
     pub(super) enough: bool,
@@ -78,7 +78,7 @@ impl Summary {
             latency_ms: Latencies { p50, p99, max },
             enough: is_enough(latencies.len(), &faults),
             faults,
-            skipped: run.skipped,
+            skipped: run.skipped.clone(),
             findings: findings.collect(),
             history: options.out.join(HISTORY).display().to_string(),
             report: options.out.join(REPORT).display().to_string(),
@@ -88,12 +88,10 @@ impl Summary {
     /// What a run without findings shows.
     pub(crate) fn clean_verdict(&self) -> String {
         if self.enough {
-            return "every promise held".to_owned();
+            return "no violation found".to_owned();
         }
         let (answered, faults) = (self.answered, self.faults.values().sum::<u64>());
-        format!(
-            "nothing was wrong with {answered} operations and {faults} faults, too few to say that every promise held"
-        )
+        format!("no violation found, but {answered} operations and {faults} faults are too few to rely on")
     }
 }
 
@@ -108,11 +106,11 @@ mod tests {
             Summary { answered, enough: is_enough(answered, &faults), faults, ..Summary::default() }
                 .clean_verdict()
         };
-        assert_eq!(verdict(ANSWERED_MIN, &[("kill", 1)]), "every promise held");
-        assert!(verdict(ANSWERED_MIN, &[]).contains("and 0 faults, too few to say"));
+        assert_eq!(verdict(ANSWERED_MIN, &[("kill", 1)]), "no violation found");
+        assert!(verdict(ANSWERED_MIN, &[]).contains("and 0 faults are too few"));
         assert!(
             verdict(3, &[("kill", 2)])
-                .starts_with("nothing was wrong with 3 operations and 2 faults, too few")
+                .starts_with("no violation found, but 3 operations and 2 faults are too few")
         );
     }
 }

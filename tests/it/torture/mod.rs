@@ -1,7 +1,6 @@
-//! `dkv torture`: that it finds nothing in what ships, that what it records is what happened, and that it has teeth.
+//! `dkv torture` finds nothing in the real server, records what happened, and detects injected bugs.
 //!
-//! Real processes do something else each time, so that a run which should find a mistake is given several attempts. What
-//! they have to show is the same in each.
+//! Real processes behave differently in each run, so a run that should find a bug gets several attempts.
 
 mod history;
 mod mistaken;
@@ -43,10 +42,34 @@ fn what_ships_keeps_its_promises() {
     assert!(!porcupine_refuses(&history.operations), "Porcupine shows that there is no order");
     let report = fs::read_to_string(out.join("report.html")).expect("there is a report");
     // How much happens in that time depends on the machine.
-    let verdict =
-        if summary["enough"] == true { ": <span class=good>every promise held" } else { "too few to say" };
+    let verdict = if summary["enough"] == true {
+        ": <span class=good>no violation found"
+    } else {
+        "too few to rely on"
+    };
     assert!(report.contains(verdict) && !report.contains("http"), "it needs nothing else");
     assert!(!out.join("n1").exists(), "what members kept is gone, since nothing was wrong");
+}
+
+#[test]
+fn storage_and_address_faults_are_injected_and_survived() {
+    let run = |fault: &str| {
+        let scratch = Scratch::new(fault);
+        let arguments = ["--seed", "1", "--minutes", "0.1", "--clients", "2", "--faults", fault];
+        let (status, summary) = torture(&scratch.0.join("out"), &arguments);
+        assert_eq!(status, Some(0), "{summary}");
+        match summary["skipped"].as_str() {
+            Some(reason) => crate::ports::skip(reason),
+            None => assert!(summary["faults"][fault].as_u64() > Some(0), "{summary}"),
+        }
+        let history = fs::read_to_string(scratch.0.join("out/history.jsonl")).expect("there is a history");
+        assert!(!history.contains("could not be stopped"));
+    };
+    thread::scope(|scope| {
+        for fault in ["stall", "damage-snapshot", "block-snapshot", "cross-addresses"] {
+            scope.spawn(move || run(fault));
+        }
+    });
 }
 
 /// Each with the faults that bring it to light.
