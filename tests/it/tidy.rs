@@ -1,10 +1,10 @@
-//! Tidiness as a test: the arrows between modules, the size of files, the links of the documents, words
-//! that do not belong. Each rule says why it is there; the checks have tests of their own below.
+//! Checks the repository's structure: module dependencies, file lengths, names and links in documents. The
+//! last test checks that these checks can fail.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Which modules of the crate each one may use. The core never looks up.
+/// The modules of the crate that each module may use. The core depends on no higher layer.
 const ARROWS: &[(&str, &[&str])] = &[
     ("handoff", &["host"]),
     ("tls", &[]),
@@ -39,7 +39,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// What has clocks, files, sockets and threads, beside the program itself.
+/// The code that may use clocks, files, sockets and threads.
 const SHELL: &[&str] = &[
     "src/cli/",
     "src/client/",
@@ -51,13 +51,13 @@ const SHELL: &[&str] = &[
     "src/lib.rs",
 ];
 
-/// The one file of the library that names locks and threads, and those who explore them.
+/// The only file of the core that names locks, threads, loom and shuttle.
 const SHARED_MEMORY: &str = "src/handoff/sync.rs";
 
 /// A file longer than this holds more than one thing.
 const LINES_MAX: usize = 600;
 
-/// Longer for a reason.
+/// Exceptions to `LINES_MAX`.
 const LONG_FILES: &[(&str, usize)] = &[];
 
 /// Names that say nothing about what they hold, and leftovers.
@@ -178,31 +178,86 @@ fn every_module_opens_with_what_it_is() {
     }
 }
 
-/// Links to files in a document, without their anchors.
-fn links(text: &str) -> Vec<&str> {
+/// The local links of a document, as path and anchor. The path is empty for a link within the document.
+fn links(text: &str) -> Vec<(&str, Option<&str>)> {
     let ends = text.match_indices("](").map(|(at, _)| &text[at + 2..]);
     let targets = ends.filter_map(|rest| rest.split(')').next());
     targets
-        .filter(|to| !to.contains("://") && !to.starts_with('#'))
-        .map(|to| to.split('#').next().unwrap_or(to))
+        .filter(|to| !to.contains("://"))
+        .map(|to| to.split_once('#').map_or((to, None), |(path, anchor)| (path, Some(anchor))))
         .collect()
+}
+
+/// GitHub's slug of a heading: its visible text in lower case, with hyphens for spaces and no other
+/// punctuation than hyphens and underscores.
+fn slug(heading: &str) -> String {
+    let mut parts = heading.trim().split("](");
+    let mut visible = parts.next().unwrap_or_default().to_owned();
+    visible.extend(parts.map(|part| part.split_once(')').map_or(part, |(_, after_link)| after_link)));
+    visible.retain(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
+    visible.to_lowercase().replace(' ', "-")
+}
+
+/// The anchors of a document's headings. A repeated slug gets the suffix `-1`, `-2` and so on.
+fn anchors(text: &str) -> Vec<String> {
+    let mut anchors = Vec::new();
+    let mut is_code = false;
+    for line in text.lines() {
+        is_code ^= line.trim_start().starts_with("```");
+        let title = line.trim_start_matches('#');
+        if is_code || title == line || !title.starts_with(' ') {
+            continue;
+        }
+        let base = slug(title);
+        let (mut anchor, mut repeats) = (base.clone(), 0);
+        while anchors.contains(&anchor) {
+            repeats += 1;
+            anchor = format!("{base}-{repeats}");
+        }
+        anchors.push(anchor);
+    }
+    anchors
+}
+
+/// The links of a document in `folder` that lead to no file, or to no heading of a Markdown file.
+fn broken_links(folder: &Path, text: &str) -> Vec<String> {
+    let mut broken = Vec::new();
+    for (path, anchor) in links(text) {
+        let target = folder.join(path);
+        if !target.exists() {
+            broken.push(path.to_owned());
+            continue;
+        }
+        let Some(anchor) = anchor else { continue };
+        let known = if path.is_empty() {
+            anchors(text)
+        } else if target.extension().is_some_and(|extension| extension == "md") {
+            anchors(&fs::read_to_string(&target).unwrap_or_else(|error| panic!("{path}: {error}")))
+        } else {
+            continue;
+        };
+        if !known.iter().any(|known| known == anchor) {
+            broken.push(format!("{path}#{anchor}"));
+        }
+    }
+    broken
 }
 
 #[test]
 fn documents_link_to_what_exists() {
-    let mut documents = files(&["docs", "models", "tests"], "md");
+    let mut documents = files(&["docs", "models", "proofs", "tests"], "md");
     documents.extend(["README.md"].map(|name| {
         (
             name.to_string(),
             fs::read_to_string(root().join(name)).unwrap_or_else(|error| panic!("{name}: {error}")),
         )
     }));
+    let mut broken = Vec::new();
     for (name, text) in documents {
         let folder = root().join(&name).parent().expect("a file is in a folder").to_path_buf();
-        for link in links(&text) {
-            assert!(folder.join(link).exists(), "{name} links to {link:?}, which does not exist");
-        }
+        broken.extend(broken_links(&folder, &text).iter().map(|link| format!("{name}: {link}")));
     }
+    assert!(broken.is_empty(), "links to missing files or headings: {broken:#?}");
 }
 
 #[test]
@@ -229,8 +284,8 @@ fn listed(text: &str, key: &str) -> Vec<String> {
     list.split('"').skip(1).step_by(2).map(str::to_string).collect()
 }
 
-/// Mutants are tried by hand, so that nobody would notice if their settings named what is gone. That the
-/// program of tests builds is for the lints, which see every package.
+/// `.ci/run` does not run the mutants, so stale paths in their settings would go unnoticed. The lints check
+/// that their test package builds.
 #[test]
 fn mutants_are_of_what_exists() {
     let read = |name: &str| fs::read_to_string(root().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
@@ -254,5 +309,16 @@ fn the_checks_can_fail() {
     assert_eq!(forbidden_uses("raft", "// crate::kv:: in a comment"), Vec::<String>::new());
     assert_eq!(listed("a = [\"x\", \"y\"]\nb = [\"z\"]", "b"), ["z"]);
     assert_eq!(listed("a = []", "b"), Vec::<String>::new());
-    assert_eq!(links("see [a](docs/a.md#x) and [b](https://b) and [c](#c)"), ["docs/a.md"]);
+    assert_eq!(
+        links("see [a](docs/a.md#x), [b](https://b), [c](#c) and [d](d.md)"),
+        [("docs/a.md", Some("x")), ("", Some("c")), ("d.md", None)]
+    );
+    assert_eq!(
+        anchors("# `dkv up`: What's new?\n```sh\n# comment\n```\n#1\n## A & [b_c](d.md)\n## Use\n### Use\n"),
+        ["dkv-up-whats-new", "a--b_c", "use", "use-1"]
+    );
+    assert_eq!(
+        broken_links(&root(), "# A\n[1](#a) [2](#b) [3](README.md) [4](README.md#no-such) [5](no-such.md#a)"),
+        ["#b", "README.md#no-such", "no-such.md"]
+    );
 }
