@@ -92,8 +92,8 @@ step_replay() {
         dkv replay "$recording"
     done
     dkv replay "${recordings[@]}" | tee "$out/torture/together.txt"
-    awk '/ depend on what is in no recording/ { left += $3 }
-         / steps of all together/ { checked = $5 }
+    awk '/ depend on unrecorded messages/ { left += $3 }
+         / steps cluster-wide / { checked = $5 }
          END { exit checked <= left }' "$out/torture/together.txt" ||
         fail "the joint replay left out most of the steps"
     # Explores every possible order of the last steps. Exit status 3 means that there were too many orders.

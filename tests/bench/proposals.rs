@@ -1,11 +1,12 @@
-//! Committed proposals per second in one thread, and how the cost grows with the log and the store.
+//! Measures committed proposals per second on one thread, as the log and the store grow.
 //!
-//! A healthy cluster of three in memory: one entry per proposal, 128-byte values, at most 64 outstanding,
-//! every message encoded and decoded, every write synced and acknowledged by its receipt, every entry
-//! applied on every replica. Each row first puts N new keys in scattered order into an empty cluster (N
-//! keys, N entries), then overwrites N random ones (N keys, 2 N entries). Commands are made beforehand.
-//! `cargo bench --bench proposals` prints the table, `-- 4` only up to 10⁴ keys, `-- 6 6` only 10⁶; figures are kept in
-//! `docs/performance.md`.
+//! Three replicas run in memory, with one entry per proposal, 128-byte values and at most 64 proposals in
+//! flight. Every message is encoded and decoded, every write gets its sync receipt, and every replica applies
+//! every entry. Each row first puts N new keys in scattered order into an empty cluster, then overwrites N
+//! random keys. The commands are built before the clock starts.
+//!
+//! `cargo bench --bench proposals` prints the table. `-- 4` stops at 10⁴ keys, and `-- 6 6` runs only 10⁶.
+//! The results are in `docs/performance.md`.
 
 use std::time::{Duration, Instant};
 

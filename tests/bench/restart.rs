@@ -1,9 +1,11 @@
-//! How long a member that holds much takes to serve again, and what memory it needs, at rest and while it writes a snapshot.
+//! Measures the restart time and memory use of a member with a large store.
 //!
-//! Makes the directory of a member by itself with a million keys of 1 KiB, starts `dkv serve` in it, and waits until it
-//! answers a linearizable read; then `dkv bench` overwrites keys until the log is nearly as large as the snapshot, and the member is
-//! killed and started once more. `cargo bench --bench restart`; figures are kept in `docs/performance.md`. `DKV=target/release/dkv` in the
-//! environment measures another build than its own. Linux alone tells how much memory a process has.
+//! The benchmark writes a single member's data directory with a million keys of 1 KiB, starts `dkv serve` on
+//! it and waits for a linearizable read. Then `dkv bench` overwrites keys until the log is nearly as large as
+//! the snapshot, and the member is killed and restarted. Memory is reported only on Linux.
+//!
+//! Run it with `cargo bench --bench restart`. Set `DKV=target/release/dkv` to measure another binary. The
+//! results are in `docs/performance.md`.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Answers as large as what was asked for, from whichever member was asked.
+//! A large response reaches the client intact, whichever member received the request.
 
 use dkv::api::messages::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,

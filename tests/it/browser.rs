@@ -1,4 +1,4 @@
-//! A browser that a test drives: headless Chromium, by the WebDriver protocol. Models look at their Explorer with it too.
+//! Drives headless Chromium over the WebDriver protocol. The tests of the models' Explorer use it too.
 
 use std::env;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};

@@ -1,10 +1,10 @@
-//! Members on a network of their own, whose cables are pulled while they work.
+//! Disconnects running members at the network level, without closing their connections.
 //!
-//! Nobody tells a system that the other end is gone, as when a machine loses power: what was sent is sent again, less and less
-//! often, and connections look sound for minutes. The proxies of `dkv torture` cannot show that, since they go on taking
-//! what a member sends. Each member is in a network namespace, behind a bridge in one more, where clients are.
+//! As after a power failure, the other end gets no notice: TCP retransmits with backoff, and connections look
+//! healthy for minutes. The proxies of `dkv torture` cannot reproduce this, because they keep accepting data.
+//! Each member runs in its own network namespace. One more namespace holds the bridge and the clients.
 //!
-//! Left out: cables that work in one direction, and lose or delay packets, which proxies show.
+//! Not covered: one-way links, packet loss and delay. The proxies cover those.
 
 use std::io::{self, Write as _};
 use std::process::{self, Command};

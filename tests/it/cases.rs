@@ -1,5 +1,4 @@
-//! How random cases are run: which, how many, and without the noise of panics that somebody expects; and where
-//! the files are that tests read.
+//! Shared test support: configures random test cases, silences expected panics and locates input files.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};

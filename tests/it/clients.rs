@@ -1,4 +1,4 @@
-//! Clients from outside against `dkv up`: what one types at a terminal, and etcd's own.
+//! Runs the command-line client and `etcdctl` against `dkv up`.
 
 use std::io::Write;
 use std::process::{self, Command, Output, Stdio};

@@ -1,5 +1,5 @@
-//! The canonical bytes: every value survives them, no two byte strings mean the same, no bytes do harm, and
-//! what decodes is safe to give to the core.
+//! Property tests of the canonical encoding. Every value round-trips and has exactly one encoding, arbitrary
+//! bytes do not crash the decoder, and whatever decodes is safe to pass to the core.
 
 mod conversation;
 mod gateway;

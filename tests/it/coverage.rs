@@ -1,11 +1,8 @@
-//! The seeds that `dkv sim --coverage` runs by default reach everything: each fault, each shape, each kind of
-//! message in each role, and each outcome of each rule, but for those that cannot happen.
+//! The default seeds of `dkv sim --coverage` reach every fault, every coverage point, every kind of message
+//! in every role, and every possible outcome of every rule.
 //!
-//! Coverage is shown and not hoped for. When this fails, a change of the core or of the simulation made
-//! something rare; what is named in the message has to be brought about more often, by the rates in
-//! `src/sim/plan.rs`, and not by more seeds.
-//!
-//! Left out: how often is often enough. Once is what a test can insist on.
+//! A failure means that a change to the core or the simulation made something rare. Fix it by raising the
+//! rates in `src/sim/plan.rs`, not by adding seeds. The test requires only one hit for each item.
 
 use std::process::{Command, Stdio};
 

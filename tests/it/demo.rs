@@ -1,4 +1,4 @@
-//! `dkv demo` as a program would run it: every caption is checked by the command itself.
+//! Runs `dkv demo` without a terminal. The command itself checks the claim of each caption.
 
 use std::process::{Command, Stdio};
 

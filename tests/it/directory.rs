@@ -1,8 +1,8 @@
-//! What a member keeps in its directory, looked at as its operator would.
+//! Tests the on-disk format of a data directory, and `dkv wal`.
 //!
-//! `tests/fixtures` holds a directory as each version of the formats writes it, with twins that something happened to, and
-//! what `dkv wal verify` says of each. `UPDATE_GOLDENS=1 cargo test --test it directory` writes those of the present
-//! version anew: after a change of a format, give it a new version and a folder of its own, and leave the old one.
+//! `tests/fixtures` has a valid directory for each format version, corrupted copies of it, and the output of
+//! `dkv wal verify` for each. `UPDATE_GOLDENS=1 cargo test --test it directory` regenerates those of the
+//! current version. After a format change, add a new version with its own folder and keep the old one.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -258,15 +258,15 @@ fn a_torn_batch_is_cut_off_and_nothing_else() {
         assert!(said.contains(expected) && said.ends_with(&format!("status {status}\n\n")), "{said}");
     };
     says(&["verify", place], 0, "torn ");
-    says(&["repair", place, "--dry-run"], 0, "would cut off batch 23 at byte ");
+    says(&["repair", place, "--dry-run"], 0, "would truncate the incomplete batch 23 at byte ");
     assert!(files(&scratch.0) == before, "a dry run changes nothing");
-    says(&["repair", place], 0, "nobody was told of it");
+    says(&["repair", place], 0, "was never acknowledged");
     assert!(!transcript(&["verify", place]).contains("torn"), "it is gone");
     says(&["repair", place], 0, "there is nothing to repair");
 
     for (damaged, remedy) in [
-        ("flipped-bit", "Nothing was changed. This member may have promised"),
-        ("lost-end", "Nothing was changed. This member does not remember what it had"),
+        ("flipped-bit", "Nothing was changed. This member may have lost votes"),
+        ("lost-end", "Nothing was changed. This member has lost entries"),
     ] {
         let scratch = Scratch::new(&format!("repair-{damaged}"));
         copy(&Path::new(FIXTURES).join(damaged), &scratch.0);
@@ -278,7 +278,7 @@ fn a_torn_batch_is_cut_off_and_nothing_else() {
     let nobodys = Scratch::new("repair-nobodys");
     copy(&Path::new(FIXTURES).join("sound"), &nobodys.0);
     fs::remove_file(nobodys.0.join("member")).expect("it is there");
-    says(&["verify", nobodys.0.to_str().expect("it is text")], 1, "the file `member` is gone");
+    says(&["verify", nobodys.0.to_str().expect("it is text")], 1, "the file `member` is missing");
     says(&["verify", "nowhere"], 2, "nowhere: ");
     says(&["repair", "nowhere"], 2, "nowhere: ");
     assert!(!Path::new("nowhere").exists());
@@ -297,7 +297,7 @@ fn a_log_is_read_beside_its_member() {
         let mut looks = 0;
         while looks < 20 || !load.is_finished() {
             let said = transcript(&["verify", place]);
-            assert!(said.contains("is sound"), "{said}");
+            assert!(said.contains("is valid"), "{said}");
             looks += 1;
         }
     });
@@ -307,8 +307,5 @@ fn a_log_is_read_beside_its_member() {
     let last = lines.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().expect("there is a line");
     assert!(last.starts_with(b"{\"batch\":"), "{}", last.escape_ascii());
     let refused = transcript(&["repair", place]);
-    assert!(
-        refused.contains("another process works in it") && refused.ends_with("status 1\n\n"),
-        "{refused}"
-    );
+    assert!(refused.contains("locked by another process") && refused.ends_with("status 1\n\n"), "{refused}");
 }

@@ -1,4 +1,4 @@
-//! What can happen to members, and what `dkv doctor` says of it to their operator.
+//! `dkv doctor` diagnoses each kind of fault in a data directory, a running cluster or a certificate.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -117,19 +117,19 @@ fn nothing_is_wrong_with_a_cluster_that_works() {
     drop(members);
     let (_, said) =
         Serve::start(&cluster.directory(1), free_port(), &["--name", "b"]).err().expect("it has others");
-    assert!(said.contains("it holds a member of a larger cluster: pass --initial-cluster"), "{said}");
+    assert!(said.contains("belongs to a cluster with several members: pass --initial-cluster"), "{said}");
 }
 
 #[test]
 fn a_torn_tail_is_harmless() {
-    finds(&[text(&damaged("torn-tail").0)], "torn-tail", "nobody was told of it");
+    finds(&[text(&damaged("torn-tail").0)], "torn-tail", "was never acknowledged");
 }
 
 #[test]
 fn a_flipped_bit_is_found() {
-    finds(&[text(&damaged("flipped-bit").0)], "damaged-bytes", "is not intact, but batch");
+    finds(&[text(&damaged("flipped-bit").0)], "damaged-bytes", "is corrupt, and valid batch");
     finds(&[text(&damaged("short-snapshot").0)], "damaged-bytes", "100 bytes");
-    finds(&[text(&damaged("damaged-member").0)], "damaged-bytes", "neither of its two places is intact");
+    finds(&[text(&damaged("damaged-member").0)], "damaged-bytes", "both slots of the file are corrupt");
 }
 
 /// The other place may say how many starts there were before the last one.
@@ -138,7 +138,7 @@ fn a_member_that_may_have_forgotten_its_last_start_is_found() {
     let half = damaged("sound");
     // Something newer was written there than what is in the other place.
     change(&half.0.join("member"), |bytes| bytes[0] = 2);
-    finds(&[text(&half.0)], "damaged-bytes", "one of the two places of the file `member` is not intact");
+    finds(&[text(&half.0)], "damaged-bytes", "one of the two slots in the file `member` is corrupt");
 }
 
 /// A part of what the member had applied is still there, so no file is gone.
@@ -151,7 +151,7 @@ fn a_log_that_is_cut_off_within_its_last_batch_is_damaged() {
         let [.., (file, last), _] = &batches[..] else { panic!("there are several") };
         change(file, |bytes| bytes.truncate(last + left));
         write_committed(&cut.0, 7, EntryId::new(Term(2), Index(16)));
-        finds(&[text(&cut.0)], "damaged-bytes", "ends here with 15@2, and its member had applied 16@2");
+        finds(&[text(&cut.0)], "damaged-bytes", "ends at entry 15@2, but the member had applied entry 16@2");
     }
 }
 
@@ -169,7 +169,7 @@ fn the_members_of_a_whole_cluster_are_found_below_its_directory() {
 #[test]
 fn a_missing_segment_is_found() {
     finds(&[text(&damaged("missing-segment").0)], "missing-segment", "is missing before this one");
-    finds(&[text(&damaged("no-log").0)], "missing-segment", "its log is gone");
+    finds(&[text(&damaged("no-log").0)], "missing-segment", "the write-ahead log is missing");
     let first = damaged("sound");
     let mut segments: Vec<_> =
         fs::read_dir(&first.0).expect("it is there").flatten().map(|entry| entry.path()).collect();
@@ -180,13 +180,13 @@ fn a_missing_segment_is_found() {
     finds(
         &[text(&damaged("lost-end").0)],
         "missing-segment",
-        "ends here with 13@2, and its member had applied 16@2",
+        "ends at entry 13@2, but the member had applied entry 16@2",
     );
 }
 
 #[test]
 fn another_version_is_named() {
-    finds(&[text(&damaged("later-version").0)], "version-mismatch", "version 99 of the log");
+    finds(&[text(&damaged("later-version").0)], "version-mismatch", "unsupported log format version 99");
 }
 
 #[test]
@@ -201,11 +201,11 @@ fn a_foreign_directory_is_recognized() {
     finds(
         &[&runs.clients, text(&foreign.0)],
         "foreign-directory",
-        "that of member 2 of cluster 00000000000000c1",
+        "belongs to member 2 of cluster 00000000000000c1",
     );
     fs::create_dir_all(nobodys.0.join("member/wal")).expect("there is room");
-    finds(&[text(&nobodys.0)], "foreign-directory", "nothing of a member of dkv");
-    finds(&[text(&damaged("foreign-segment").0)], "foreign-directory", "of another log");
+    finds(&[text(&nobodys.0)], "foreign-directory", "not a dkv data directory");
+    finds(&[text(&damaged("foreign-segment").0)], "foreign-directory", "belongs to another log");
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn a_member_that_is_behind_or_comes_with_a_copy_is_stale() {
     let (a, b) = (cluster.starts(0, &[1, 2]), cluster.starts(1, &[0, 2]));
     put(&a);
     let c = cluster.starts(2, &[]);
-    finds(&[&a.clients, &c.clients], "stale-member", "and sees no leader");
+    finds(&[&a.clients, &c.clients], "stale-member", "this member has no leader");
     drop((a, b, c));
 
     let (a, _b) = (cluster.starts(0, &[1, 2]), cluster.starts(1, &[0, 2]));
@@ -265,7 +265,7 @@ fn a_full_disk_is_found_by_its_member_and_by_its_directory() {
     let value = "v".repeat(100_000);
     while member.asked(&["put", "key", &value]).0 {}
     member.complains_of("the disk is full");
-    finds(&[&member.clients], "full-disk", "it does not lead, or refuses writes");
+    finds(&[&member.clients], "full-disk", "gives up leadership or rejects writes");
     finds(&[text(&directory)], "full-disk", "MiB are free");
     let port = member.clients.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("it has one");
     let health = |path| request(port, "1.1", "GET", path, "").expect("it answers");
@@ -298,7 +298,7 @@ fn one_full_disk_of_three_stops_nobody() {
         members[1].asked(&["put", "key", &value]);
     }
     members[0].complains_of("the disk is full");
-    members[0].complains_of("follows");
+    members[0].complains_of("following leader");
     members.iter().for_each(put);
     assert!(!members[1].asked(&["move-leader", "a"]).0, "it could write nothing");
     members.iter().for_each(put);
@@ -323,9 +323,9 @@ fn a_lost_quorum_is_told_from_members_that_do_not_answer() {
     let cluster = Cluster::new("doctor-quorum");
     let (a, b) = (cluster.starts(0, &[1, 2]), cluster.starts(1, &[0, 2]));
     put(&a);
-    finds(&[&a.clients], "silent-member", "no member that answers has heard of it");
+    finds(&[&a.clients], "silent-member", "no reachable member knows its client address");
     drop(b);
-    finds(&[&a.clients], "lost-quorum", "nobody leads: of 3 members 1 answer, and 2 must");
+    finds(&[&a.clients], "lost-quorum", "no leader: 1 of 3 voters reachable, quorum is 2");
     let place = a.clients.clone();
     drop(a);
     finds(&[&place], "silent-member", "no member answers at");
@@ -363,7 +363,7 @@ fn a_missing_certificate_is_no_lost_quorum() {
     finds(
         &[&member.clients, "--cacert", &place("ca.crt")],
         "no-access",
-        "it may require a client certificate",
+        "the server may require a client certificate",
     );
     let [authority, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(place);
     let all = ["--cacert", &authority, "--cert", &certificate, "--key", &key];
@@ -391,14 +391,18 @@ fn an_expired_certificate_is_named_by_its_member_and_to_whoever_asks_it() {
     let arguments = ["--initial-cluster", &peers, "--cert-file", &certificate, "--key-file", &key];
     let mut member = Serve::start(&scratch.0.join("member"), free_port(), &arguments)
         .unwrap_or_else(|(_, said)| panic!("{said}"));
-    member.complains_of("was valid until Feb 29 00:00:00 2024");
-    finds(&[&member.clients, "--cacert", &authority], "expired-certificate", "its certificate has expired");
+    member.complains_of("expired on Feb 29 00:00:00 2024");
+    finds(
+        &[&member.clients, "--cacert", &authority],
+        "expired-certificate",
+        "the remote certificate has expired",
+    );
 }
 
 #[test]
 fn certificates_expire() {
-    finds(&["tests/fixtures/expired.pem"], "expired-certificate", "CN=dkv.example was valid until");
-    finds(&["tests/fixtures/v1/answers.txt"], "unusable-certificate", "there is no certificate in it");
+    finds(&["tests/fixtures/expired.pem"], "expired-certificate", "CN=dkv.example expired on");
+    finds(&["tests/fixtures/v1/answers.txt"], "unusable-certificate", "the file contains no certificate");
     assert_eq!(doctor(&["tests/fixtures/valid.pem"]), (vec![], true));
 }
 

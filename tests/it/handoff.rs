@@ -1,5 +1,5 @@
-//! How threads and tasks hand things over: what each end is told, and how often anybody is woken. Every interleaving
-//! is for `proofs/loom`.
+//! Tests the results and the number of wake-ups of the primitives in `dkv::handoff`. `proofs/loom` checks
+//! their interleavings.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! Whoever reaches a port may send anything: the server does not fall, holds little memory, and serves others meanwhile.
+//! Malformed and excessive traffic does not crash a member, exhaust its memory or block other clients.
 //!
-//! All of it goes to both ports of one member of a cluster: what clients connect to, and what other members do. While it goes
-//! on, a client that behaves is served by that same member. No process may have been started again in the end.
+//! The traffic goes to the client port and the peer port of one member, while that member serves a
+//! well-behaved client. No process may restart during the test.
 //!
-//! Left out: messages that are well-formed and lie, for members trust each other.
+//! Not covered: well-formed peer messages with false content. Members trust each other.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,6 +1,7 @@
-//! The invariants of nodes can fail: each is shown what breaks it, and what only looks so.
+//! Each node invariant rejects a state that violates it, and accepts similar states that do not.
 //!
-//! Left out: those of whole clusters, which their own module tests, and whether anything brings such states about.
+//! Not covered: cluster invariants, which have tests in their own module, and whether such states are
+//! reachable.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -93,9 +94,17 @@ fn equal_ids_with_other_content_or_another_past_break_log_matching() {
     assert_eq!(log_matching(&a, &follower(N1, &[entry(1, 1, 7), entry(2, 3, 9)], 0)), Ok(()), "other ids");
     assert_eq!(log_matching(&a, &follower(N1, &[entry(1, 1, 7)], 0)), Ok(()), "a shorter log");
     let content = follower(N1, &[entry(1, 1, 7), entry(2, 2, 9)], 0);
-    breaks(log_matching(&a, &content), Invariant::LogMatching, "n0 and n1 differ in the content of 2@2");
+    breaks(
+        log_matching(&a, &content),
+        Invariant::LogMatching,
+        "n0 and n1 have different payloads for entry 2@2",
+    );
     let past = follower(N1, &[entry(1, 2, 7), entry(2, 2, 8)], 0);
-    breaks(log_matching(&a, &past), Invariant::LogMatching, "n0 and n1 agree at 2@2 and not before it");
+    breaks(
+        log_matching(&a, &past),
+        Invariant::LogMatching,
+        "n0 and n1 match at 2@2 but differ at the previous index",
+    );
 }
 
 #[test]
@@ -156,7 +165,7 @@ fn a_leader_that_is_heard_gives_way_to_whom_it_asked_and_to_nobody_else() {
     assert!(call(&founder(N0), whether).is_some(), "to ask whether it could succeed is a call too");
 
     let by_itself = call(&loyal, request(false)).expect("the leader is heard");
-    let detail = "n1 supports n2 against the leader of term 1 that it hears";
+    let detail = "n1 supported n2 although the leader of term 1 is active";
     assert_eq!(leader_stability(by_itself, held, &loyal, &[]), Ok(()));
     breaks(leader_stability(by_itself, held, &moved, &[]), Invariant::LeaderStability, detail);
     for granted in [false, true] {
@@ -171,7 +180,7 @@ fn a_leader_that_is_heard_gives_way_to_whom_it_asked_and_to_nobody_else() {
     }
 
     let asked = call(&loyal, request(true)).expect("the leader is heard");
-    let detail = "n1 refuses n2 the election of term 2 that a leader asked for";
+    let detail = "n1 ignored n2's vote request for a leadership transfer in term 2";
     assert_eq!(leader_stability(asked, held, &moved, &[]), Ok(()));
     breaks(leader_stability(asked, held, &loyal, &[]), Invariant::LeaderStability, detail);
 }
@@ -194,7 +203,7 @@ fn who_campaigns_is_a_voter_or_may_still_be_one() {
     breaks(
         verdict,
         Invariant::LeaderStability,
-        "n0 campaigns or leads in term 5, though it knows that it is no voter",
+        "n0 campaigns or leads in term 5 although it knows it is not a voter",
     );
 }
 

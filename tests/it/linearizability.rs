@@ -1,17 +1,12 @@
-//! The checker of histories against other judges: every order by brute force, and Porcupine.
+//! Tests the linearizability checker against a brute-force search and against Porcupine.
 //!
-//! A checker of histories is believed when it says that nothing is wrong, so it is itself checked for both
-//! mistakes that it can make:
+//! - No false alarms: the checker accepts thousands of random linearizable histories. Brute force classifies
+//!   the small ones, and the large ones are recorded from a linearizable store.
+//! - No missed violations for the values of a single key, nor for revisions if every outcome is known. With
+//!   unknown outcomes the checker can miss a violation, and the test bounds how often.
+//! - The checker finds every named [anomaly](anomalies).
 //!
-//! - that it convicts a history that is linearizable: never, on any of thousands of random histories, small
-//!   ones judged by trying every order and large ones recorded from a store that is linearizable;
-//! - that it acquits one that is not: never for values of single keys, and never for revisions if every
-//!   outcome is known; with unknown outcomes rarely, and the share is held;
-//! - and each [anomaly](anomalies) that has a name is found.
-//!
-//! `PROPTEST_CASES` and `PROPTEST_RNG_SEED` choose other cases.
-//!
-//! Left out: how long it takes, which is printed and not asserted.
+//! `PROPTEST_CASES` and `PROPTEST_RNG_SEED` select other cases. Running times are printed but not asserted.
 
 mod anomalies;
 mod drafts;

@@ -1,4 +1,4 @@
-//! What operators ask of members, with etcd's client and with ours.
+//! Tests maintenance requests with `etcdctl` and `dkv`, and reads that require a minimum revision.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -89,5 +89,9 @@ fn a_read_names_what_it_has_to_see() {
     }
     assert_eq!(get(&up.endpoints[0], &["--serializable"]).0, Some(0));
     let (status, said) = get(&up.endpoints[0], &["--at-least", "99"]);
-    assert!(status == Some(1) && said.contains("at revision 11, and did not come to 99 in time"), "{said}");
+    assert!(
+        status == Some(1)
+            && said.contains("timed out waiting for revision 99: this member is at revision 11"),
+        "{said}"
+    );
 }

@@ -1,4 +1,4 @@
-//! Members by themselves, started and stopped as their operator would: what they say, and how they end.
+//! Starts and stops individual `dkv serve` processes, and checks their messages and exit codes.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -122,7 +122,7 @@ fn a_member_that_lost_its_directory_is_noticed_and_refused() {
     let ends = |why: &str| {
         let (status, said) = start("c", &PATIENT).err().expect("it must not take part");
         assert!(status.code() == Some(1) && said.contains(why), "{status}: {said}");
-        assert!(said.contains("Put back the directory that it last ran with"), "{said}");
+        assert!(said.contains("Restore the data directory that it last ran with"), "{said}");
     };
     let (mut a, _b) = (starts("a"), starts("b"));
     // Whoever led may have been stopped, and until somebody else does nobody knows what becomes of an attempt.
@@ -152,7 +152,7 @@ fn a_member_that_lost_its_directory_is_noticed_and_refused() {
     fs::remove_dir_all(place("c")).expect("it is there");
     copy(&place("a"), &place("c"));
     let (status, said) = start("c", &[]).err().expect("it is another's");
-    assert!(status.code() == Some(1) && said.contains("that of member 1, a, and not of c"), "{said}");
+    assert!(status.code() == Some(1) && said.contains("belongs to member a (1), not to c"), "{said}");
 
     fs::remove_dir_all(place("c")).expect("it is there");
     fs::rename(place("kept"), place("c")).expect("it is there");
@@ -350,11 +350,14 @@ fn a_member_that_starts_alone_shows_what_it_showed_before() {
     assert_eq!(a.asked(&["get", "key", "--serializable"]), (true, "key\nvalue\n".to_owned()));
     let backup = scratch.0.join("backup");
     let (saves, said) = a.asked(&["snapshot", "save", backup.to_str().expect("it is text")]);
-    assert!(saves && said.contains("sees no leader"), "{said}");
+    assert!(saves && said.contains("the member that sent it has no leader"), "{said}");
     let (is_well, said) = a.asked(&["status", "--json"]);
     assert!(is_well && said.contains("\"leader\":null"), "{said}");
     let (lists, said) = a.asked(&["member", "list"]);
-    assert!(lists && said.contains("Nobody confirms this: it is what member 1 knows"), "{said}");
+    assert!(
+        lists && said.contains("Not confirmed by a quorum: this is the local view of member 1"),
+        "{said}"
+    );
 }
 
 /// Otherwise members that lost what they kept, and are told of others than at first, would begin anew with nothing.
@@ -368,7 +371,7 @@ fn nobody_founds_a_cluster_where_another_one_is() {
     };
     let a = start("a", "one", &[]).unwrap_or_else(|(_, said)| panic!("{said}"));
     let (status, said) = start("b", "two", &PATIENT).err().expect("another cluster is there");
-    assert!(status.code() == Some(1) && said.contains("it would found a cluster"), "{said}");
+    assert!(status.code() == Some(1) && said.contains("cannot bootstrap a cluster"), "{said}");
     // What it made then is of no account.
     let _b = start("b", "one", &[]).unwrap_or_else(|(_, said)| panic!("{said}"));
     assert!((0..5).any(|_| a.asked(&["put", "key", "value"]).0));
@@ -395,7 +398,7 @@ fn members_that_begin_with_a_backup_and_with_nothing_do_not_mix() {
     let (_, said) = Serve::start(&scratch.0.join("b"), free_port(), &[&told("b")[..], &PATIENT].concat())
         .err()
         .expect("it has nothing");
-    assert!(said.contains("it would found a cluster"), "{said}");
+    assert!(said.contains("cannot bootstrap a cluster"), "{said}");
 
     let mut restore = Command::new(env!("CARGO_BIN_EXE_dkv"));
     restore.args(["snapshot", "restore", &place("backup"), "--data-dir", &place("b")]).args(told("b"));
@@ -520,7 +523,7 @@ fn a_full_disk_refuses_writes_at_once_and_takes_them_when_there_is_room() {
     member.complains_of("the disk is full");
 
     fs::remove_file(&ballast).expect("it is there");
-    member.complains_of("there is room on the disk again");
+    member.complains_of("the disk has free space again");
     assert_eq!(member.asked(&["put", "key", "small"]), (true, "OK\n".to_owned()));
 }
 
@@ -539,7 +542,7 @@ fn a_member_with_too_many_keys_refuses_puts_until_some_are_deleted() {
         assert!(!succeeded && said.contains(exceeded), "{refused:?}: {said}");
     }
     assert_eq!(member.asked(&["get", "key0"]), (true, format!("key0\n{value}\n")), "reads go on");
-    member.complains_of("puts are refused, and deletes and reads go on");
+    member.complains_of("puts are refused, deletes and reads still work");
     let mut doctor = Command::new(env!("CARGO_BIN_EXE_dkv"));
     let found = doctor.args(["doctor", &member.clients]).output().unwrap_or_else(|error| panic!("{error}"));
     let found = String::from_utf8_lossy(&found.stdout).into_owned();
@@ -548,7 +551,7 @@ fn a_member_with_too_many_keys_refuses_puts_until_some_are_deleted() {
     for key in ["key1", "key2"] {
         assert_eq!(member.asked(&["del", key]), (true, "1\n".to_owned()));
     }
-    member.complains_of("there is room for more keys again");
+    member.complains_of("the store is below --quota-backend-bytes again");
     assert_eq!(member.asked(&["put", "key1", "small"]), (true, "OK\n".to_owned()));
 }
 
@@ -563,7 +566,7 @@ fn recorded(name: &str, port: u16, file: &Path, arguments: &[&str]) -> String {
     for _ in 0..20 {
         assert_eq!(member.asked(&["put", "key", &value]), (true, "OK\n".to_owned()));
     }
-    member.complains_of(&format!("the recording {file} ends, and all else goes on"));
+    member.complains_of(&format!("stopped recording to {file}"));
     assert_eq!(member.asked(&["put", "key", "after"]), (true, "OK\n".to_owned()));
     let mut replay = Command::new(env!("CARGO_BIN_EXE_dkv"));
     succeed(replay.args(["replay", file]))

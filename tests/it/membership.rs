@@ -1,5 +1,5 @@
-//! Members that join and leave while a cluster runs, as its operator would have them: processes, `dkv member`, and etcd's own
-//! client where it is installed.
+//! Adds, removes and replaces the members of a running cluster with `dkv member`, and with `etcdctl` if it is
+//! installed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -118,7 +118,7 @@ impl Cluster {
         self.dkv(&["member", "remove", name]);
         let (status, said) = leaves.ended();
         assert!(
-            status.code() == Some(1) && said.contains("it was removed from the cluster"),
+            status.code() == Some(1) && said.contains("this member was removed from the cluster"),
             "{status}: {said}"
         );
     }
@@ -209,8 +209,8 @@ fn all_members_are_replaced_one_by_one_under_load() {
     println!("{} keys were written, and these requests were not: {failures:#?}", written.len());
     let mut dump = Command::new(env!("CARGO_BIN_EXE_dkv"));
     let log = succeed(dump.args(["wal", "dump"]).arg(cluster.scratch.0.join("f.dkv")));
-    let notes = log.matches("note of member").count();
-    assert!(notes < 60, "members told the others {notes} times of themselves");
+    let notes = log.matches("metadata of member").count();
+    assert!(notes < 60, "members published their metadata {notes} times");
     // None of them was there in the beginning, and each is told of others that are gone when it starts.
     let names: Vec<_> = std::mem::take(&mut cluster.running).into_keys().collect();
     names.iter().for_each(|name| cluster.run(name));
@@ -256,7 +256,10 @@ fn a_member_whose_directory_is_lost_is_replaced() {
     let arguments =
         ["--name", "c", "--initial-cluster", &cluster.founders, "--listen-peer-urls", "127.0.0.1:0"];
     let (status, said) = Serve::start(&kept, free_port(), &arguments).err().expect("it must not take part");
-    assert!(status.code() == Some(1) && said.contains("it was removed from the cluster"), "{status}: {said}");
+    assert!(
+        status.code() == Some(1) && said.contains("this member was removed from the cluster"),
+        "{status}: {said}"
+    );
 }
 
 /// As its documentation has it; what is refused is refused in etcd's words.
@@ -320,7 +323,7 @@ fn etcdctl_changes_the_members() {
     let removed = cluster.running.remove("d").expect("it runs");
     assert!(says(&cluster, &["member", "remove", "4"]).contains(" 4 removed from cluster "));
     let (_, said) = removed.ended();
-    assert!(said.contains("it was removed from the cluster"), "{said}");
+    assert!(said.contains("this member was removed from the cluster"), "{said}");
     assert_eq!(cluster.names(), ["a", "b", "c"]);
 
     // Those that have not started have no names yet, and the last one is told of the others.

@@ -1,7 +1,5 @@
-//! Planted mistakes, and how soon cases show them.
-//!
-//! A property that cannot fail says nothing. Each mistake is a bug of [`dkv_models::bugs`]; here are the
-//! ones that the property of `reference` is known to find.
+//! The property test in `reference` is not vacuous: it finds these injected bugs of [`dkv_models::bugs`],
+//! each within a stated number of cases.
 
 use dkv::cluster::Policies;
 use dkv_models::bugs::{Bug, Injected, with_bug};

@@ -1,4 +1,4 @@
-//! Servers in this process, with disks and threads of their own, on a network that fails.
+//! Runs servers in this process, each with its own disk and threads, over a faulty network.
 
 use std::collections::BTreeMap;
 use std::future::pending;

@@ -1,4 +1,4 @@
-//! What `docs/operations.md` tells an operator to do, done as it stands there: certificates, probes, metrics, logs.
+//! Tests a server's TLS certificates, health probes, metrics and logs as an operator uses them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
-use crate::etcd::servers::{new_directory, wait_for};
+use crate::etcd::servers::{new_directory, wait_for, wait_for_line};
 use crate::ports::skip;
 use crate::server::free_port;
 use crate::server::{Up, succeed};
@@ -76,11 +76,11 @@ fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
     assert_eq!(up.dkv(&["put", "secret", "1"]), "OK\n");
     assert_eq!(up.dkv(&["get", "secret"]), "secret\n1\n");
     let (member, authority) = (&up.endpoints[0], &up.credentials[..2]);
-    refused(&mut dkv(&["get", "secret", "--endpoints", member]), "this port speaks TLS");
+    refused(&mut dkv(&["get", "secret", "--endpoints", member]), "this port requires TLS");
     refused(dkv(&["get", "secret", "--endpoints", member]).args(authority), "a client certificate");
     refused(&mut dkv(&["get", "secret", "--endpoints", &format!("https://{member}")]), "--cacert");
     let (status, told) = get(member, "/health", "");
-    assert!(status == 400 && told.contains("this port speaks TLS"), "{told}");
+    assert!(status == 400 && told.contains("this port requires TLS"), "{told}");
 
     if Command::new("curl").arg("--version").stdout(Stdio::null()).status().is_err() {
         skip("the test of probes over TLS needs `curl`");
@@ -144,7 +144,11 @@ fn nobody_joins_without_a_certificate_of_the_members() {
         let mut member = start(2, certificate);
         let said = member.program.stderr.take().expect("it is piped");
         let _member = member.serves();
-        wait_for(&format!("does not talk to it: {why}"), said);
+        wait_for_line(
+            why,
+            |line| line.contains("cannot connect to peer ") && line.contains(&format!(": {why}")),
+            said,
+        );
         let (status, told) = get(&stranger, "/readyz", "");
         assert!(
             status == 503 && told.contains("[-]linearizable_read failed: etcdserver: no leader"),
@@ -181,7 +185,10 @@ fn nobody_founds_a_member_among_other_things() {
     fs::write(directory.join("letters.txt"), "dear").expect("there is room");
     let place = directory.to_str().expect("it is text");
     let mut serve = dkv(&["serve", "--data-dir", place, "--listen-client-urls=127.0.0.1:0"]);
-    refused(serve.arg("--initial-cluster=default=127.0.0.1:0"), "holds \"letters.txt\" and no member");
+    refused(
+        serve.arg("--initial-cluster=default=127.0.0.1:0"),
+        "is not a dkv data directory (it contains \"letters.txt\")",
+    );
     assert_eq!(fs::read_dir(&directory).expect("it is there").count(), 1, "nothing was added");
     drop(fs::remove_dir_all(directory));
 }
@@ -207,8 +214,7 @@ fn certificates_are_made_once() {
         let mode = fs::metadata(directory.join(key)).expect("it is there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{key}");
     }
-    for (member, why) in
-        [("a", "is not NAME=HOST"), ("../a=b", "cannot be a member's name"), ("c=", "empty host")]
+    for (member, why) in [("a", "is not NAME=HOST"), ("../a=b", "invalid member name"), ("c=", "empty host")]
     {
         let output = cert(&[member]).output().expect("the program is there");
         assert_eq!(output.status.code(), Some(2), "{member}");
@@ -318,7 +324,7 @@ fn a_member_tells_how_it_is_and_names_each_request() {
         serde_json::from_str::<Value>(&line).unwrap_or_else(|error| panic!("{line}: {error}"))
     };
     assert_eq!(next("serves clients on")["level"], "info");
-    assert_eq!(next("leads in term")["level"], "info");
+    assert_eq!(next("became leader in term")["level"], "info");
     assert_eq!(succeed(&mut dkv(&["put", "a", "1", "--endpoints", &clients])), "OK\n");
     let put = next("KV/Put");
     assert_eq!(

@@ -1,6 +1,6 @@
-//! The status page, as somebody sees it, and the buttons of `dkv up --demo`.
+//! Tests the status page and the buttons of `dkv up --demo` in a browser.
 //!
-//! `DKV_SCREENSHOT=docs/examples/page.png cargo test --test it page` takes the picture of the README.
+//! `DKV_SCREENSHOT=docs/examples/page.png cargo test --test it page` takes the README's screenshot.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -48,7 +48,7 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
     browser.call("POST", "goog/cdp/execute", &command);
     browser.open(&up.page);
     browser.await_true(&format!("{MEMBERS}.length === 3"));
-    browser.await_text("All 3 members hold the same state.");
+    browser.await_text("All 3 members have the same state.");
     let names =
         browser.run(&format!("return {MEMBERS}.map((member) => member.querySelector('h2').textContent)"));
     assert_eq!(names, json!(["n1", "n2", "n3"]));
@@ -60,7 +60,7 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
     // Somebody else leads, goes on, and leaves the other one behind, for which writes wait.
     browser.await_true(&format!(
         "document.querySelector('.leader:not(.apart)')
-         && document.querySelector('.apart .writes').textContent.includes('wait')
+         && document.querySelector('.apart .writes').textContent.includes('pending')
          && {MEMBERS}.filter((member) => !member.matches('.apart'))
             .every((member) => ({COMMITTED})(member) > ({COMMITTED})(document.querySelector('.apart')) + 8)"
     ));
@@ -69,7 +69,7 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
 
     browser.click(&button("Heal"));
     browser.await_true("document.querySelectorAll('.apart').length === 0");
-    browser.await_text("All 3 members hold the same state.");
+    browser.await_text("All 3 members have the same state.");
 
     // The one that leads is killed, and another one takes its place.
     let leader = browser.run("return document.querySelector('.leader h2').textContent");
@@ -80,11 +80,11 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
          && document.querySelector('.leader h2') && document.querySelector('.leader h2').textContent !== '{leader}'"
     ));
     browser.click(&button("Heal"));
-    browser.await_text("All 3 members hold the same state.");
+    browser.await_text("All 3 members have the same state.");
 
     // A member shows the same, without buttons.
     browser.open(&format!("http://{}/", up.endpoints[2]));
-    browser.await_text("All 3 members hold the same state.");
+    browser.await_text("All 3 members have the same state.");
     assert_eq!(browser.run("return document.querySelectorAll('button').length"), json!(0));
 }
 

@@ -1,7 +1,8 @@
-//! The exams in Go and in C++: two programs that share no code with this crate must leave the same bytes.
+//! The Go and C++ ports, which share no code with this crate, produce the same snapshot bytes as dkv on the
+//! frozen workloads (exams).
 //!
-//! `tests/ports/README.md` describes them. Here is tested that all three agree; that they agree on the right
-//! hashes, each tests for itself.
+//! These tests check that the three programs agree. Each program's own tests check the expected hashes. See
+//! `tests/ports/README.md`.
 
 use std::ffi::OsStr;
 use std::io::Write;

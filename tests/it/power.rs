@@ -1,7 +1,8 @@
-//! A whole server, with all its threads, whose power goes at one operation after the other of its disk.
+//! Cuts the power of a complete server at each of its disk operations in turn. The server must restart with
+//! every acknowledged write.
 //!
-//! What the log alone keeps is shown by many more crashes beside it (`src/node/storage/wal`). Here are also its beginning, snapshots, what is
-//! purged, and everything that a member remembers of itself. Left out: other members, from which one could learn what it has lost.
+//! This covers bootstrap, snapshots, log purging and member metadata. `src/node/storage/wal` has many more
+//! crash tests for the log alone. Not covered: recovering lost data from other members.
 
 use std::future::pending;
 use std::path::PathBuf;

@@ -1,10 +1,8 @@
-//! The quorum maths against its definition, by brute force.
+//! Checks the quorum arithmetic against a brute-force definition.
 //!
-//! The definition is written down here once more, in the slowest way that is obviously right: a majority
-//! is more than half, a joint quorum is a majority of both sets, and the index that a quorum has reached
-//! is the highest one for which those that have reached it are a quorum. Single configurations of one to
-//! nine voters and joint ones over four ids are checked exhaustively, larger joint ones at random with a
-//! fixed seed.
+//! A majority is more than half, and a joint quorum is a majority of both sets. The quorum index is the
+//! highest index that a quorum has reached. Configurations of one to nine voters, and joint ones over four
+//! ids, are checked exhaustively. Larger joint configurations are sampled with a fixed seed.
 
 use dkv::raft::quorum::{is_quorum, quorum_index};
 use dkv::raft::{Configuration, Index, NodeId, Raft};

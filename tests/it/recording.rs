@@ -1,4 +1,5 @@
-//! What members record is done again by the code that ships, and comes out the same; by other code it does not.
+//! Replaying a member's recording with the production code gives the same outputs. Replaying it with
+//! different rules, or after corruption, is detected.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -209,17 +210,17 @@ fn the_command_refuses_what_is_no_recording_and_survives_what_makes_no_sense() {
     };
     let (mut sound, _) = small(&[]);
     let (status, said) = says(&sound);
-    assert!(status == Some(0) && said.contains("every output is as it was recorded"), "{said}");
+    assert!(status == Some(0) && said.contains("every output matches the recording"), "{said}");
     let (status, said) = says(b"#!/bin/sh\necho hello\n");
     assert!(status == Some(1) && said.contains("byte 0: this is no recording"), "{said}");
     let last = sound.len() - 1;
     sound[last] ^= 1;
     let (status, said) = says(&sound);
-    assert!(status == Some(1) && said.contains("0 steps are as they were recorded"), "{said}");
+    assert!(status == Some(1) && said.contains("0 steps match the recording"), "{said}");
     assert!(said.contains("it is damaged: a record does not have its checksum"), "{said}");
     // As after a panic: the last step has no output.
     let (status, said) = says(&small(&[Input::Persisted(7)]).0);
-    assert!(status == Some(1) && said.contains("makes the replica panic: "), "{said}");
+    assert!(status == Some(1) && said.contains("the replica panicked at step "), "{said}");
     assert_eq!(dkv(&["replay"], &scratch.0.join("nothing")).status.code(), Some(1));
 }
 

@@ -1,4 +1,4 @@
-//! Bugs that were found by reading and probing, kept. The story of each is in `docs/track-record.md`.
+//! Regression tests for bugs that code review and targeted experiments found. See `docs/bugs-found.md`.
 
 use dkv::cluster::random::Random;
 use dkv::cluster::{Cluster, Options, Outcome, Shipped};

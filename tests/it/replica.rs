@@ -1,8 +1,8 @@
-//! What a replica promises beyond consensus: who is answered, who waits, and when a snapshot is asked for.
+//! Tests what a replica adds to consensus: responding to clients, tracking pending requests and scheduling
+//! snapshots.
 //!
-//! One replica at a time is driven by hand, against hand-written packets, so that a failure points at a promise.
-//!
-//! Left out: the store, and what many replicas do together.
+//! Each test gives fixed packets to a single replica, so a failure points at one guarantee. Not covered: the
+//! store, and the interaction of several replicas.
 
 #[path = "replica/changes.rs"]
 mod changes;

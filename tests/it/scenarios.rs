@@ -1,7 +1,7 @@
-//! The catalogue of `tests/scenarios`, and the language that it is written in.
+//! Tests the scenario language, `dkv scenario` and the scenarios in `tests/scenarios`.
 //!
-//! `UPDATE_GOLDENS=1 cargo test --test it scenarios` writes the transcripts anew. Review them as a diff:
-//! every changed line is a change of what the cluster does.
+//! `UPDATE_GOLDENS=1 cargo test --test it scenarios` regenerates the transcripts. Review the diff, because a
+//! changed line is a change in the cluster's behaviour.
 
 mod catalogue;
 mod malformed;

@@ -1,4 +1,4 @@
-//! Every seed that ever failed in simulation, run again: `tests/seeds/failed.txt`.
+//! Reruns the simulation seeds that once failed, which `tests/seeds/failed.txt` lists.
 
 use std::fs;
 use std::thread;

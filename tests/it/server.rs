@@ -1,4 +1,4 @@
-//! Real clusters: processes, disks and sockets, used as somebody at a terminal would use them.
+//! End-to-end tests of clusters with real processes, disks and sockets, through the command line.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -181,7 +181,7 @@ fn refused(data: &Path, arguments: &[&str]) -> String {
 #[test]
 fn a_cluster_on_one_machine_is_not_mistaken_for_another() {
     let mut up = Up::start("mistaken", 25_790);
-    assert!(refused(&up.data, &[]).contains("another process works in it"));
+    assert!(refused(&up.data, &[]).contains("locked by another process"));
     assert_eq!(up.dkv(&["put", "key", "value"]), "OK\n");
     up.stop();
     assert!(refused(&up.data, &["--nodes", "5"]).contains("holds a cluster of 3 members"));
@@ -189,7 +189,7 @@ fn a_cluster_on_one_machine_is_not_mistaken_for_another() {
     // It has forgotten what it promised. The others do without it, and nobody waits for it.
     fs::remove_dir_all(up.data.join("n3")).expect("it is there");
     up.begin(25_890);
-    assert!(up.line(|line| line.contains("members, everything in")).starts_with("2 of 3 members"));
+    assert!(up.line(|line| line.contains("members, data in")).starts_with("2 of 3 members"));
     let told = up.line(|line| line.contains("etcdctl"));
     assert!(
         told.contains(" --endpoints 127.0.0.1:25890,127.0.0.1:25900 "),
@@ -204,7 +204,7 @@ fn a_cluster_on_one_machine_is_not_mistaken_for_another() {
     for _ in 0..2 {
         up.stop();
         up.begin(25_890);
-        assert!(up.line(|line| line.contains("members, everything in")).starts_with("3 members"));
+        assert!(up.line(|line| line.contains("members, data in")).starts_with("3 members"));
         assert_eq!(up.dkv(&["get", "key"]), "key\nvalue\n");
     }
 }
@@ -232,7 +232,7 @@ fn etcdctl_works_as_it_is() {
     let refused = up.etcdctl(&["get", "b", "--rev=99"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("required revision is a future revision"));
     let watched = up.etcdctl(&["lease", "list"]);
-    assert!(String::from_utf8_lossy(&watched.stderr).contains("does not serve"), "{watched:?}");
+    assert!(String::from_utf8_lossy(&watched.stderr).contains("does not implement"), "{watched:?}");
 
     let mut txn = Command::new("etcdctl");
     txn.env("ETCDCTL_API", "3").args(["--endpoints", &up.endpoints[2], "txn"]);

@@ -1,10 +1,10 @@
-//! Shrinking on failures of injected bugs: seeds are searched until a world fails, and what is left of its
-//! actions must still fail in the same way, be short, and be a scenario that shows the bug and holds under the
-//! rules that ship.
+//! Tests the shrinking of simulation failures, using injected bugs.
 //!
-//! `cargo test --test it shrinking -- --nocapture` prints the scenarios.
+//! Each test tries seeds until a run fails. The shrunk run must be short and fail in the same way. As a
+//! scenario, it must fail with the bug and pass without it. `cargo test --test it shrinking -- --nocapture`
+//! prints the scenarios.
 //!
-//! Left out: whether the simulation finds every bug, which is for the list of all of them.
+//! Not covered: whether the simulation finds every injected bug.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

@@ -1,5 +1,5 @@
-//! `dkv sim` as a program would run it: what it prints, what it refuses, and that threads change nothing.
-//! Whether the worlds themselves are any good is not asked here.
+//! Tests the output and argument checks of `dkv sim`, and that the number of threads does not affect its
+//! results. The `coverage` module tests what the simulation reaches.
 
 use std::process::{Command, Stdio};
 

@@ -1,6 +1,5 @@
-//! The small values of the store: how they read, and what they share.
-//!
-//! Left out: what the store does with them, and their bytes.
+//! Tests the store's value types: their display, their sizes and how they share memory. Not covered: applying
+//! commands, and their encoding.
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
@@ -35,10 +34,10 @@ fn what_went_wrong_reads_as_a_sentence() {
         (Refusal::DuplicateKey, "duplicate key in transaction"),
         (Refusal::TooManyOperations, "too many operations in transaction"),
         (Refusal::KeyNotFound, "key not found"),
-        (Refusal::ValueProvided, "value is provided although it is to be kept"),
-        (Refusal::LeaseProvided, "lease is provided although it is to be kept"),
+        (Refusal::ValueProvided, "a value is provided together with ignore_value"),
+        (Refusal::LeaseProvided, "a lease is provided together with ignore_lease"),
         (Refusal::SessionExpired, "session expired"),
-        (Refusal::SequenceTooOld, "request is older than the last answered one of its session"),
+        (Refusal::SequenceTooOld, "sequence number is lower than the session's last one"),
     ];
     for (refusal, text) in refusals {
         assert_eq!(refusal.to_string(), text);

@@ -1,7 +1,7 @@
-//! The store's ordered map against the standard one: the same operations, the same answers, whatever the keys.
+//! Compares the store's ordered map with the standard library's under random operations.
 //!
-//! Keys come from kinds that are hard on an order by heads and prefixes: long common beginnings, keys that begin
-//! other keys, zero bytes at the end, the empty key. What this leaves out: speed, which is for the benches.
+//! The keys stress prefix compression: long common prefixes, keys that are prefixes of other keys, trailing
+//! zero bytes and the empty key.
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;

@@ -1,6 +1,5 @@
-//! The small values of consensus: shared bytes, sizes, members, limits, and how they read.
-//!
-//! Left out: their bytes on the wire, which the tests of `codec` pin.
+//! Tests the value types of the Raft core: shared bytes, sizes, configurations, limits and their display. The
+//! `codec` tests pin their encoding.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;

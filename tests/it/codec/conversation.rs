@@ -1,7 +1,7 @@
-//! What real nodes say and write all decodes again: the gateway refuses nothing that the core makes.
+//! The decoder's validation accepts every message and record that correct nodes produce.
 //!
-//! A few nodes talk over a network that is made of bytes and delivers them lost, doubled and in any order.
-//! They crash and come back from bytes, take and install snapshots, and change who takes part.
+//! A few nodes exchange encoded messages over a network that loses, duplicates and reorders them. The nodes
+//! crash and recover from encoded records, take and install snapshots, and change the membership.
 
 use super::*;
 

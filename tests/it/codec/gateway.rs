@@ -1,4 +1,5 @@
-//! Which bytes there are, pinned, and which values no correct node makes, refused one by one.
+//! Pins the bytes of every message and disk record, and checks that the decoder rejects each kind of value
+//! that no correct node produces.
 
 use std::sync::Arc;
 
@@ -132,12 +133,12 @@ fn refused<T: Wire + Debug>(value: &T, offset: usize, reason: &'static str) {
 
 #[test]
 fn messages_that_no_correct_node_sends_are_refused() {
-    const LATER: &str = "a message that is older than what it speaks of";
-    const HALF: &str = "an entry's term and index are zero together or not at all";
+    const LATER: &str = "a message that refers to a later term";
+    const HALF: &str = "an entry id with only one of term and index zero";
     const LARGE: &str = "a term or an index above 2^63";
     const BEYOND: &str = "a chunk beyond the end of its snapshot";
-    const BACK: &str = "a refusal that does not lead back";
-    const FALL: &str = "terms fall along the log";
+    const BACK: &str = "an append rejection with an invalid conflict index";
+    const FALL: &str = "an entry term that is zero or decreases";
     let append = |prev, entries| Message::AppendEntries { prev, entries, leader_commit: Index::ZERO };
     let refusal = |prev, term: Option<u64>, index| Message::AppendRefused {
         prev: Index(prev),
@@ -175,7 +176,7 @@ fn messages_that_no_correct_node_sends_are_refused() {
         (at_term(4, append(id(3, 1), vec![entry(4, 2), entry(3, 3)])), 63, FALL),
         (at_term(4, append(EntryId::ZERO, vec![entry(0, 1)])), 54, FALL),
         (at_term(4, append(id(1, COUNTER_MAX), vec![entry(1, over)])), 50, "a log that passes index 2^63"),
-        (at_term(4, refusal(0, None, 0)), 26, "a refusal of the position before the log"),
+        (at_term(4, refusal(0, None, 0)), 26, "an append rejection for index 0"),
         (at_term(4, refusal(5, Some(0), 3)), 34, "a conflict with an entry of term 0"),
         (at_term(4, refusal(5, None, 0)), 35, BACK),
         (at_term(4, refusal(5, None, 6)), 35, BACK),
@@ -183,14 +184,14 @@ fn messages_that_no_correct_node_sends_are_refused() {
         (at_term(4, chunk(id(1, 1), 10, 0)), 79, BEYOND),
         (at_term(4, chunk(id(1, 1), 5, 5)), 79, BEYOND),
         (at_term(4, chunk(id(1, 1), u64::MAX, 1)), 79, BEYOND),
-        (at_term(4, chunk(EntryId::ZERO, 0, 9)), 26, "the genesis is not sent as a snapshot"),
+        (at_term(4, chunk(EntryId::ZERO, 0, 9)), 26, "a chunk of a snapshot at index 0"),
         (
             at_term(
                 4,
                 Message::InstallSnapshotResponse { last: EntryId::ZERO, next_offset: 0, installed: false },
             ),
             26,
-            "the position before the log is not an entry",
+            "an entry id with term and index zero",
         ),
         (Envelope { to: NodeId(1), ..at_term(1, Message::TimeoutNow) }, 9, "a message to its own sender"),
     ];
@@ -205,13 +206,13 @@ fn configurations_that_no_correct_node_makes_are_refused() {
     const NOBODY: &str = "a configuration without a voter";
     refused(&members(&[], None, &[1]), 5, NOBODY);
     refused(&members(&[], Some(&[1]), &[]), 17, NOBODY);
-    refused(&members(&[1], Some(&[]), &[]), 12, "a joint phase without an outgoing voter");
+    refused(&members(&[1], Some(&[]), &[]), 12, "a joint configuration without outgoing voters");
     refused(&members(&[1, 2], None, &[2]), 21, "a voter is a learner too");
     lossless(&members(&[1], Some(&[2]), &[2]));
     refused(&Payload::<Bytes>::Configuration(Arc::default()), 1, NOBODY);
     let joint =
         SnapshotMeta { configuration: Arc::new(members(&[1], Some(&[2]), &[])), ..SnapshotMeta::default() };
-    refused(&joint, 16, "a genesis in the middle of a change");
+    refused(&joint, 16, "a joint configuration at index 0");
     lossless(&SnapshotMeta { last: id(1, 1), ..SnapshotMeta::default() });
 }
 
@@ -220,8 +221,8 @@ fn disks_that_no_correct_node_leaves_are_refused() {
     const MORE: &str = "a purge of more than the snapshot covers";
     const WITHOUT: &str = "a log without the last entry of its snapshot";
     refused(&HardState { term: Term(0), voted_for: Some(NodeId(1)) }, 8, "a vote in term 0");
-    refused(&entry(0, 1), 0, "an entry's term and index are zero together or not at all");
-    refused(&entry(0, 0), 0, "the position before the log is not an entry");
+    refused(&entry(0, 1), 0, "an entry id with only one of term and index zero");
+    refused(&entry(0, 0), 0, "an entry id with term and index zero");
     let disk = |term, last, purged, entries: &[Entry<Bytes>]| Durable {
         hard_state: HardState { term: Term(term), voted_for: None },
         snapshot: snapshot(last),
@@ -253,14 +254,14 @@ fn writes_that_no_correct_node_asks_for_are_refused() {
     refused(&write(id(2, 5), id(1, 5), true, &[]), purge_at, more);
     let short = "a purge that leaves a log short of its snapshot";
     refused(&write(id(2, 5), id(2, 4), false, &[]), purge_at, short);
-    let itself = "entries that the record itself compacts away";
+    let itself = "entries that the same record compacts";
     refused(&write(id(2, 5), id(2, 4), true, &[entry(2, 5)]), entries_at, itself);
-    let gap = "a gap between what is purged and the entries";
+    let gap = "a gap between the purge point and the entries";
     refused(&write(id(2, 5), id(2, 5), false, &[entry(2, 7)]), entries_at, gap);
     let later = "an entry of a later term than the record's";
     refused(&write(id(2, 5), id(2, 4), true, &[entry(4, 6)]), entries_at, later);
     refused(&write(id(4, 5), id(2, 4), true, &[]), entries_at, later);
-    let fall = "terms fall along the log";
+    let fall = "an entry term that is zero or decreases";
     refused(&write(id(2, 5), id(2, 4), true, &[entry(1, 6)]), entries_at + 12, fall);
     for (first, count) in [("0q", "1d 3q 00"), ("6q", "0d")] {
         let bytes = bytes_of(&format!("01 00 00 00 {first} {count}"));

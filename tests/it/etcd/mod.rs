@@ -1,16 +1,16 @@
-//! The same requests to etcd and to dkv, one after the other: whatever a client can see must be the same.
+//! Differential test: sends the same requests to etcd and dkv, and compares the responses.
 //!
-//! A [case](requests) is a sequence of requests to an empty store. Both [servers](servers) run for the whole test; a case
-//! begins with the removal of every key, and revisions count from there, in requests and in answers. So a case can be run
-//! again, which is how a failure is made small.
+//! A [case](requests) is a sequence of about a hundred requests to an empty store. Both [servers](servers)
+//! run for the whole test. Each case first deletes all keys and counts revisions from that point, so a
+//! failing case can be rerun and shrunk. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` select other cases. The
+//! test needs `etcd` (Debian: `etcd-server`) and was written against 3.4.
 //!
-//! `PROPTEST_CASES` and `PROPTEST_RNG_SEED` choose other cases; a case has a hundred requests on average. Needs `etcd`
-//! (Debian: `etcd-server`), and was written with 3.4.
+//! Not compared:
 //!
-//! Left out, because dkv does not have it: reads of earlier revisions, leases that exist,
-//! transactions nested more than once. Left out, because etcd does not define it: the order of equals in a sorted answer of
-//! more than twelve keys. Left out, because dkv refuses it on purpose: sorts and compares of unknown kinds, at which etcd 3.4
-//! guesses or stops.
+//! - Reads of earlier revisions, existing leases, and transactions nested more than once. dkv has none of
+//!   them.
+//! - The order of ties in a sorted response of more than twelve keys. etcd leaves it undefined.
+//! - Unknown sort and compare targets. dkv rejects them, while etcd 3.4 guesses or exits.
 
 mod requests;
 pub(crate) mod servers;

@@ -1,7 +1,5 @@
-//! The requests that are drawn: few keys, so that they meet; every option, alone and with others; now and then what makes
-//! no sense.
-//!
-//! Revisions are drawn as distances from the present, see [`at`].
+//! Generates random requests. They use few keys so that they conflict, combine all options, and are sometimes
+//! invalid. Revisions are generated relative to the current revision: see [`at`].
 
 use dkv::api::messages::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp, TargetUnion, TxnRequest,

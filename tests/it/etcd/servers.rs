@@ -1,4 +1,4 @@
-//! One member of etcd and one of dkv, on loopback, and what they answer.
+//! Starts one etcd member and one dkv member on loopback, and sends requests to them.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -43,9 +43,14 @@ pub(crate) fn new_directory(name: &str) -> PathBuf {
 
 /// Reads until a line has these words, then on in a thread, so that whoever writes never waits.
 pub(crate) fn wait_for(words: &str, output: impl Read + Send + 'static) {
+    wait_for_line(words, |line| line.contains(words), output);
+}
+
+/// Like [`wait_for`], with a predicate on lines. `words` names the expected line in a failure.
+pub(crate) fn wait_for_line(words: &str, matches: impl Fn(&str) -> bool, output: impl Read + Send + 'static) {
     let mut output = BufReader::new(output);
     let mut all = String::new();
-    while !all.lines().next_back().is_some_and(|line| line.contains(words)) {
+    while !all.lines().next_back().is_some_and(&matches) {
         let count = output.read_line(&mut all).unwrap_or_else(|error| panic!("{error}"));
         assert!(count > 0, "it ended before it said {words:?}:\n{all}");
     }

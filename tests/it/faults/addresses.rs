@@ -1,4 +1,4 @@
-//! Two spellings of one address are one address, and a peer URL that cannot be honoured stops the start.
+//! Equivalent spellings of an address compare equal, and a member refuses to start with an unusable peer URL.
 
 use crate::directory::Scratch;
 use crate::member::Serve;

@@ -1,4 +1,4 @@
-//! Output that nobody reads and files that hang block neither requests, probes nor signals.
+//! Unread output and hanging files do not block requests, probes or signals.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

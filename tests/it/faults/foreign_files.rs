@@ -44,7 +44,7 @@ fn a_new_member_refuses_a_directory_with_such_a_file() {
         let scratch = Scratch::new("foreign-new");
         write(&scratch.0, &[name]);
         let log = serve(&scratch.0, &[]).err().expect("the directory is not empty");
-        assert!(log.contains(&format!("holds {name:?} and no member")), "{log}");
+        assert!(log.contains(&format!("is not a dkv data directory (it contains {name:?})")), "{log}");
         assert_kept(&scratch.0, &[name]);
         assert_eq!(names(&scratch.0).len(), 1);
     }
@@ -75,7 +75,7 @@ fn restarts_snapshots_and_recovery_keep_other_files() {
     snapshots.remove_before(EntryId::new(Term(9), Index(9))).expect("the directory is writable");
     drop(snapshots);
     let (code, output) = dkv(&scratch.0, recover);
-    assert!(code == Some(1) && output.contains("move that file away"), "{output}");
+    assert!(code == Some(1) && output.contains("move that file out of the data directory"), "{output}");
     assert_kept(&old, &["recovered"]);
 
     fs::remove_file(old.join("recovered")).expect("the file exists");
@@ -126,7 +126,7 @@ fn a_data_directory_of_etcd_is_recognized() {
     let commands = [&restore, "recover etcd --force-new-cluster --yes", "wal verify etcd", "doctor etcd"];
     let outputs = commands.map(|line| dkv(&scratch.0, line).1);
     for output in outputs.into_iter().chain(serve(&scratch.0.join("etcd"), &[]).err()) {
-        assert!(output.contains("a data directory of etcd") && output.contains("make-mirror"), "{output}");
+        assert!(output.contains("an etcd data directory") && output.contains("make-mirror"), "{output}");
     }
     assert_kept(&scratch.0, &files);
     assert_eq!(names(&scratch.0.join("etcd")).len(), 1);

@@ -41,6 +41,6 @@ async fn refused_handshakes_are_logged_with_a_remedy() {
         let mut plain = TcpStream::connect(address).expect("the member listens");
         plain.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("the connection is open");
         let port = address.rsplit(':').next().expect("the address has a port");
-        member.complains_of(&format!("on port {port}: it uses plain text"));
+        member.complains_of(&format!("on port {port}: the remote end uses plain text"));
     }
 }

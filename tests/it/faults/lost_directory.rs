@@ -1,4 +1,4 @@
-//! A member stops, and says why, when its data directory or a file that it relies on is taken away.
+//! A member stops with an explanation when its data directory, or a file in it, is removed or replaced.
 
 use std::fs;
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! A refused start leaves no trace at any member, so the member's true directory still works.
+//! A refused start changes no state at any member, so the member's correct data directory still works.
 
 use std::fs;
 

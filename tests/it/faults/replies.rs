@@ -1,5 +1,5 @@
-//! The limits of docs/limits.md: large replies take bounded memory and block nobody, a request past a limit is refused,
-//! and a call that its client gives up harms no other call and is counted.
+//! Tests the limits of `docs/limits.md`. Large replies use bounded memory and block no other request. A
+//! request over a limit is refused. A cancelled call is counted and does not affect other calls.
 
 use std::fs;
 use std::future::poll_fn;
@@ -265,7 +265,7 @@ async fn requests_past_a_limit_are_refused_and_change_nothing() {
         );
         assert_refused(send(txn(ranges("k", 129))).await, invalid, "too many operations");
         let nested = txn([Request::Txn(txn([Request::Txn(txn([]))]))]);
-        assert_refused(send(nested).await, Code::Unimplemented, "within a transaction");
+        assert_refused(send(nested).await, Code::Unimplemented, "nested only one level deep");
 
         assert_refused(send(txn(ranges("k", 128))).await, exhausted, "the limit is 2147483647");
         let many_keys = txn(vec![Request::Txn(txn(ranges("tiny", 64))); 64]);

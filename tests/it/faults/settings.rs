@@ -47,7 +47,7 @@ fn etcd_variables_turn_on_tls_and_client_certificates() {
     let mut member = start(&mut command, &clients);
     member.complains_of(&format!("http://{plain} serves clients in plain text"));
     let (is_ok, reply) = member.asked(&["put", "k", "v"]);
-    assert!(!is_ok && reply.contains("this port speaks TLS"), "{reply}");
+    assert!(!is_ok && reply.contains("this port requires TLS"), "{reply}");
     let mut put = dkv();
     put.args(["put", "k", "v", "--endpoints", &clients, "--cacert", "certs/ca.crt"]).current_dir(&scratch.0);
     assert!(!put.output().expect("dkv runs").status.success());
@@ -84,8 +84,8 @@ fn etcd_values_are_accepted_and_unknown_variables_get_a_warning() {
     command.envs([("ETCD_AUTO_TLS", "false"), ("ETCD_TLS_MIN_VERSION", "TLS1.2")]);
     command.envs([("DKV_CERTFILE", "a.crt"), ("ETCD_MAX_WALS", "5")]);
     let mut member = start(&mut command, &clients);
-    member.complains_of("ignores DKV_CERTFILE");
-    member.complains_of("ignores ETCD_MAX_WALS");
+    member.complains_of("ignoring DKV_CERTFILE");
+    member.complains_of("ignoring ETCD_MAX_WALS");
     assert_eq!(member.asked(&["put", "k", "v"]), (true, "OK\n".to_owned()));
 }
 

@@ -1,9 +1,9 @@
-//! Every anomaly that has a name is found, and by which check.
+//! The checker finds every named anomaly, and each test states which check finds it.
 //!
-//! Histories are written by hand: call time, return time, what was asked, what was told. Values are named
-//! after who puts them. Each comes with the smallest change that makes it right, which must pass.
+//! A history lists the call time, return time, request and response of each operation. Values are named after
+//! their writer. Each history has a minimally corrected version, which must pass.
 //!
-//! Left out: anomalies that need weaker models to name; here everything that is not linearizable is wrong.
+//! Not covered: anomalies that only weaker consistency models distinguish.
 
 use dkv::raft::Bytes;
 use dkv::sim::history::{Call, Found, Operation, Return, Step};

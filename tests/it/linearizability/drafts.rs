@@ -1,10 +1,10 @@
-//! Random small histories, right ones and wrong ones.
+//! Generates small random histories, both linearizable and not.
 //!
-//! A draft says when an operation is called and returns, when it takes effect, and which lie its client is
-//! told. The operations are carried out on a [`Store`] in the order in which they take effect, which lies
-//! within their calls and returns or not, and the answers recorded; then come the lies.
+//! A draft gives each operation a call time, a return time, the time at which it takes effect, and a possible
+//! falsification of its response. The effect may lie outside the call. The operations run on a [`Store`] in
+//! the order of their effects, and then the responses are falsified.
 //!
-//! Left out: more than six operations, which [`large`](super::large) is about.
+//! A draft has at most six operations. [`large`](super::large) covers longer histories.
 
 use dkv::raft::Bytes;
 use dkv::sim::history::{Call, Found, Operation, Return, Step};

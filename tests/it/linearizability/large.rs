@@ -1,13 +1,12 @@
-//! Large histories, recorded from a store that is linearizable, and spoilt ones; Porcupine as the judge.
+//! Compares the checker with Porcupine on large histories, both linearizable and corrupted.
 //!
-//! Clients call, take effect and return one moment at a time, in a random order. Some never hear back; their
-//! operations take effect later or never. A history is spoilt by telling one reader an older answer.
+//! The calls, effects and returns of clients interleave at random on a linearizable store. Some operations
+//! never return, and take effect later or not at all. A corrupted history gives one reader a stale response.
 //!
-//! Porcupine (`porcupine-rs`, a port of the Go checker) knows no operations that do not return. Here they
-//! return after all others, to an answer that the model accepts whatever happens, so that an operation that
-//! never took effect is at the end, where it bothers nobody.
-//!
-//! Left out: Porcupine's bound on time, but for what real members did; other histories are chosen so that it ends.
+//! Porcupine (`porcupine-rs`, a port of the Go checker) requires every operation to return. Pending
+//! operations therefore return last, with a response that the model always accepts. One that never took
+//! effect can then be ordered at the end. Porcupine has a time limit only on histories of real members. The
+//! generated histories are chosen so that it terminates.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,4 @@
-//! A sequential store, written down as plainly as possible, and the judge that tries every order.
-//!
-//! Left out: anything that makes it fast.
+//! A naive sequential store, and a brute-force checker that tries every order of a history's operations.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! What must be on the disk before what leaves or counts. Figure 2 ("updated on stable storage before
-//! responding"), §5.6, and the leader's parallel disk write, diss. §10.2.1.
+//! State must be durable before a message or a commit depends on it. Figure 2 ("updated on stable storage
+//! before responding"), §5.6, and the leader's parallel disk write, diss. §10.2.1.
 //!
-//! The kit checks every departure of every test against the disk; here the disk is slow on purpose, so
-//! that the order becomes visible.
+//! The kit checks every outgoing message of every test against the disk. These tests also delay the disk,
+//! which makes the order visible.
 
 use super::kit::*;
 use dkv::raft::{

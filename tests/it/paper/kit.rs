@@ -1,10 +1,9 @@
 //! The test kit: one node with its disk and store, and a small network of such nodes.
 //!
-//! A [`Host`] plays the environment of one node by the book: it writes what the node asks to write, hands
-//! back receipts, applies and installs. Each of the three can be slowed down, so that a test decides when
-//! it happens. On the way it checks what no test should have to repeat: the invariants of every step,
-//! that nothing leaves before what it depends on is on the disk, and that what is handed out for applying
-//! is on the disk too.
+//! A [`Host`] is a correct environment for one node. It persists writes, returns receipts, applies entries
+//! and installs snapshots. A test can delay writing, applying and installing. On every step the host checks
+//! the invariants, and that messages are sent and entries are applied only after the state that they depend
+//! on is durable.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,12 +1,11 @@
-//! One test per sentence of the Raft paper and dissertation that the core implements.
+//! One test for each statement of the Raft paper and dissertation that the core implements.
 //!
-//! Each test is named after what the sentence says and gives its section (§ alone is the paper, "diss. §"
-//! the dissertation). The tests drive nodes through their one mutator, mostly a single node against
-//! hand-written messages, so that a failure points at a sentence and not at a schedule. `transitions` is
-//! the whole reaction of a node to every kind of message, as a table that is reviewed when it changes.
+//! Each test is named after its statement and cites the section ("§" for the paper, "diss. §" for the
+//! dissertation). Most tests give fixed messages to a single node, so a failure points at a statement and not
+//! at a schedule. `transitions` tabulates a node's response to every kind of message.
 //!
-//! Not covered here: the search for schedules in which sentences interact (simulation and models), and
-//! real disks.
+//! Not covered: real disks, and interactions between the statements, which the simulation and the models
+//! explore.
 
 mod durability;
 mod election;

@@ -1,5 +1,5 @@
-//! What keeps elections rare and harmless: pre-vote (diss. §9.6), disruptive servers (diss. §4.2.3),
-//! check-quorum (diss. §6.2), leadership transfer (diss. §3.10).
+//! Avoiding unnecessary elections: pre-vote (diss. §9.6), disruptive servers (diss. §4.2.3), check-quorum
+//! (diss. §6.2) and leadership transfer (diss. §3.10).
 
 use super::kit::*;
 use dkv::raft::progress::Flow;

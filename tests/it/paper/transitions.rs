@@ -1,8 +1,8 @@
-//! The whole reaction of a node to messages, as a table: role × message × term.
+//! Tabulates a node's response to every combination of role, message and term.
 //!
-//! `transitions.txt` is written by this test with `UPDATE_GOLDENS=1` and reviewed as a diff: a changed line
-//! is a changed protocol. Node 1 of three is in term 4 with the log `1@1 2@3`; node 2 sends one message
-//! of term 3, 4 or 5. Under "now" stands what leaves at once, under "synced" what leaves with the receipts.
+//! `UPDATE_GOLDENS=1` regenerates `transitions.txt`. Review the diff, because a changed line is a protocol
+//! change. Node 1 of three is in term 4 with the log `1@1 2@3`, and node 2 sends it one message of term 3, 4
+//! or 5. "now" lists the messages sent immediately, and "synced" those sent after the sync receipts.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! What may happen to a cluster, as values that proptest draws and shrinks.
+//! The actions of a test case, as values that proptest generates and shrinks.
 //!
-//! Actions name members, links and keys by small numbers that are folded into what exists when the
-//! action runs, so that any part of a list of actions is a list of actions.
+//! An action names members, links and keys by small numbers, which are mapped to those that exist when it
+//! runs. Any subsequence of a valid list of actions is therefore valid.
 
 use dkv::cluster::Options;
 use dkv::raft::{Limits, Timer};

@@ -1,4 +1,4 @@
-//! What is compared after each action, and what must come true at the end.
+//! The safety checks after each action, and the liveness checks at the end of a case.
 
 use dkv::cluster::invariants::exactly_once;
 use dkv::cluster::{Outcome, Policies};

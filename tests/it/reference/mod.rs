@@ -1,27 +1,26 @@
-//! `Cluster` against an abstract reference: one committed sequence, and per replica a prefix of it.
+//! Property test of `Cluster` against a reference model: one committed sequence, of which each replica has a
+//! prefix.
 //!
-//! A case is a small cluster, its limits, and a list of [`actions`]: clients that write, read, retry
-//! under sessions and give up; links that are cut and lose, double and reorder; crashes that keep any
-//! prefix of what was not synced; disks that hold back; snapshots; changes of members; timers; single
-//! deliveries in any order. After each action the cluster is compared with the [`model`]:
+//! A case is a small cluster, its limits and a list of [`actions`]. Clients write, read, retry in sessions
+//! and cancel. Links are cut, and lose, duplicate and reorder messages. Disks stall, and a crash keeps any
+//! prefix of the unsynced writes. Other actions take snapshots, change members, fire timers and deliver
+//! single messages. After each action the cluster is compared with the [`model`]:
 //!
-//! - no invariant of the cluster is violated, and the committed sequence only grows, by commands that
-//!   some client submitted;
-//! - the store of every member that is up is the fold of the prefix that it applied;
-//! - an acknowledged write is in the sequence where its client was told, with the fold's response;
-//! - what was refused or lost never shows up: no bytes are committed more often than they were submitted
-//!   less the times that a client was told "no effect"; retries under a session get one answer;
-//! - a read saw the fold of a prefix at least as long as what was committed when it was made;
-//! - nothing travels over a cut link, and no term or vote leaves before it is synced.
+//! - No cluster invariant is violated. The committed sequence only grows, and only by submitted commands.
+//! - The store of each running member equals the model's store after the prefix that the member applied.
+//! - An acknowledged write is at the reported position in the sequence, and got the model's response.
+//! - A refused or lost write takes no effect: a command is committed at most as often as it was submitted,
+//!   minus its "no effect" responses. All retries in a session get the same response.
+//! - A read reflects at least everything that was committed when it began.
+//! - No message crosses a cut link, and no term or vote is sent before it is synced.
 //!
-//! At the end all faults go away. Within stated bounds of virtual time a new command commits, all members
-//! of the configuration are byte-identical, and no replica waits for a request that nobody asks for.
+//! At the end all faults are healed. Within a bound on virtual time, a new command must commit, the members
+//! of the configuration must be byte-identical, and no replica may still hold an abandoned request.
 //!
-//! `PROPTEST_CASES` and `PROPTEST_RNG_SEED` choose other cases. A failure is shrunk, printed, and written
-//! as a scenario that does the same steps (`dkv scenario`); `mistakes`, beside this, shows that there are failures.
+//! `PROPTEST_CASES` and `PROPTEST_RNG_SEED` select other cases. A failure is shrunk, printed and saved as a
+//! scenario for `dkv scenario`. The `mistakes` module shows that this test finds injected bugs.
 //!
-//! Left out: expiry of sessions (their time to live is far beyond a case), damaged disks, and clocks that
-//! run at different rates.
+//! Not covered: session expiry, disk corruption and clock drift.
 
 mod actions;
 mod checks;

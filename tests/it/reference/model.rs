@@ -1,7 +1,7 @@
-//! The abstract reference: one committed sequence, and a naive store folded over it.
+//! The reference model: one committed sequence, applied to a naive store.
 //!
-//! Nothing here shares code with the store but the vocabulary of commands and responses. The store
-//! works on an ordered engine, an overlay and batches; this is a map and a match.
+//! It shares only the command and response types with the real store. The real store has an ordered engine,
+//! an overlay and batches, while the model is a plain map.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Cases in the language of scenarios, so that a failure can be replayed, traced and kept.
+//! Prints a case as a scenario, so that a failure can be replayed, traced and kept as a test.
 
 use dkv::cluster::scenario::cluster_line;
 use dkv::kv::{Command, KeyRange, Op, SimpleOp, Target, Txn, TxnOp};

@@ -1,4 +1,4 @@
-//! A cluster beside its reference: carries out actions and compares after each.
+//! Runs actions on a cluster, and compares the cluster with the reference model after each.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Changes of members and transfers: when they should begin, and what becomes of them.
+//! Tests when a membership change or leadership transfer may start, and which outcome is reported.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The judge of single steps can fail.
+//! The step checker is not vacuous: it rejects steps that break a replica's guarantees.
 
 use super::*;
 use dkv::cluster::invariants::Before;

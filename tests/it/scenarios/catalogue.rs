@@ -1,6 +1,5 @@
-//! Every file of `tests/scenarios`: it holds, and it does what its golden file says, twice.
-//!
-//! Left out: that an expectation can fail, and whatever is no scenario, which are beside this.
+//! Every scenario in `tests/scenarios` passes, matches its golden transcript, and gives the same output on a
+//! second run.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

@@ -1,6 +1,5 @@
-//! What is not a scenario, and where the parser says so.
-//!
-//! Left out: arbitrary text, which the properties beside this try.
+//! The parser rejects each kind of malformed scenario with the right position and message. The parent module
+//! tests arbitrary input.
 
 use dkv::cluster::scenario::{LINE_BYTES_MAX, LINES_MAX, SOURCE_BYTES_MAX, Scenario};
 

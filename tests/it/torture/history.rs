@@ -1,4 +1,4 @@
-//! Reads the history that `dkv torture` has written, by what `docs/formats.md` says of it and nothing else.
+//! Parses the history file of `dkv torture`, using only its description in `docs/formats.md`.
 
 use std::fs;
 use std::path::Path;

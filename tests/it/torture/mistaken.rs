@@ -1,8 +1,8 @@
-//! Members with a mistake, which ship nowhere: this very program, started again as a server.
+//! Runs this test binary as a server with an injected bug, so that the production binary contains none.
 //!
-//! Mistakes in the rules are those of [`dkv_models::bugs`]. One is in the disk: `syncs-later` says that the log is synced
-//! when it has only taken note of it. A process that is killed leaves to the system what it has written, so a disk that is
-//! to lose something must keep it back in memory.
+//! The protocol bugs come from [`dkv_models::bugs`]. The disk bug `syncs-later` reports a sync before the
+//! data is written. The kernel keeps the writes of a killed process, so that disk buffers them in its own
+//! memory in order to lose them.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
