@@ -142,12 +142,12 @@ fn a_member_that_lost_its_directory_is_noticed_and_refused() {
     drop(c);
 
     fs::rename(place("c"), place("kept")).expect("it is there");
-    ends("its directory is not the one that it last ran with");
+    ends("its data directory is new or belongs to another member");
     puts("3");
     fs::remove_dir_all(place("c")).expect("it was made anew");
     fs::rename(place("copy"), place("c")).expect("it is there");
     // However often it is tried.
-    (0..3).for_each(|_| ends("its directory is an older copy: 1 starts are counted in it, and 2 are known"));
+    (0..3).for_each(|_| ends("its directory is an older copy: it records 1 starts, but a peer has seen 2"));
     puts("4");
     fs::remove_dir_all(place("c")).expect("it is there");
     copy(&place("a"), &place("c"));
@@ -157,7 +157,7 @@ fn a_member_that_lost_its_directory_is_noticed_and_refused() {
     fs::remove_dir_all(place("c")).expect("it is there");
     fs::rename(place("kept"), place("c")).expect("it is there");
     gets(&starts("c"), "4");
-    a.complains_of("member 3 may not take part: its directory is not the one");
+    a.complains_of("member 3 may not take part: its data directory is new or belongs to another member");
 }
 
 /// Not even when all had stopped meanwhile: the copy was made since the last start, so nothing but what was told shows it.
@@ -194,7 +194,7 @@ fn a_hot_copy_is_refused(name: &str, leader: &str) {
     fs::rename(older, cluster.directory(2)).expect("it is there");
     let _others = [0, 1].map(starts);
     let said = cluster.refuses(2, &[0, 1]);
-    assert!(said.contains("its directory is an older copy: it ends at entry "), "{said}");
+    assert!(said.contains("its directory is an older copy: its log ends at entry "), "{said}");
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn a_copy_that_is_refused_late_is_refused_again() {
     others.iter().for_each(|other| other.signal("-STOP"));
     let copied = starts(2);
     others.iter().for_each(|other| other.signal("-CONT"));
-    let counts = "1 starts are counted in it, and 2 are known";
+    let counts = "it records 1 starts, but a peer has seen 2";
     let (status, said) = copied.ended();
     assert!(status.code() == Some(1) && said.contains(counts), "{status}: {said}");
     let said = cluster.refuses(2, &[0, 1]);
