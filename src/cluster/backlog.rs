@@ -1,13 +1,9 @@
-//! Work beside consensus that takes its time.
+//! Background work of a simulated member: applying entries and writing snapshot files.
 //!
-//! A server gives what is committed to a thread that applies it, and snapshots to another that writes and verifies their
-//! files. Each does its work in order, reports when it is done, and waits for nobody. With
-//! [`Options::late_work`](super::Options::late_work) a member of the cluster does the same: what its replica asks for waits
-//! here until [`Cluster::work`](super::Cluster::work) is called for it, and anything may happen before.
-//!
-//! A file is there when it is reported, and a crash before that loses it.
-//!
-//! Left out: files that are read late. Chunks leave and are staged at once; links delay them anyway.
+//! A server does this work on separate threads, each in order and without waiting for the others. With
+//! [`Options::late_work`](super::Options::late_work), a simulated member queues the work here until
+//! [`Cluster::work`](super::Cluster::work) runs it. A snapshot file exists once its completion is reported;
+//! an earlier crash loses it. Chunks are read and staged at once, because the links already delay them.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -17,20 +13,20 @@ use super::member::InputOf;
 use crate::raft::{Configuration, Entry, EntryId};
 use crate::replica::StateMachine;
 
-/// Who does something beside consensus.
+/// A background thread of a server, simulated as a queue of jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Worker {
-    /// Applies entries, loads snapshots into the state machine, and takes them from it.
+    /// Applies entries, restores the state machine from snapshots, and takes snapshots of it.
     Machine,
-    /// Makes files of snapshots durable.
+    /// Makes snapshot files durable.
     Files,
 }
 
 impl Worker {
-    /// Both, in the order of declaration.
+    /// All workers, in declaration order.
     pub const ALL: [Worker; 2] = [Worker::Machine, Worker::Files];
 
-    /// Its name: that of the variant in lower case.
+    /// Returns the variant's name in lower case.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

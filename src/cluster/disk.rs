@@ -1,8 +1,8 @@
-//! The disk of one simulated member: what is synced, what is not yet, and the snapshot files.
+//! The disk of a simulated member: synced state, unsynced writes and snapshot files.
 //!
-//! A crash keeps the synced state and any prefix of the writes after it, which is the contract of the
-//! real log (one atomic record per write, in order). Snapshot files are durable before the write that
-//! marks them, so they live beside the log here.
+//! A crash keeps the synced state and any prefix of the unsynced writes. The real log gives the same
+//! guarantee: each write is one atomic record, and records are written in order. Snapshot files are stored
+//! apart from the log, because a file is durable before the log records it.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -13,41 +13,44 @@ use crate::codec::crc32c;
 use crate::raft::ready::Stage;
 use crate::raft::{Bytes, Command, Durable, EntryId, SnapshotMeta, Write};
 
-/// What a disk promises. Defaults are the promises that the protocol needs; a checker overrides one to
-/// show that it is needed.
+/// The guarantees of a disk. The default methods are the ones that the protocol needs. A checker overrides
+/// one to inject a bug.
 pub trait DiskRules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + Ord + Hash {
-    /// A write joins the queue as one atomic record.
+    /// Appends a write to the unsynced writes, as one atomic record.
     fn enqueue<C>(pending: &mut VecDeque<Write<C>>, write: Write<C>) {
         pending.push_back(write);
     }
 
-    /// What a sync makes durable of a write: all of it, before there is a receipt.
+    /// Makes the whole write durable. The write is acknowledged only afterwards.
     fn persist<C: Command>(synced: &mut Durable<C>, write: Write<C>) {
         synced.apply(write);
     }
 
-    /// How many of the unsynced writes a crash keeps: any prefix may survive.
+    /// Returns how many of the `pending` unsynced writes survive a crash that asks to keep `wanted`.
     fn survivors(pending: usize, wanted: usize) -> usize {
         wanted.min(pending)
     }
 
-    /// Whether a member may start from a directory of generation `found` when `known` is the latest that
-    /// it started. An empty directory has generation 0; a copy from before the latest start has a lower
-    /// one. Whoever lost what it swore comes back only as a new member.
+    /// Returns whether a member may start from a data directory of generation `found`, if its latest start
+    /// had generation `known`.
+    ///
+    /// An empty directory has generation 0, and a copy from before the latest start has a lower generation
+    /// than `known`. A member that lost its durable state may return only under a new id.
     fn admits(known: u64, found: u64) -> bool {
         found == known
     }
 
-    /// What a crash leaves of the first write that did not survive: nothing, a record is atomic.
+    /// Applies what a crash leaves of the first lost write. Records are atomic, so the default applies
+    /// nothing.
     fn tear<C: Command>(_left: &mut Durable<C>, _write: Write<C>) {}
 
-    /// What a crash leaves of what was synced: all of it.
+    /// Returns the synced state after a crash. The default keeps all of it.
     fn keeps_synced<C: Clone>(synced: &Durable<C>) -> Durable<C> {
         synced.clone()
     }
 }
 
-/// A disk that keeps its promises.
+/// A correct disk, which uses the default [`DiskRules`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FaithfulDisk;
 
@@ -56,7 +59,7 @@ impl DiskRules for FaithfulDisk {}
 /// A snapshot and its bytes.
 pub(crate) type SnapshotFile = (EntryId, Bytes);
 
-/// One member's disk.
+/// The simulated disk of one member.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Disk<C> {
     synced: Durable<C>,
@@ -69,7 +72,7 @@ pub struct Disk<C> {
 }
 
 impl<C: Command> Disk<C> {
-    /// A disk with this content.
+    /// Creates a disk whose synced state is `content`.
     #[must_use]
     pub fn new(content: Durable<C>) -> Disk<C> {
         Disk {
@@ -81,7 +84,8 @@ impl<C: Command> Disk<C> {
         }
     }
 
-    /// How often a member started from this disk; durable before it does anything else.
+    /// Returns how many times a member has started from this disk. The count is durable before the member
+    /// does anything else.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation
@@ -96,19 +100,19 @@ impl<C: Command> Disk<C> {
         Disk { pending: VecDeque::new(), staging: None, ..self.clone() }
     }
 
-    /// What survives any crash.
+    /// Returns the synced state, which survives any crash.
     #[must_use]
     pub fn synced(&self) -> &Durable<C> {
         &self.synced
     }
 
-    /// How many writes are not synced.
+    /// Returns the number of unsynced writes.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
 
-    /// The writes that are not synced, the oldest first.
+    /// Returns the unsynced writes, oldest first.
     pub fn unsynced(&self) -> impl Iterator<Item = &Write<C>> {
         self.pending.iter()
     }
@@ -155,7 +159,7 @@ impl<C: Command> Disk<C> {
         }
     }
 
-    /// Whether pieces of a snapshot are there, and others are missing.
+    /// Returns whether the disk holds chunks of a snapshot that is still being received.
     #[must_use]
     pub fn is_staging(&self) -> bool {
         self.staging.is_some()
@@ -194,7 +198,7 @@ impl<C: Command> Disk<C> {
         self.snapshots.insert(last, bytes);
     }
 
-    /// The bytes of the snapshot that ends at `last`.
+    /// Returns the file of the snapshot that ends at `last`, if the disk has it.
     #[must_use]
     pub fn snapshot(&self, last: EntryId) -> Option<&Bytes> {
         self.snapshots.get(&last)

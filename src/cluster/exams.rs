@@ -1,5 +1,8 @@
-//! The frozen exam projections: views of a member for hashing, in the byte formats that other languages
-//! share. Not to be mixed up with the snapshots that replicas install. Offsets are in `docs/formats.md`.
+//! Serialises a member's state in the frozen exam formats.
+//!
+//! An exam is a seeded [workload](super::workload) whose final state has a fixed byte format, so that ports
+//! in other languages can be compared by hash. These bytes are unrelated to the snapshots that replicas
+//! install. `docs/formats.md` gives the layouts.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -73,10 +76,10 @@ pub fn integer_snapshot<P: Policies, K: Rules>(
     try_integer_snapshot(id, member).map_err(|error| error.to_string())
 }
 
-/// The five-replica system: commit index, term, and the live keys ascending by bytes.
+/// Serialises a member for the five-replica exams: commit index, term and the live keys in byte order.
 ///
 /// # Errors
-/// The member is down, or its engine failed.
+/// The member is down, its engine failed, or a length does not fit in 32 bits.
 pub fn try_string_snapshot<P: Policies, K: Rules>(member: &MemberOf<K, P>) -> Result<Vec<u8>, ExamError> {
     let node = member.replica().ok_or(ExamError::MemberDown)?.node();
     let live = live_keys(member)?;
@@ -94,11 +97,11 @@ pub fn try_string_snapshot<P: Policies, K: Rules>(member: &MemberOf<K, P>) -> Re
     Ok(out)
 }
 
-/// The three-node system: id, term, commit index, the whole log, and the live keys ascending as signed
-/// integers.
+/// Serialises a member for the three-node exams: id, term, commit index, the whole log, and the live keys in
+/// signed integer order.
 ///
 /// # Errors
-/// The member is down, its log was compacted, or an entry is none of this system's operations.
+/// The member is down, its log was compacted, or its state does not fit the format. See [`ExamError`].
 pub fn try_integer_snapshot<P: Policies, K: Rules>(
     id: NodeId,
     member: &MemberOf<K, P>,
@@ -135,7 +138,7 @@ pub fn try_integer_snapshot<P: Policies, K: Rules>(
     Ok(out)
 }
 
-/// An integer key of the three-node system as bytes whose order is that of signed integers.
+/// Encodes an integer key of the three-node exams so that byte order equals signed integer order.
 #[must_use]
 pub fn integer_key(key: i64) -> Bytes {
     Bytes::from(&(key.cast_unsigned() ^ SIGN).to_be_bytes()[..])

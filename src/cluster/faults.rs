@@ -1,4 +1,4 @@
-//! What can go wrong in a cluster, each as one call: links, crashes, disks, clocks.
+//! Fault injection for a cluster: links, crashes, disks and clocks.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -12,8 +12,8 @@ use crate::raft::{Durable, NodeId};
 use crate::replica::{Input, StateMachine};
 
 impl<M: StateMachine, P: Policies> Cluster<M, P> {
-    /// Cuts `ids` off from all others, both ways; among themselves they stay connected. What is on the
-    /// links that are cut is lost.
+    /// Partitions `ids` from all other members, in both directions. They stay connected to each other.
+    /// Messages on the cut links are lost.
     pub fn partition(&mut self, ids: impl IntoIterator<Item = NodeId>) {
         let inside: BTreeSet<NodeId> = ids.into_iter().collect();
         let all: Vec<NodeId> = self.members.keys().copied().collect();
@@ -24,31 +24,31 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         }
     }
 
-    /// Cuts one direction.
+    /// Cuts the link from `from` to `to`, and drops its messages. The opposite direction is unaffected.
     pub fn cut(&mut self, from: NodeId, to: NodeId) {
         self.links.cut((from, to));
     }
 
-    /// Restores one direction.
+    /// Restores the link from `from` to `to`. The opposite direction is unaffected.
     pub fn restore_link(&mut self, from: NodeId, to: NodeId) {
         self.links.restore((from, to));
     }
 
-    /// Restores all links and lets the protocol converge: messages are delivered and heartbeats fire,
-    /// time does not advance.
+    /// Restores all links and calls [`stabilize`](Cluster::stabilize). Time does not advance.
     pub fn heal(&mut self) {
         self.links.restore_all();
         self.stabilize();
     }
 
-    /// Stops a member at once. What it had not synced is lost.
+    /// Crashes a member. All its unsynced writes are lost.
     pub fn crash(&mut self, id: NodeId) {
         self.crash_keeping(id, 0);
     }
 
-    /// Stops a member at once, the `keep` oldest of its unsynced writes surviving. Messages that are on
-    /// their way from and to it stay there: they may arrive after it started again, or be lost on a
-    /// member that is down.
+    /// Crashes a member. Its `keep` oldest unsynced writes survive.
+    ///
+    /// Messages from and to the member stay on their links. A message that is delivered while the member is
+    /// down is lost.
     pub fn crash_keeping(&mut self, id: NodeId, keep: usize) {
         let Some(member) = self.members.get_mut(&id) else { return };
         if member.replica.is_none() {
@@ -67,7 +67,8 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         }
     }
 
-    /// Starts a crashed member from its disk, as a follower.
+    /// Restarts a crashed member from its disk, as a follower. If the start fails, the member stays down and
+    /// [`Member::fault`] gives the reason.
     pub fn restart(&mut self, id: NodeId) {
         let Some(member) = self.members.get_mut(&id) else { return };
         if member.replica.is_some() {
@@ -77,7 +78,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
             if !P::Disk::admits(member.disk.generation(), found.generation()) {
                 // Nothing changes however often it is tried.
                 member.found = Some(found);
-                member.fault = Some(String::from("its directory is not the one it had"));
+                member.fault = Some(String::from("its data directory is empty or stale"));
                 return;
             }
             member.disk = *found;
@@ -97,7 +98,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         }
     }
 
-    /// Lets a member's writes wait for [`sync`](Cluster::sync), or syncs them as they come again.
+    /// Holds or releases a member's disk. While it is held, only [`sync`](Cluster::sync) syncs its writes.
     pub fn hold_disk(&mut self, id: NodeId, hold: bool) {
         if let Some(member) = self.members.get_mut(&id) {
             member.disk_is_held = hold;
@@ -114,52 +115,52 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         }
     }
 
-    /// Loses the oldest message on a link. Returns whether there was one.
+    /// Drops the oldest message on a link. Returns whether there was one.
     pub fn drop_message(&mut self, from: NodeId, to: NodeId) -> bool {
         self.drop_message_at(from, to, 0)
     }
 
-    /// Loses the message on a link that `position` others are ahead of. Returns whether there was one.
+    /// Drops the message at `position` on a link, where 0 is the oldest. Returns whether there was one.
     pub fn drop_message_at(&mut self, from: NodeId, to: NodeId, position: usize) -> bool {
         self.links.take((from, to), position).is_some()
     }
 
-    /// Sends the oldest message on a link once more, after the others. Returns whether there was one.
+    /// Appends a copy of a link's oldest message to that link. Returns whether there was one.
     pub fn duplicate_message(&mut self, from: NodeId, to: NodeId) -> bool {
         self.duplicate_message_at(from, to, 0)
     }
 
-    /// Sends the message on a link that `position` others are ahead of once more, after the others.
-    /// Returns whether there was one.
+    /// Appends a copy of the message at `position` to its link. Returns whether there was one.
     pub fn duplicate_message_at(&mut self, from: NodeId, to: NodeId, position: usize) -> bool {
         self.links.duplicate((from, to), position)
     }
 
-    /// Lets the other messages on a link overtake the oldest.
+    /// Moves the oldest message on a link behind the others. Returns whether there was one.
     pub fn delay_message(&mut self, from: NodeId, to: NodeId) -> bool {
         self.links.delay((from, to))
     }
 
     // --- disks that are not what they were ---------------------------------------------------------
 
-    /// Copies what is synced on a member's disk, as an operator's backup would.
+    /// Copies the synced state of a member's disk for [`roll_back_disk`](Cluster::roll_back_disk).
     pub fn back_up(&mut self, id: NodeId) {
         if let Some(member) = self.members.get_mut(&id) {
             member.backup = Some(Box::new(member.disk.backed_up()));
         }
     }
 
-    /// Stops a member, whose directory is empty when it starts again. Returns whether there was one.
+    /// Crashes a member and replaces its data directory by an empty one. Returns whether the member exists.
     ///
-    /// The disk that it had stays where the invariants look: the member never acts on the new one
-    /// ([`DiskRules::admits`]), so it counts like one that is down for good.
+    /// [`DiskRules::admits`] refuses the restart, so the member counts as permanently down. The invariant
+    /// checks keep reading its old disk.
     pub fn lose_disk(&mut self, id: NodeId) -> bool {
         self.swap_disk(id, |_| Some(Disk::new(Durable::empty())))
     }
 
-    /// Stops a member, whose directory is that of the latest [`back_up`](Cluster::back_up) when it starts
-    /// again. Returns whether there was one from before the member's present start: a copy that was made
-    /// after it cannot be told from the original.
+    /// Crashes a member and replaces its data directory by the latest [`back_up`](Cluster::back_up).
+    ///
+    /// Returns `false` and does nothing unless that copy predates the member's latest start. A later copy
+    /// cannot be distinguished from the original.
     pub fn roll_back_disk(&mut self, id: NodeId) -> bool {
         self.swap_disk(id, |member| {
             let backup = member.backup.as_deref()?;
@@ -180,8 +181,8 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         true
     }
 
-    /// A member that is down leaves for good, with everything on its way from and to it. Its id must not
-    /// be used again. Returns whether there was one.
+    /// Deletes a member that is down, with all messages from and to it. Its id must not be reused. Returns
+    /// `false` if the member is running or unknown.
     pub fn retire(&mut self, id: NodeId) -> bool {
         let is_down = self.members.get(&id).is_some_and(|member| member.replica.is_none());
         if is_down {
@@ -193,13 +194,14 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
 
     // --- clocks ----------------------------------------------------------------------------------------
 
-    /// Lets virtual time pass and fires nothing, for executors that fire timers themselves. Time never
-    /// goes back.
+    /// Advances virtual time to `time_ms` without firing timers, for callers that fire them one by one. Time
+    /// never goes back.
     pub fn advance_to(&mut self, time_ms: u64) {
         self.time_ms = self.time_ms.max(time_ms);
     }
 
-    /// How fast a member's clock runs from its next timer on, in thousandths of real time. At least 1.
+    /// Sets the rate of a member's clock in thousandths of real time, at least 1. Running timers keep their
+    /// deadlines.
     pub fn set_clock_rate(&mut self, id: NodeId, permille: u64) {
         if let Some(member) = self.members.get_mut(&id) {
             member.clock_permille = permille.max(1);

@@ -1,10 +1,9 @@
-//! What members are given, in its order: for whoever takes the same steps once more, beside the cluster.
+//! Records the inputs of every member in order, so that a checker can repeat them on its own copies.
 //!
-//! A member is a value, so a copy of it that is given the same does the same, and its owner may look at every input of
-//! it. [`Options::keep_given`](super::Options::keep_given) asks for a record, [`Cluster::take_given`] hands it out.
-//!
-//! Left out: what follows from the rest. What an executor has done at once is reported at once, by the copy's own executor
-//! too; and a disk that is swapped is one that nobody starts from.
+//! Members are deterministic, so equal inputs give equal steps.
+//! [`Options::keep_given`](super::Options::keep_given) enables the record and [`Cluster::take_given`] returns
+//! it. It omits the reports of work done within a step, which a copy produces itself. It also omits disk
+//! swaps, because no member starts from a swapped disk.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -15,16 +14,16 @@ use super::{Cluster, Policies, Worker};
 use crate::raft::NodeId;
 use crate::replica::StateMachine;
 
-/// What happens to a member.
+/// One item of the input trace: an event at a member.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Given<M: StateMachine> {
-    /// It starts from its disk.
+    /// The member restarts from its disk.
     Start,
-    /// Its replica takes an input. If that is a receipt, its disk has synced as many writes before.
+    /// The replica receives an input. Before `Persisted(n)`, the disk has synced `n` writes.
     Input(InputOf<M>),
-    /// Its worker does the next thing that it was given.
+    /// The worker runs its next job.
     Work(Worker),
-    /// It stops, and so many of its unsynced writes survive.
+    /// The member crashes, and this many of its unsynced writes survive.
     Crash(usize),
 }
 
@@ -33,14 +32,15 @@ impl<M: StateMachine> fmt::Display for Given<M> {
         match self {
             Given::Start => Event::Start.fmt(f),
             Given::Input(input) => Event::of(input).fmt(f),
-            Given::Work(worker) => write!(f, "work of {}", worker.name()),
+            Given::Work(worker) => write!(f, "{} worker runs", worker.name()),
             Given::Crash(kept) => Event::Crash(*kept).fmt(f),
         }
     }
 }
 
 impl<M: StateMachine, P: Policies> Cluster<M, P> {
-    /// What members were given since the last call, if the options ask for it.
+    /// Takes the input trace since the last call. It is empty unless
+    /// [`Options::keep_given`](super::Options::keep_given) is set.
     pub fn take_given(&mut self) -> Vec<(NodeId, Given<M>)> {
         core::mem::take(&mut self.given)
     }

@@ -1,8 +1,8 @@
-//! The invariants that need the history of a whole cluster, checked after every step.
+//! The invariants that need the history of a whole cluster. They are checked after every step.
 //!
-//! The [`Ledger`] is a ghost: it sees everything and influences nothing. It remembers what was ever
-//! committed and who ever led. Since a step changes one member, checking that member against the ledger
-//! and the others covers the step; the checks cost O(1) per entry that was appended or committed.
+//! The [`Ledger`] is ghost state: it records every committed entry and every leader, and never influences a
+//! run. A step changes one member, so only that member is compared with the ledger and the other members. The
+//! checks cost O(1) per appended or committed entry.
 
 mod step;
 
@@ -28,7 +28,7 @@ use crate::replica::{
 
 pub use self::step::Before;
 
-/// What was ever committed, and who ever led.
+/// The history of a cluster: every committed entry and the leader of every term.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ledger<C> {
     /// Every committed entry after `forgotten`, in order.
@@ -47,7 +47,7 @@ pub struct Ledger<C> {
 }
 
 impl<C: Command> Ledger<C> {
-    /// The ledger of a cluster that is founded with this configuration.
+    /// Creates the ledger of a new cluster whose initial configuration is `founding`.
     #[must_use]
     pub fn new(founding: &Configuration) -> Ledger<C> {
         let founding = Arc::new(founding.clone());
@@ -62,49 +62,50 @@ impl<C: Command> Ledger<C> {
         }
     }
 
-    /// The ledger of a cluster that runs already: everything up to `last` is committed, and forgotten.
+    /// Creates the ledger of a running cluster. The entries up to `last` count as committed and forgotten.
     #[must_use]
     pub fn resumed(last: EntryId, configuration: &Configuration) -> Ledger<C> {
         Ledger { forgotten: last, ..Ledger::new(configuration) }
     }
 
-    /// The last entry that was ever committed.
+    /// Returns the id of the last committed entry.
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.committed.back().map_or(self.forgotten, |entry| entry.id)
     }
 
-    /// The committed entry at `index`, unless it is not committed or is forgotten.
+    /// Returns the committed entry at `index`, unless it was [forgotten](Ledger::forget).
     #[must_use]
     pub fn entry(&self, index: Index) -> Option<&Entry<C>> {
         let offset = index.0.checked_sub(self.forgotten.index.0 + 1)?;
         self.committed.get(usize::try_from(offset).ok()?)
     }
 
-    /// How many committed entries are not forgotten.
+    /// Returns the number of committed entries that the ledger still holds.
     #[must_use]
     pub fn len(&self) -> usize {
         self.committed.len()
     }
 
-    /// Whether every committed entry is forgotten.
+    /// Returns whether the ledger holds no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.committed.is_empty()
     }
 
-    /// The committed entries that are not forgotten, in order.
+    /// Returns the committed entries that the ledger still holds, in order.
     pub fn entries(&self) -> impl Iterator<Item = &Entry<C>> {
         self.committed.iter()
     }
 
-    /// Who led which term.
+    /// Returns the leader of each term that had one.
     #[must_use]
     pub fn leaders(&self) -> &BTreeMap<Term, NodeId> {
         &self.leaders
     }
 
-    /// Forgets what every member has compacted, so that a long run stays small.
+    /// Drops the entries up to `purged_everywhere`, which every member has compacted. This bounds the memory
+    /// of a long run.
     pub fn forget(&mut self, purged_everywhere: Index) {
         while self.committed.front().is_some_and(|entry| entry.id.index <= purged_everywhere) {
             if let Some(entry) = self.committed.pop_front() {
@@ -113,8 +114,10 @@ impl<C: Command> Ledger<C> {
         }
     }
 
-    /// Checks what one step of one member changed. `appended` are the entries it wrote, `others` the
-    /// nodes that are up, `disks` every member's synced disk.
+    /// Checks and records one step of one member.
+    ///
+    /// `appended` are the entries that the step wrote, and `others` are the other running nodes. `disks`
+    /// returns a member's synced state.
     ///
     /// # Errors
     /// The first violation.
@@ -153,7 +156,7 @@ impl<C: Command> Ledger<C> {
             let own = after.log().term_at(vitals.commit) == vitals.leads;
             let is_installed = vitals.commit == after.log().snapshot().last.index;
             ensure(own || is_installed, Invariant::LeaderCompleteness, || {
-                format!("{} committed up to {}, which is not of its own term", after.id(), vitals.commit)
+                format!("{} committed index {}, whose entry is from another term", after.id(), vitals.commit)
             })?;
         }
         let before_commit = before.map_or(after.log().snapshot().last.index, |before| before.commit);
@@ -168,7 +171,7 @@ impl<C: Command> Ledger<C> {
     fn observe_leader<R: Rules>(&mut self, term: Term, leader: &Node<C, R>) -> Verdict {
         let known = *self.leaders.entry(term).or_insert(leader.id());
         ensure(known == leader.id(), Invariant::ElectionSafety, || {
-            format!("{known} and {} led term {term}", leader.id())
+            format!("{known} and {} both led term {term}", leader.id())
         })?;
         // What was committed in this term or a later one is none of its business: it may have been elected by
         // votes that came late.
@@ -177,7 +180,7 @@ impl<C: Command> Ledger<C> {
             let held = leader.log().entry(entry.id.index);
             let complete = entry.id.index <= leader.log().purged().index || held == Some(entry);
             ensure(complete, Invariant::LeaderCompleteness, || {
-                format!("{} leads term {term} without the committed {}", leader.id(), entry.id)
+                format!("{} leads term {term} but lacks committed entry {}", leader.id(), entry.id)
             })?;
         }
         Ok(())
@@ -221,11 +224,11 @@ impl<C: Command> Ledger<C> {
                 let same =
                     entry.id.index <= self.forgotten.index || self.entry(entry.id.index) == Some(entry);
                 ensure(same, Invariant::StateMachineSafety, || {
-                    format!("{id} committed {}, where another entry was committed before", entry.id)
+                    format!("{id} committed {}, but another entry is committed at that index", entry.id)
                 })?;
             } else {
                 ensure(entry.id.index == self.last().index.next(), Invariant::StateMachineSafety, || {
-                    format!("{id} committed {} before the entries ahead of it", entry.id)
+                    format!("{id} committed {} before the preceding entries", entry.id)
                 })?;
                 if let Some(configuration) = configuration_of(entry) {
                     self.configuration = configuration.clone();
@@ -251,8 +254,8 @@ impl<C: Command> Ledger<C> {
         Ok(())
     }
 
-    /// A member crashed: what it swore is on its disk, and nothing committed is lost
-    /// (`committed_never_lost`).
+    /// Records a crash with the member's durable term and vote, `promised`. Checks `term_monotonic` and
+    /// `committed_never_lost`.
     ///
     /// # Errors
     /// The first violation.
@@ -271,10 +274,10 @@ impl<C: Command> Ledger<C> {
         self.outlives_crashes(disks)
     }
 
-    /// Whoever crashed now would lose nothing that is committed: `committed_never_lost`.
+    /// Checks `committed_never_lost`: a crash of any members would now lose no committed entry.
     ///
     /// # Errors
-    /// The violation.
+    /// The last committed entry is not durable on a quorum.
     pub fn outlives_crashes<'a>(&self, disks: impl Fn(NodeId) -> Option<&'a Durable<C>>) -> Verdict
     where
         C: 'a,
@@ -282,10 +285,10 @@ impl<C: Command> Ledger<C> {
         check_quorum_holds(Invariant::CommittedNeverLost, self.last(), &self.governing, &disks)
     }
 
-    /// A member starts again from its disk: neither its term nor its vote went back.
+    /// Checks the term and vote with which a member restarts against those recorded at its crash.
     ///
     /// # Errors
-    /// The violation.
+    /// The term decreased, or the vote changed within a term.
     pub fn observe_restart(&self, id: NodeId, restored: HardState) -> Verdict {
         let sworn = self.sworn.get(&id).copied().unwrap_or_default();
         term_monotonic(id, sworn, restored)?;
@@ -305,7 +308,7 @@ fn check_quorum_holds<'a, C: Command + 'a>(
     };
     let on_quorum = is_quorum(configuration, |id| disks(id).is_some_and(holds));
     ensure(on_quorum || last == EntryId::ZERO, invariant, || {
-        format!("{last} is not on a quorum of the disks of {configuration}")
+        format!("committed entry {last} is not durable on a quorum of {configuration}")
     })
 }
 
@@ -324,12 +327,14 @@ fn configuration_of<C>(entry: &Entry<C>) -> Option<&Arc<Configuration>> {
     }
 }
 
-/// What a message that leaves says of its sender is on the sender's disk by then: its term
-/// (`term_monotonic`), the vote it gives or asks others to join (`vote_stability`), the entries that it
-/// vouches for (`committed_on_quorum`). Figure 2: "updated on stable storage before responding to RPCs".
+/// Checks that a message reveals only state that is durable on its sender, as Figure 2 of the Raft paper
+/// requires.
+///
+/// This covers its term (`term_monotonic`), the vote that it grants or requests (`vote_stability`), and the
+/// entries that it acknowledges (`committed_on_quorum`).
 ///
 /// # Errors
-/// The violation.
+/// The first violation.
 pub fn leaves_only_durable<C: Command, R: Rules>(
     node: &Node<C, R>,
     envelope: &Envelope<C>,
@@ -338,7 +343,7 @@ pub fn leaves_only_durable<C: Command, R: Rules>(
     let Envelope { from, to, term, message } = envelope;
     let sworn = disk.hard_state;
     ensure(*term <= sworn.term, Invariant::TermMonotonic, || {
-        format!("a message of {from} in term {term} left while its disk was in {}", sworn.term)
+        format!("{from} sent a message in term {term}, but its durable term is {}", sworn.term)
     })?;
     let voted_for = match message {
         Message::RequestVote { .. } => Some(*from),
@@ -348,7 +353,7 @@ pub fn leaves_only_durable<C: Command, R: Rules>(
     if let Some(candidate) = voted_for {
         let is_sworn = *term < sworn.term || sworn.voted_for == voted_for;
         ensure(is_sworn, Invariant::VoteStability, || {
-            format!("the vote of {from} for {candidate} in term {term} left before it was on its disk")
+            format!("{from} sent its vote for {candidate} in term {term} before the vote was durable")
         })?;
     }
     let vouched = match message {
@@ -357,11 +362,11 @@ pub fn leaves_only_durable<C: Command, R: Rules>(
         _ => Index::ZERO,
     };
     ensure(vouched <= disk.last().index, Invariant::CommittedOnQuorum, || {
-        format!("{from} vouches for {vouched}, and its disk ends at {}", disk.last())
+        format!("{from} acknowledged index {vouched}, but its durable log ends at {}", disk.last())
     })?;
     // A later leader may have replaced what was vouched for while the message waited.
     ensure(*term < node.term() || is_written(node, vouched, disk), Invariant::CommittedOnQuorum, || {
-        format!("{from} vouches for {vouched}, and its disk has another entry there")
+        format!("{from} acknowledged index {vouched}, but its disk has another entry at that index")
     })
 }
 
@@ -371,11 +376,11 @@ fn is_written<C: Command, R: Rules>(node: &Node<C, R>, index: Index, disk: &Dura
     node.log().id_at(index).is_none_or(|entry| disk.covers(entry))
 }
 
-/// Nothing is applied that a crash could take back: a store is never ahead of its own log, nor of the term in which its
-/// entries are known to be committed (`state_machine_safety` across a restart).
+/// Checks that a node applies only durable entries, in a durable term. This preserves `state_machine_safety`
+/// across a restart.
 ///
 /// # Errors
-/// The violation.
+/// An applied entry or the current term is not on `disk`.
 pub fn applies_only_durable<C: Command, R: Rules>(
     node: &Node<C, R>,
     apply: Committed,
@@ -386,21 +391,23 @@ pub fn applies_only_durable<C: Command, R: Rules>(
     }
     let (id, term) = (node.id(), node.term());
     ensure(apply.to <= disk.last().index, Invariant::StateMachineSafety, || {
-        format!("{id} applies up to {}, and its disk ends at {}", apply.to, disk.last())
+        format!("{id} applied index {}, but its durable log ends at {}", apply.to, disk.last())
     })?;
     ensure(is_written(node, apply.to, disk), Invariant::StateMachineSafety, || {
-        format!("{id} applies up to {}, and its disk has another entry there", apply.to)
+        format!("{id} applied index {}, but its disk has another entry at that index", apply.to)
     })?;
     ensure(term <= disk.hard_state.term, Invariant::StateMachineSafety, || {
-        format!("{id} applies in term {term}, and its disk is in term {}", disk.hard_state.term)
+        format!("{id} applied entries in term {term}, but its durable term is {}", disk.hard_state.term)
     })
 }
 
-/// `healed_replicas_converge`: all live members of the configuration hold every committed entry and the
-/// same state. For a cluster without faults that has settled.
+/// Checks that all members have applied up to `committed` and have the same state. Use it on a quiescent
+/// cluster without faults.
+///
+/// `members` gives each member's id, applied index and serialised state.
 ///
 /// # Errors
-/// The violation.
+/// A member is behind, or two states differ.
 pub fn healed_replicas_converge(
     members: &[(NodeId, Index, Vec<u8>)],
     committed: Index,
@@ -408,20 +415,22 @@ pub fn healed_replicas_converge(
     let Some((first, _, expected)) = members.first() else { return Ok(()) };
     for (id, applied, state) in members {
         ensure(*applied >= committed, Invariant::HealedReplicasConverge, || {
-            format!("{id} applied {applied} of {committed} committed entries")
+            format!("{id} applied only {applied} of {committed} committed entries")
         })?;
         ensure(state == expected, Invariant::HealedReplicasConverge, || {
-            format!("the states of {first} and {id} differ at {applied}")
+            format!("the states of {first} and {id} differ at index {applied}")
         })?;
     }
     Ok(())
 }
 
-/// `exactly_once`: however often a request is sent, it takes effect once (dissertation §6.3). Given, for
-/// every answer, which request it was and where that took effect: its entry, or the store's revision.
+/// Checks that a retried request takes effect only once (Raft dissertation, §6.3).
+///
+/// `effects` pairs the request of each response with the place where it took effect, such as an entry id or a
+/// revision.
 ///
 /// # Errors
-/// The violation at the first request that took effect again.
+/// A request took effect in two places.
 pub fn exactly_once<T, E>(effects: impl IntoIterator<Item = (T, E)>) -> Verdict
 where
     T: Ord + Copy + Debug,

@@ -1,7 +1,7 @@
-//! The network of a simulated cluster: one FIFO queue per direction between two members.
+//! The network of a simulated cluster: one FIFO queue for each direction between two members.
 //!
-//! Messages wait in their queue until they are delivered, dropped, doubled or moved to the back. A cut
-//! link loses what is on it and what is sent over it. Nothing is forged or changed.
+//! A message stays queued until it is delivered or dropped. It can also be duplicated or moved to the back. A
+//! cut link drops its queued messages and all new ones. Messages are never forged or altered.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -10,24 +10,24 @@ use core::hash::Hash;
 
 use crate::raft::NodeId;
 
-/// What a network does. A checker overrides a rule to plant a fault.
+/// The behaviour of a network. A checker overrides a rule to inject a bug.
 pub trait LinkRules: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + Ord + Hash {
-    /// Whether a link takes a message.
+    /// Returns whether a link accepts a message.
     fn carries(is_cut: bool) -> bool {
         !is_cut
     }
 }
 
-/// A network that loses only where it is cut.
+/// A correct network, which drops a new message only if its link is cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FaithfulLinks;
 
 impl LinkRules for FaithfulLinks {}
 
-/// A direction between two members.
+/// A one-way link: sender and receiver.
 pub type Link = (NodeId, NodeId);
 
-/// All links, with what travels on them.
+/// All links of a cluster, with their queued messages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Links<P> {
     queues: BTreeMap<Link, VecDeque<P>>,
@@ -61,18 +61,18 @@ impl<P: Clone> Links<P> {
         self.cut.clear();
     }
 
-    /// The directions that are cut.
+    /// Returns the links that are cut.
     pub fn cuts(&self) -> impl Iterator<Item = Link> + '_ {
         self.cut.iter().copied()
     }
 
-    /// Whether this direction is cut.
+    /// Returns whether `link` is cut.
     #[must_use]
     pub fn is_cut(&self, link: Link) -> bool {
         self.cut.contains(&link)
     }
 
-    /// The links with something on them, and how much, in a fixed order.
+    /// Returns the non-empty links with their queue lengths, ordered by sender and receiver.
     #[must_use]
     pub fn loaded(&self) -> Vec<(Link, usize)> {
         self.queues
@@ -82,24 +82,24 @@ impl<P: Clone> Links<P> {
             .collect()
     }
 
-    /// What is on a link, oldest first.
+    /// Returns the messages on a link, oldest first.
     pub fn on(&self, link: Link) -> impl Iterator<Item = &P> {
         self.queues.get(&link).into_iter().flatten()
     }
 
-    /// How many messages are on a link.
+    /// Returns the number of messages on a link.
     #[must_use]
     pub fn len(&self, link: Link) -> usize {
         self.queues.get(&link).map_or(0, VecDeque::len)
     }
 
-    /// Whether nothing is on its way.
+    /// Returns whether no message is in flight.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.queues.values().all(VecDeque::is_empty)
     }
 
-    /// The links from one member that were ever used, and how much is on them.
+    /// Returns the links from one member that have a queue, with its length, which may be zero.
     pub fn from(&self, from: NodeId) -> impl Iterator<Item = (Link, usize)> + '_ {
         let range = (from, NodeId(0))..=(from, NodeId(u64::MAX));
         self.queues.range(range).map(|(link, queue)| (*link, queue.len()))

@@ -1,4 +1,4 @@
-//! One member: a replica, its state machine and its disk, and the executor between them.
+//! One simulated member: a replica, its state machine, its disk, and the executor that connects them.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -16,7 +16,7 @@ use crate::replica::{Effects, Input, Replica, SnapshotPolicy, StateMachine};
 pub(super) type InputOf<M> = Input<<M as StateMachine>::Command, <M as StateMachine>::Response>;
 type EffectsOf<M> = Effects<<M as StateMachine>::Command, <M as StateMachine>::Response>;
 
-/// The replica that a cluster of `M` under the policies `P` runs.
+/// The replica type of a cluster with state machine `M` and policies `P`.
 pub type ReplicaOf<M, P> =
     Replica<<M as StateMachine>::Command, <M as StateMachine>::Response, <P as Policies>::Rules>;
 
@@ -54,7 +54,7 @@ impl<F: fmt::Display> fmt::Display for MemberError<F> {
 
 impl<F: fmt::Debug + fmt::Display> core::error::Error for MemberError<F> {}
 
-/// One member of a cluster.
+/// One member of a simulated cluster: a replica with its state machine and disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member<M: StateMachine, P: Policies> {
     pub(super) replica: Option<ReplicaOf<M, P>>,
@@ -82,7 +82,8 @@ pub struct Member<M: StateMachine, P: Policies> {
 pub(super) const REAL_TIME_PERMILLE: u64 = 1000;
 
 impl<M: StateMachine, P: Policies> Member<M, P> {
-    /// A member that is down, with this disk. With `late_work` it does at its [`Worker`]s' pace what its replica asks for.
+    /// Creates a stopped member with this disk. With `late_work`, background jobs wait for
+    /// [`work`](Member::work).
     #[must_use]
     pub fn new(disk: Disk<M::Command>, late_work: bool) -> Member<M, P> {
         Member {
@@ -100,74 +101,76 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
         }
     }
 
-    /// The same member, which remembers over a crash what was committed for certain, or does not.
+    /// Sets whether the member keeps an applied-index hint across crashes. See
+    /// [`Options::keeps_commit`](super::Options::keeps_commit).
     #[must_use]
     pub fn remembering(self, keeps_commit: bool) -> Member<M, P> {
         Member { committed: keeps_commit.then_some(EntryId::ZERO), ..self }
     }
 
-    /// The replica, unless the member is down.
+    /// Returns the replica, or `None` if the member is down.
     #[must_use]
     pub fn replica(&self) -> Option<&ReplicaOf<M, P>> {
         self.replica.as_ref()
     }
 
-    /// The state machine; that of a crashed member is empty until it restarts.
+    /// Returns the state machine. It is empty between a crash and the restart.
     #[must_use]
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// The disk.
+    /// Returns the disk.
     #[must_use]
     pub fn disk(&self) -> &Disk<M::Command> {
         &self.disk
     }
 
-    /// Why the member stopped by itself, if it did: its state machine failed.
+    /// Returns the error that stopped the member or prevented its restart, if there was one.
     #[must_use]
     pub fn fault(&self) -> Option<&str> {
         self.fault.as_deref()
     }
 
-    /// The timer that fires next, and when.
+    /// Returns the deadline of the next timer to fire, and that timer.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<(u64, Timer)> {
         let set = self.deadlines_ms.iter().zip(Timer::ALL);
         set.filter_map(|(deadline, timer)| Some(((*deadline)?, timer))).min()
     }
 
-    /// Whether the member's disk is gone: what it finds in its place when it starts is another.
+    /// Returns whether the member's data directory was replaced by an empty or stale one.
     #[must_use]
     pub fn has_lost_disk(&self) -> bool {
         self.found.is_some()
     }
 
-    /// Starts a founding member of a fixed cluster, whose disk is a genesis.
+    /// Bootstraps an initial member, and returns the effects of its start. Its disk must hold a
+    /// [genesis](crate::raft::Durable::genesis) state.
     pub fn found(&mut self, id: NodeId, limits: Limits, snapshots: SnapshotPolicy) -> EffectsOf<M> {
         let (replica, effects) = Replica::bootstrap(id, limits, snapshots, self.disk.synced());
         self.replica = Some(replica);
         effects
     }
 
-    /// Gives the replica an input; a member that is down takes none.
+    /// Passes an input to the replica and returns the effects, or `None` if the member is down.
     pub fn step(&mut self, input: InputOf<M>) -> Option<EffectsOf<M>> {
         self.replica.as_mut().map(|replica| replica.step(input))
     }
 
-    /// Syncs up to `count` of the oldest unsynced writes. Returns how many there were.
+    /// Syncs up to `count` of the oldest unsynced writes. Returns how many it synced.
     pub fn sync(&mut self, count: usize) -> usize {
         let count = self.disk.sync::<P::Disk>(count);
         self.disk.remove_snapshots(self.machine.applied());
         count
     }
 
-    /// Loses the pieces of a snapshot that have arrived, as if they had been damaged.
+    /// Discards the staged chunks of an incoming snapshot, to simulate their corruption.
     pub fn lose_staged(&mut self) {
         self.disk.lose_staged();
     }
 
-    /// Whether a worker has something to do.
+    /// Returns whether `worker` has a queued job.
     #[must_use]
     pub fn has_work(&self, worker: Worker) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| match worker {
@@ -176,7 +179,8 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
         })
     }
 
-    /// Lets a worker do the next thing that it was given; its report goes to `reports`. Returns whether there was any.
+    /// Runs the next job of `worker`, and appends any resulting input to `reports`. Returns whether there was
+    /// a job.
     pub fn work(&mut self, worker: Worker, reports: &mut VecDeque<InputOf<M>>) -> bool {
         let Some(backlog) = &mut self.backlog else { return false };
         match worker {
@@ -195,8 +199,11 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
         true
     }
 
-    /// Carries out what concerns disk and state machine, in the order of [`Effects`]; reports of what
-    /// is done at once go to `reports`, packets to `send`.
+    /// Carries out the effects on the disk, the network and the state machine, in the order that [`Effects`]
+    /// requires.
+    ///
+    /// Packets go to `send`. Work that completes at once appends its resulting input to `reports`. The caller
+    /// handles timers and answers.
     pub fn execute(
         &mut self,
         id: NodeId,
@@ -345,11 +352,11 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
             return Err(MemberError::WrongSnapshot { expected: last, found });
         }
         self.machine.restore(state).map_err(MemberError::Machine)?;
-        assert_eq!(self.machine.applied(), last, "a snapshot ends where its name says");
+        assert_eq!(self.machine.applied(), last, "a snapshot must end at the entry in its name");
         Ok(())
     }
 
-    /// Stops at once, keeping the `keep` oldest unsynced writes.
+    /// Crashes the member. Its `keep` oldest unsynced writes survive.
     pub fn crash(&mut self, keep: usize) {
         self.stop();
         if let Some(committed) = &mut self.committed {
@@ -360,8 +367,8 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
         self.disk.crash::<P::Disk>(keep);
     }
 
-    /// How much a state machine has that starts from the disk as it is: the snapshot, and the entries behind it that are known to
-    /// be committed.
+    /// Returns the applied index that the member would have after a restart. It covers the snapshot and the
+    /// later entries that are known to be committed.
     #[must_use]
     pub fn restored_index(&self) -> Index {
         let synced = self.disk.synced();
@@ -382,11 +389,13 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
         self.try_restart(id, limits, snapshots).map_err(|error| error.to_string())
     }
 
-    /// The replica of a member that starts again; the state machine is volatile, so it comes from the
-    /// snapshot, and from the entries behind it that are known to be committed.
+    /// Restarts the member from its disk, and returns the effects of its start.
+    ///
+    /// The state machine is volatile. It is rebuilt from the snapshot and the later entries that are known to
+    /// be committed.
     ///
     /// # Errors
-    /// The snapshot is not there or not one, or an entry cannot be applied; the member stays down.
+    /// The snapshot file is missing or invalid, or an entry cannot be applied. The member stays down.
     pub fn try_restart(
         &mut self,
         id: NodeId,

@@ -1,36 +1,40 @@
-//! A whole cluster in one value: replicas, state machines, disks, links, virtual time.
+//! A deterministic cluster in one value: replicas, state machines, disks, links and virtual time.
 //!
 //! ```text
 //!   propose, read, partition, crash, …      Cluster                    outcome, violation, trace
 //!            ──────────────►  ┌───────────────────────────────┐  ──────────────►
 //!                             │ Member  Member  Member …      │
-//!                             │ replica, machine, disk        │      Ledger (ghost): what was ever
-//!                             │    └──── Links ────┘          │      committed, who ever led
+//!                             │ replica, machine, disk        │      Ledger: committed entries
+//!                             │    └──── Links ────┘          │      and the leader of each term
 //!                             └───────────────────────────────┘
 //! ```
 //!
-//! The cluster is an executor of the replicas that ship: it carries out their effects on simulated disks
-//! and links, and decides nothing. Messages travel as messages, encoded and decoded; no call reaches
-//! into a node. [`Cluster::heal`] restores the links and lets the protocol converge.
+//! A [`Cluster`] runs production replicas and carries out their effects on simulated disks and links. Members
+//! interact only through messages, which by default are encoded and decoded on the way.
 //!
-//! **Movement.** Nothing moves by itself. [`deliver`](Cluster::deliver) delivers messages and syncs disks
-//! until nothing is left to do; [`stabilize`](Cluster::stabilize) fires heartbeats as well, until they
-//! change nothing; [`elapse`](Cluster::elapse) lets time pass, so that elections happen. `propose` and
-//! `heal` never advance time: an isolated leader keeps its uncommitted tail until somebody lets it
-//! notice. Single steps ([`deliver_message`](Cluster::deliver_message), [`sync`](Cluster::sync),
-//! [`timeout`](Cluster::timeout)) are there for tests and simulations that choose their own order.
+//! # Driving a cluster
 //!
-//! **Determinism.** The seed in [`Options`] is the only source of chance. Every step is a dense line and
-//! extends a running hash ([`Trace`]), so equal runs can be told by one number.
+//! Nothing happens until the caller asks for it:
 //!
-//! **Checks.** After every step the invariants of [`raft::invariants`](crate::raft::invariants) and
-//! [`invariants`] are evaluated on what the step changed; the first violation is kept in
-//! [`Cluster::violation`].
+//! - [`deliver`](Cluster::deliver) delivers messages and syncs disks until the cluster is idle.
+//! - [`stabilize`](Cluster::stabilize) also fires heartbeats, until they change nothing.
+//! - [`elapse`](Cluster::elapse) advances time, so that timers fire and elections happen.
+//! - [`deliver_message`](Cluster::deliver_message), [`sync`](Cluster::sync) and [`timeout`](Cluster::timeout)
+//!   take single steps, for tests that choose their own order.
 //!
-//! Under it: `faults`, [`disk`] and [`links`] with the rules that a checker can replace, `given` for who follows it, [`workload`] and [`exams`]
-//! for the frozen exams, [`scenario`] for the language of `dkv scenario`.
+//! [`propose`](Cluster::propose) and [`heal`](Cluster::heal) never advance time. An isolated leader therefore
+//! stays leader until a timer fires or a message from a later term reaches it.
 //!
-//! Left out: random faults, latency and histories, which [`sim`](crate::sim) draws on top of these steps.
+//! # Determinism and checks
+//!
+//! The seed in [`Options`] is the only source of randomness. Every step extends the hash of the [`Trace`], so
+//! one number compares two runs.
+//!
+//! After every step the cluster checks [`raft::invariants`](crate::raft::invariants) and [`invariants`].
+//! [`Cluster::violation`] returns the first violation.
+//!
+//! The cluster injects no random faults or latency, and records no client history. `dkv sim` adds those.
+//! [`scenario`] is a scripting language for cluster tests.
 
 mod backlog;
 pub mod disk;
@@ -72,21 +76,21 @@ use crate::raft::{
 use crate::random::Random;
 use crate::replica::{self, Failure, Input, Packet as ReplicaPacket, Request, SnapshotPolicy, StateMachine};
 
-/// The packets of a cluster of `M`.
+/// The packet type of a cluster with state machine `M`.
 pub type Packet<M> = ReplicaPacket<<M as StateMachine>::Command, <M as StateMachine>::Response>;
 
-/// The rules under which nodes, disks and links run. [`Shipped`] is the product; a checker overrides
-/// one rule by type.
+/// The rules that nodes, disks and links follow. [`Shipped`] selects the production rules. A checker
+/// substitutes a type to inject a bug.
 pub trait Policies: Clone + Copy + Debug + Default + PartialEq + Eq + PartialOrd + Ord + Hash {
-    /// The rules of consensus and of answering clients.
+    /// The rules for consensus and client requests.
     type Rules: replica::Rules;
-    /// What disks promise.
+    /// The rules for disks.
     type Disk: DiskRules;
-    /// What links do.
+    /// The rules for links.
     type Links: LinkRules;
 }
 
-/// The rules that ship.
+/// The production rules, with correct disks and links.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Shipped;
 
@@ -96,34 +100,34 @@ impl Policies for Shipped {
     type Links = FaithfulLinks;
 }
 
-/// How a cluster is set up.
+/// The settings of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Options {
-    /// From which all random durations come.
+    /// The seed of the randomised election timeouts.
     pub seed: u64,
-    /// Bounds of what nodes keep in flight.
+    /// The limits on each node's messages and queues.
     pub limits: Limits,
-    /// When replicas take snapshots; by default only when told to.
+    /// When replicas take snapshots. By default they do so only on [`Cluster::compact`].
     pub snapshots: SnapshotPolicy,
-    /// T: the minimum election timeout.
+    /// The minimum election timeout, T.
     pub election_timeout_ms: u64,
     /// The heartbeat interval.
     pub heartbeat_ms: u64,
-    /// Applying, loading and writing snapshots wait for [`Cluster::work`], as in a server for its threads. Otherwise they
-    /// are done within the step that asks for them.
+    /// Queues applying entries and loading and writing snapshots until [`Cluster::work`] runs them, like a
+    /// server's background threads. Otherwise they complete within the step that requests them.
     pub late_work: bool,
-    /// Members remember over a crash which entry they had applied last, and start with all up to there, as servers do.
-    /// Otherwise they start with their latest snapshot, as a server whose mark is gone.
+    /// Keeps each member's applied index across a crash, as servers do, and reapplies the log up to it at
+    /// restart. Otherwise a member restarts from its latest snapshot.
     pub keeps_commit: bool,
-    /// Encode and decode every packet on its way.
+    /// Encodes and decodes every packet that is sent.
     pub codec: bool,
-    /// Check every invariant after every step.
+    /// Checks the invariants after every step.
     pub checks: bool,
-    /// Keep every committed entry in the ledger, also those that no member holds any more.
+    /// Keeps every committed entry in the ledger, even after all members have compacted it.
     pub whole_ledger: bool,
-    /// Keep a line of every step for [`Cluster::take_trace`].
+    /// Records a line of text for every step, for [`Cluster::take_trace`].
     pub trace_lines: bool,
-    /// Keep what members are given for [`Cluster::take_given`].
+    /// Records the members' inputs, for [`Cluster::take_given`].
     pub keep_given: bool,
 }
 
@@ -148,39 +152,42 @@ impl Default for Options {
 
 const ELECTION_TIMEOUT_MS: u64 = 1000;
 const HEARTBEAT_MS: u64 = 100;
-const _: () = assert!(HEARTBEAT_MS * 3 < ELECTION_TIMEOUT_MS, "a leader is heard several times in T");
+const _: () =
+    assert!(HEARTBEAT_MS * 3 < ELECTION_TIMEOUT_MS, "the election timeout must exceed three heartbeats");
 
 /// Requests of which a second answer is noticed.
 const ANSWERED_MAX: usize = 4096;
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome<M: StateMachine> {
-    /// The command is committed and was applied where the client asked.
+    /// The command was committed, and applied on the member that received the request.
     Applied {
-        /// Its entry.
+        /// The command's log entry.
         id: EntryId,
-        /// The response.
+        /// The state machine's response.
         response: M::Response,
     },
-    /// What the read saw.
+    /// The read succeeded with this result.
     Read(M::View),
-    /// The new configuration.
+    /// The membership change succeeded with this configuration.
     MembersChanged(Configuration),
-    /// Leadership went over.
+    /// The leadership transfer succeeded.
     Transferred,
-    /// It failed.
+    /// The request failed.
     Failed(Failure),
 }
 
-/// The number by which a member knows a request of its own client. Servers number theirs each by itself, so that requests of
-/// different members may have the same; here those of neighbours do.
+/// Converts a cluster-wide request id to the id that `member` uses for the request.
+///
+/// Real servers number their requests independently, so ids can collide between members. This mapping
+/// produces such collisions.
 #[must_use]
 pub fn known_to(member: NodeId, request: RequestId) -> RequestId {
     RequestId(request.0 + member.0)
 }
 
-/// The request of its own client that a member knows by this number.
+/// Converts a member's request id to the cluster-wide id. This is the inverse of [`known_to`].
 #[must_use]
 pub fn known_as(member: NodeId, number: RequestId) -> RequestId {
     RequestId(number.0 - member.0)
@@ -217,7 +224,10 @@ pub struct Cluster<M: StateMachine, P: Policies = Shipped> {
 }
 
 impl<M: StateMachine> Cluster<M> {
-    /// A cluster of `count` founding members under the rules that ship. Member 0 leads term 1.
+    /// Creates a cluster of `count` voters with the default options. Member 0 leads term 1.
+    ///
+    /// # Panics
+    /// If `count` is 0.
     #[must_use]
     pub fn new(count: u64) -> Self {
         Cluster::with_options(count, Options::default())
@@ -225,15 +235,16 @@ impl<M: StateMachine> Cluster<M> {
 }
 
 impl<M: StateMachine, P: Policies> Cluster<M, P> {
-    /// A cluster of `count` founding members, 0 to `count` - 1. Member 0 leads term 1 from the start.
+    /// Creates a cluster of `count` voters with ids from 0. Member 0 leads term 1.
     ///
-    /// Panics if `count` is 0, or the heartbeat is not well below the election timeout.
+    /// # Panics
+    /// If `count` is 0, or the election timeout is not more than three heartbeat intervals.
     #[must_use]
     pub fn with_options(count: u64, options: Options) -> Self {
-        assert!(count >= 1, "a cluster has members");
+        assert!(count >= 1, "a cluster needs at least one member");
         assert!(
             options.heartbeat_ms * 3 < options.election_timeout_ms,
-            "a leader is heard several times in T"
+            "the election timeout must exceed three heartbeats"
         );
         let founding = Configuration::of_voters((0..count).map(NodeId));
         let genesis = Durable::genesis(NodeId(0), founding.clone());
@@ -266,90 +277,91 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
 
     // --- looking -------------------------------------------------------------------------------
 
-    /// The members, crashed ones too.
+    /// Returns all members, including those that are down.
     #[must_use]
     pub fn members(&self) -> &BTreeMap<NodeId, Member<M, P>> {
         &self.members
     }
 
-    /// The replica of a member that is up.
+    /// Returns the replica of a running member.
     #[must_use]
     pub fn replica(&self, id: NodeId) -> Option<&ReplicaOf<M, P>> {
         self.members.get(&id)?.replica.as_ref()
     }
 
-    /// The nodes that are up.
+    /// Returns the Raft nodes of the running members.
     pub fn nodes(&self) -> impl Iterator<Item = &crate::raft::Node<M::Command, P::Rules>> + Clone {
         self.members.values().filter_map(|member| member.replica.as_ref().map(replica::Replica::node))
     }
 
-    /// The leader of the highest term among the members that are up.
+    /// Returns the running leader with the highest term.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         let leaders = self.nodes().filter(|node| node.is_leader());
         leaders.max_by_key(|node| node.term()).map(crate::raft::Node::id)
     }
 
-    /// The links.
+    /// Returns the network.
     #[must_use]
     pub fn links(&self) -> &Links<Packet<M>> {
         &self.links
     }
 
-    /// What was ever committed.
+    /// Returns the history of committed entries and leaders.
     #[must_use]
     pub fn ledger(&self) -> &Ledger<M::Command> {
         &self.ledger
     }
 
-    /// The virtual time.
+    /// Returns the virtual time.
     #[must_use]
     pub fn time_ms(&self) -> u64 {
         self.time_ms
     }
 
-    /// The trace: its hash, and its length.
+    /// Returns the trace, which has the hash and the number of steps.
     #[must_use]
     pub fn trace(&self) -> &Trace {
         &self.trace
     }
 
-    /// The lines of the steps since the last call, if the options ask for them.
+    /// Takes the trace lines since the last call. There are none unless [`Options::trace_lines`] is set.
     pub fn take_trace(&mut self) -> Vec<String> {
         self.trace.take_lines()
     }
 
-    /// The first violated invariant, after which the run means nothing.
+    /// Returns the first invariant violation. The cluster's behaviour after it is meaningless.
     #[must_use]
     pub fn violation(&self) -> Option<&Violation> {
         self.violation.as_ref()
     }
 
-    /// Whether a member that is up has a request wait that a client made at `origin`, this member or another.
+    /// Returns whether member `id` is running and holds `request` as pending. `origin` is the member that
+    /// received the request from the client.
     #[must_use]
     pub fn is_waiting(&self, id: NodeId, origin: NodeId, request: RequestId) -> bool {
         let asked = (origin, known_to(origin, request));
         self.replica(id).is_some_and(|replica| replica.waiting().any(|waiting| waiting == asked))
     }
 
-    /// What became of a request; nothing while it waits.
+    /// Returns the outcome of a request, or `None` if it is pending or its outcome was taken.
     #[must_use]
     pub fn outcome(&self, request: RequestId) -> Option<&Outcome<M>> {
         self.outcomes.get(&request)
     }
 
-    /// Takes the outcome of a request out of the cluster.
+    /// Removes and returns the outcome of a request.
     pub fn take_outcome(&mut self, request: RequestId) -> Option<Outcome<M>> {
         self.outcomes.remove(&request)
     }
 
-    /// Takes an outcome that nobody took yet, that of the earliest request first.
+    /// Removes and returns the outcome with the lowest request id.
     pub fn pop_outcome(&mut self) -> Option<(RequestId, Outcome<M>)> {
         self.outcomes.pop_first()
     }
 
-    /// Whether `id` is cut off from the majority: itself and those with whom it can exchange messages both
-    /// ways are at most half of the members.
+    /// Returns whether `id` is cut off from the majority. It is if the members that it reaches in both
+    /// directions, including itself, are at most half of all members.
     #[must_use]
     pub fn is_partitioned(&self, id: NodeId) -> bool {
         let reaches = |other: &NodeId| !self.links.is_cut((id, *other)) && !self.links.is_cut((*other, id));
@@ -359,8 +371,10 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
 
     // --- clients -------------------------------------------------------------------------------
 
-    /// Proposes a command to the leader and delivers messages until nothing moves, without advancing
-    /// time. The outcome is there afterwards if the command could commit.
+    /// Proposes a command at the leader and calls [`deliver`](Cluster::deliver). If the command can commit,
+    /// its [`outcome`](Cluster::outcome) is then available.
+    ///
+    /// Without a leader, the first running member receives the command.
     pub fn propose(&mut self, command: M::Command) -> RequestId {
         let at = self.leader().or_else(|| self.nodes().next().map(crate::raft::Node::id));
         let request = self.submit(at.unwrap_or(NodeId(0)), command);
@@ -368,14 +382,16 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         request
     }
 
-    /// Hands a command to one member, which forwards it if it does not lead, and delivers nothing.
+    /// Proposes a command at member `at` without delivering messages. A follower forwards it to the leader.
     pub fn submit(&mut self, at: NodeId, command: M::Command) -> RequestId {
         let request = self.new_request(at, None);
         self.request(at, request, |number| Request::Propose(Vec::from([(number, command)])));
         request
     }
 
-    /// Reads linearizably at the leader and delivers messages until nothing moves.
+    /// Starts a linearizable read at the leader and calls [`deliver`](Cluster::deliver).
+    ///
+    /// Without a leader, the first running member receives the read.
     pub fn read(&mut self, query: M::Query) -> RequestId {
         let at = self.leader().or_else(|| self.nodes().next().map(crate::raft::Node::id));
         let request = self.submit_read(at.unwrap_or(NodeId(0)), query);
@@ -383,14 +399,15 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         request
     }
 
-    /// Asks one member for a linearizable read, and delivers nothing.
+    /// Starts a linearizable read at member `at` without delivering messages.
     pub fn submit_read(&mut self, at: NodeId, query: M::Query) -> RequestId {
         let request = self.new_request(at, Some(query));
         self.request(at, request, Request::Read);
         request
     }
 
-    /// A client gives up: the outcome becomes unknown unless it is known already.
+    /// Cancels a request that was submitted at member `at`. If it has no outcome yet, it fails with
+    /// [`Failure::Unknown`].
     pub fn cancel(&mut self, at: NodeId, request: RequestId) {
         self.step(at, Input::Cancel(known_to(at, request)));
         if let Some(pending) = self.pending.remove(&request)
@@ -399,7 +416,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
             && pending.at == self.incarnation(at)
         {
             let verdict =
-                ensure(false, Invariant::ExactlyOnce, || format!("{at} does not know {request:?} any more"));
+                ensure(false, Invariant::ExactlyOnce, || format!("{at} lost pending request {request:?}"));
             self.judge(verdict);
         }
         self.note_answered(request);
@@ -443,7 +460,8 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
 
     // --- membership, leadership, compaction ------------------------------------------------------
 
-    /// Starts a new member with an empty disk, if there is none of this id. It is in no configuration.
+    /// Starts a new member with an empty disk, without adding it to the configuration. Does nothing if `id`
+    /// exists.
     pub fn join(&mut self, id: NodeId) {
         if !self.members.contains_key(&id) {
             self.members.insert(id, self.new_member(Durable::empty()));
@@ -457,25 +475,27 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         Member::new(Disk::new(content), late_work).remembering(keeps_commit)
     }
 
-    /// Starts a new member with an empty disk and asks the leader to make it a learner.
+    /// Starts a new member with an empty disk, and asks the leader to add it as a learner.
     pub fn add_learner(&mut self, id: NodeId) -> RequestId {
         self.join(id);
         self.change_members(Vec::from([MemberChange::AddLearner(id)]))
     }
 
-    /// Asks the leader to make a learner a voter.
+    /// Asks the leader to promote a learner to voter.
     pub fn promote(&mut self, id: NodeId) -> RequestId {
         self.change_members(Vec::from([MemberChange::Promote(id)]))
     }
 
-    /// Asks the leader to remove a member, possibly itself. The member keeps running until it is
-    /// crashed, as a server would.
+    /// Asks the leader to remove a member, which may be the leader. The member keeps running until the caller
+    /// crashes it.
     pub fn remove(&mut self, id: NodeId) -> RequestId {
         self.change_members(Vec::from([MemberChange::Remove(id)]))
     }
 
-    /// Asks the leader for several changes at once, and delivers messages until nothing moves. A
-    /// leader that has not committed in its term yet is asked once more when it has.
+    /// Asks the leader to make several membership changes at once, and calls [`deliver`](Cluster::deliver).
+    ///
+    /// Retries once after [`Refusal::ChangeInProgress`], which a leader also returns before its first commit
+    /// in a term.
     pub fn change_members(&mut self, changes: Vec<MemberChange>) -> RequestId {
         // The same member both times: whoever asked knows where, and can cancel there.
         let at = self.leader().unwrap_or(NodeId(0));
@@ -493,28 +513,28 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         request
     }
 
-    /// Asks one member to change who takes part, and delivers nothing.
+    /// Requests a membership change at member `at` without delivering messages.
     pub fn submit_change(&mut self, at: NodeId, changes: Vec<MemberChange>) -> RequestId {
         let request = self.new_request(at, None);
         self.request(at, request, |number| Request::ChangeMembers(number, changes));
         request
     }
 
-    /// Asks the leader to hand leadership to `to`, and delivers messages until nothing moves.
+    /// Asks the leader to transfer leadership to `to`, and calls [`deliver`](Cluster::deliver).
     pub fn transfer(&mut self, to: NodeId) -> RequestId {
         let request = self.submit_transfer(self.leader().unwrap_or(NodeId(0)), to);
         self.deliver();
         request
     }
 
-    /// Asks one member to hand leadership to `to`, and delivers nothing.
+    /// Asks member `at` to transfer leadership to `to`, without delivering messages.
     pub fn submit_transfer(&mut self, at: NodeId, to: NodeId) -> RequestId {
         let request = self.new_request(at, None);
         self.request(at, request, |number| Request::TransferLeadership(number, to));
         request
     }
 
-    /// Lets a member snapshot its state and purge its log.
+    /// Asks a member to take a snapshot and purge its log.
     pub fn compact(&mut self, id: NodeId) {
         self.step(id, Input::Compact);
     }

@@ -1,4 +1,4 @@
-//! How a cluster moves: delivering, settling, letting time pass; and the one place where a member steps.
+//! Drives a cluster: delivers messages, fires timers, and executes and checks each step of a member.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -21,7 +21,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         self.deliver_message_at(from, to, 0)
     }
 
-    /// Delivers the message on a link that `position` others are ahead of. Returns whether there was one.
+    /// Delivers the message at `position` on a link, where 0 is the oldest. Returns whether there was one.
     pub fn deliver_message_at(&mut self, from: NodeId, to: NodeId, position: usize) -> bool {
         let Some(packet) = self.links.take((from, to), position) else { return false };
         if self.replica(to).is_some() {
@@ -30,7 +30,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         true
     }
 
-    /// Fires a timer, if the member has set it.
+    /// Fires a member's timer if it is running. Time does not advance.
     pub fn timeout(&mut self, id: NodeId, timer: Timer) {
         let is_set = self.replica(id).is_some_and(|replica| replica.node().timers().contains(timer));
         if is_set {
@@ -41,8 +41,8 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         }
     }
 
-    /// Lets a member's worker do the next thing that it was given, which
-    /// [`Options::late_work`](super::Options::late_work) asks for. Returns whether there was any.
+    /// Runs the next job of a member's worker. Returns whether there was one. Jobs are queued only with
+    /// [`Options::late_work`](super::Options::late_work).
     pub fn work(&mut self, id: NodeId, worker: Worker) -> bool {
         let mut reports = VecDeque::new();
         let has_worked = self.members.get_mut(&id).is_some_and(|member| member.work(worker, &mut reports));
@@ -53,9 +53,11 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         has_worked
     }
 
-    /// Delivers messages, syncs disks that are not held, and has all work done, until nothing moves. Time stands still.
+    /// Delivers messages, syncs the disks that are not held and runs all jobs, until the cluster is idle.
+    /// Time does not advance.
     ///
-    /// Panics if that never happens: messages that answer each other for ever are a bug of the protocol.
+    /// # Panics
+    /// If the cluster never becomes idle. Such a livelock is a bug in the protocol.
     pub fn deliver(&mut self) {
         const ROUNDS_MAX: usize = 1 << 20;
         for _ in 0..ROUNDS_MAX {
@@ -83,11 +85,11 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
                 return;
             }
         }
-        panic!("messages without end");
+        panic!("livelock: message delivery does not terminate");
     }
 
-    /// Delivers and fires heartbeats until two rounds in a row change nothing. No other timer fires and
-    /// time stands still, so nobody is elected or deposed for silence.
+    /// Delivers messages and fires heartbeats until two consecutive rounds change nothing. No other timer
+    /// fires, so no timeout starts an election or deposes a leader.
     pub fn stabilize(&mut self) {
         const ROUNDS_MAX: usize = 10_000;
         let mut quiet = 0;
@@ -115,7 +117,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
             .collect()
     }
 
-    /// Lets virtual time pass: timers fire in the order of their deadlines, messages take no time.
+    /// Advances virtual time by `duration_ms`. Timers fire in deadline order, and messages arrive instantly.
     pub fn elapse(&mut self, duration_ms: u64) {
         let until = self.time_ms + duration_ms;
         self.deliver();
@@ -132,8 +134,8 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         self.time_ms = until;
     }
 
-    /// Lets time pass until there is a leader that has committed in its term, at most `timeouts_max`
-    /// election timeouts. Returns it.
+    /// Advances time until a leader has committed an entry in its term, and returns that leader. Returns
+    /// `None` after `timeouts_max` election timeouts.
     pub fn await_leader(&mut self, timeouts_max: u64) -> Option<NodeId> {
         for _ in 0..timeouts_max * 4 {
             let settled = self.leader().filter(|id| {
@@ -156,10 +158,11 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         all.min()
     }
 
-    /// Checks `healed_replicas_converge` over the members of the leader's configuration that are up.
+    /// Checks that the running members of the leader's configuration have applied every committed entry and
+    /// have the same state.
     ///
     /// # Errors
-    /// The violation.
+    /// A violation of `healed_replicas_converge`, also if there is no leader.
     pub fn check_convergence(&self) -> Verdict {
         let Some(leader) = self.leader().and_then(|id| self.replica(id)) else {
             return ensure(false, Invariant::HealedReplicasConverge, || "there is no leader".into());
@@ -170,7 +173,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
             if configuration.contains(*id) && member.replica.is_some() {
                 let state = member.machine.snapshot().map_err(|fault| Violation {
                     invariant: Invariant::HealedReplicasConverge,
-                    detail: format!("{id} cannot write its state: {fault}"),
+                    detail: format!("{id} cannot take a snapshot: {fault}"),
                 })?;
                 live.push((*id, member.machine.applied().index, state));
             }
@@ -269,7 +272,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         let Some(Pending { floor, query, .. }) = self.pending.remove(&request) else {
             let is_second = self.answered.contains(&request);
             let verdict = ensure(!is_second, Invariant::ExactlyOnce, || {
-                format!("{id} answers {request:?} once more: {:?}", answer.outcome)
+                format!("{id} answered {request:?} a second time: {:?}", answer.outcome)
             });
             if self.options.checks {
                 self.judge(verdict);
@@ -293,7 +296,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         // What was committed before a request was made is visible to it: reads see it, writes come
         // after it. With one order of entries that is linearizability (dissertation §6.4).
         let verdict = ensure(seen.is_none_or(|seen| seen >= floor), Invariant::Linearizable, || {
-            format!("{request:?} at {id} saw {seen:?}, but {floor} was committed before it was made")
+            format!("{request:?} at {id} saw index {seen:?}, but index {floor} was committed before it began")
         });
         if self.options.checks {
             self.judge(verdict);
@@ -348,5 +351,5 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
 fn through_codec<P: Wire>(packet: &P, buffer: &mut Vec<u8>) -> P {
     buffer.clear();
     packet.encode(buffer);
-    from_bytes(buffer).expect("what a member sends can be read")
+    from_bytes(buffer).expect("an encoded packet must decode")
 }

@@ -1,4 +1,5 @@
-//! What happened, as dense lines and as one running hash: equal seeds, equal traces.
+//! The trace of a run: a hash of all steps and, optionally, one line of text for each. Equal seeds and inputs
+//! give equal traces.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -8,12 +9,12 @@ use core::hash::{Hash, Hasher};
 use crate::raft::{EntryId, Index, MessageKind, NodeId, RequestId, Timer, Vitals};
 use crate::replica::{Input, Packet};
 
-/// One thing that happened in a cluster.
+/// The event that caused a member's step.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Event {
     /// A member started.
     Start,
-    /// A message arrived from this member.
+    /// A Raft message arrived from this member.
     Deliver(NodeId, MessageKind),
     /// A forwarded request or its answer arrived from this member.
     Forward(NodeId),
@@ -21,24 +22,24 @@ pub enum Event {
     Sync(u32),
     /// A timer fired.
     Timeout(Timer),
-    /// A client asked for something.
+    /// A client submitted a request.
     Request,
-    /// A client gave up on a request.
+    /// A client cancelled a request.
     Cancel(RequestId),
-    /// The state machine applied up to here.
+    /// The state machine applied the entries up to this index.
     Applied(Index),
-    /// An operator asked for a snapshot.
+    /// An operator requested a snapshot.
     Compact,
-    /// A snapshot up to here was written.
+    /// The snapshot that ends at this entry was written.
     SnapshotWritten(EntryId),
-    /// An arriving snapshot was installed, or rejected.
+    /// An incoming snapshot was installed (`true`) or rejected (`false`).
     SnapshotArrived(EntryId, bool),
     /// The member crashed, keeping this many unsynced writes.
     Crash(usize),
 }
 
 impl Event {
-    /// A replica takes an input.
+    /// Returns the event that describes `input`.
     #[must_use]
     pub fn of<C, A>(input: &Input<C, A>) -> Event {
         match input {
@@ -64,7 +65,7 @@ impl fmt::Display for Event {
         match self {
             Event::Start => f.write_str("start"),
             Event::Deliver(from, kind) => write!(f, "{kind:?} from {from}"),
-            Event::Forward(from) => write!(f, "request of {from}"),
+            Event::Forward(from) => write!(f, "forward from {from}"),
             Event::Sync(count) => write!(f, "sync {count}"),
             Event::Timeout(timer) => write!(f, "timeout {timer:?}"),
             Event::Request => f.write_str("request"),
@@ -79,7 +80,7 @@ impl fmt::Display for Event {
     }
 }
 
-/// The running hash of a run, and its lines if they are wanted.
+/// The hash and step count of a run, with its trace lines if they are recorded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Trace {
     hash: Fnv,
@@ -107,19 +108,19 @@ impl Trace {
         }
     }
 
-    /// FNV-1a over every event so far and the state it led to.
+    /// Returns a hash of all events so far and the states that they led to. It is a variant of FNV-1a.
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.hash.finish()
     }
 
-    /// How many events there were.
+    /// Returns the number of events.
     #[must_use]
     pub fn steps(&self) -> u64 {
         self.steps
     }
 
-    /// The lines since they were last taken, if they are recorded.
+    /// Takes the lines recorded since the last call.
     pub fn take_lines(&mut self) -> Vec<String> {
         self.lines.as_mut().map(core::mem::take).unwrap_or_default()
     }

@@ -1,9 +1,8 @@
-//! The workloads of the frozen exams: a seeded stream of operations, run through a real cluster.
+//! The exam workloads: frozen, seeded streams of operations that run through a cluster.
 //!
-//! Four scenarios over two systems. `default` and `partition` run five replicas over string keys,
-//! `normal` and `fault` three over integer keys. Each operation is a proposal that is replicated,
-//! committed and applied; the fault windows are a real partition and a real crash with catch-up. The
-//! generator is part of the format, see `docs/formats.md`.
+//! `default` and `partition` use five replicas and string keys. `normal` and `fault` use three nodes and
+//! integer keys. Every operation is replicated, committed and applied, and the faults are injected into the
+//! [`Cluster`]. The random number generator is part of the format; see `docs/formats.md`.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -17,21 +16,23 @@ use crate::codec::to_bytes;
 use crate::kv::{Command, Delete, KeyRange, Op, Put, Store};
 use crate::raft::{Bytes, NodeId};
 
-/// The exams' generator: SplitMix64 but for its first multiplier, which ends in `E7B5` where the
-/// textbook's ends in `E5B9`. The deviation is part of the frozen format.
+/// The random number generator of the exams.
+///
+/// It is SplitMix64, except that its first multiplier ends in `E7B5` instead of `E5B9`. This deviation is
+/// part of the frozen format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Generator {
     state: u64,
 }
 
 impl Generator {
-    /// The stream of a seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Generator {
         Generator { state: seed }
     }
 
-    /// The next word.
+    /// Returns the next random number.
     pub fn next_u64(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.state;
@@ -41,21 +42,21 @@ impl Generator {
     }
 }
 
-/// What a workload does besides its operations.
+/// The cluster size and faults of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scenario {
     /// Five replicas, no faults.
     Default,
-    /// Five replicas; two followers are cut off for the middle half.
+    /// Five replicas. Two followers are partitioned during the middle half of the operations.
     Partition,
     /// Three nodes, no faults.
     Normal,
-    /// Three nodes; node 1 is down for the third quarter.
+    /// Three nodes. Node 1 is down during the third quarter of the operations.
     Fault,
 }
 
 impl Scenario {
-    /// The scenario with this name.
+    /// Returns the scenario with this name.
     ///
     /// # Errors
     /// No scenario has this name.
@@ -94,28 +95,28 @@ impl fmt::Display for UnknownScenario {
 
 impl core::error::Error for UnknownScenario {}
 
-/// A workload, by everything that determines its bytes.
+/// The parameters that determine a workload's output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Workload {
-    /// The generator's first state.
+    /// The generator's seed.
     pub seed: u64,
-    /// How many operations; at most [`OPS_MAX`].
+    /// The number of operations, at most [`OPS_MAX`].
     pub ops: u64,
-    /// How many different keys may occur; at least 1.
+    /// The size of the key space, at least 1.
     pub keys: u64,
-    /// The system and its faults.
+    /// The cluster size and faults.
     pub scenario: Scenario,
 }
 
-/// The log length is 32 bits in the snapshot of the three-node system.
+/// The maximum number of operations. The three-node format stores the log length in 32 bits.
 pub const OPS_MAX: u64 = u32::MAX as u64;
 
-/// Why a workload has no answer.
+/// The error of [`Workload::run`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WorkloadError {
-    /// The workload is not one: too many operations, or no keys.
+    /// The workload has too many operations, or no keys.
     Invalid(String),
-    /// The cluster did not do what it must: a bug.
+    /// The cluster behaved incorrectly. This is a bug in dkv.
     Broken(String),
 }
 
@@ -123,7 +124,7 @@ impl fmt::Display for WorkloadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             WorkloadError::Invalid(reason) => f.write_str(reason),
-            WorkloadError::Broken(reason) => write!(f, "the cluster broke a promise: {reason}"),
+            WorkloadError::Broken(reason) => write!(f, "the cluster behaved incorrectly: {reason}"),
         }
     }
 }
@@ -131,10 +132,10 @@ impl fmt::Display for WorkloadError {
 impl core::error::Error for WorkloadError {}
 
 impl Workload {
-    /// Runs the workload and returns the snapshot bytes that it leaves behind.
+    /// Runs the workload and returns the final state in its [exam format](exams).
     ///
     /// # Errors
-    /// The workload is invalid, or the cluster broke a promise.
+    /// The workload is invalid, or the cluster behaved incorrectly.
     pub fn run(&self) -> Result<Vec<u8>, WorkloadError> {
         if self.keys == 0 {
             return Err(WorkloadError::Invalid("keys must be at least 1".into()));

@@ -1,4 +1,4 @@
-//! The bytes of a recording, written and read piece by piece.
+//! The file format of a recording, with a streaming writer and reader.
 //!
 //! ```text
 //! file     DKVREC03  frame…
@@ -6,17 +6,17 @@
 //! record   0 disk: a piece of the encoding of `Durable`
 //!        | 1 start, after all pieces
 //!        | 2 steps: number u64 of the first  step…
-//!        | 3 end: why u8
+//!        | 3 end: reason u8
 //! start    program bytes  started_us u64  member u64  limits  snapshot policy  applied u64  output
 //! step     time_us u64  input  option(output)
-//! output   which parts there are u8  crc32c u32 of each
+//! output   bit set of non-empty parts u8  crc32c u32 of each
 //! ```
 //!
-//! Steps are counted from 1, and each frame says with which it begins, so that none can be missing. Times are for people and
-//! for whoever merges several recordings; they may go back. A step without an output is one that the replica did not
-//! survive.
+//! Steps are numbered from 1. Each frame carries the number of its first step, so a missing frame is
+//! detected. Timestamps serve only for display and for merging recordings, and may go backwards. A step
+//! without an output is one in which the replica panicked.
 //!
-//! Left out: compression; an index, since a recording is read from its start.
+//! The format has no compression and no index, because a recording is always read from its start.
 
 use alloc::collections::VecDeque;
 use alloc::string::{String, ToString};
@@ -118,16 +118,18 @@ impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             End::Stopped => "the server stopped",
-            End::Full => "the recording reached the size that it was allowed, and the server went on",
-            End::Late => "the recorder could not keep up, and the server went on",
-            End::Disk => "the disk had no room for more or failed, and the server went on",
+            End::Full => "the recording reached its size limit; the server kept running",
+            End::Late => "the recorder could not keep up; the server kept running",
+            End::Disk => "the recording's disk was full or failed; the server kept running",
             End::Panicked => "the server panicked",
-            End::Torn { rest_bytes: 0 } => "nothing says why it ends: the server was killed, or still runs",
+            End::Torn { rest_bytes: 0 } => {
+                "the recording has no end marker: the server was killed or is still running"
+            }
             End::Torn { rest_bytes } => {
                 return write!(
                     f,
-                    "it is cut off, as by the end of a server that was killed: {rest_bytes} bytes of a record \
-                     that is not whole are left out"
+                    "the recording is truncated, probably because the server was killed: ignored \
+                     {rest_bytes} bytes of an incomplete record"
                 );
             }
         })
@@ -160,7 +162,7 @@ fn put_frame(out: &mut Vec<u8>, tag: u8, record: impl FnOnce(&mut Vec<u8>)) {
     out.put_u8(tag);
     record(out);
     let (head, record) = out[start..].split_at_mut(FRAME_HEADER_BYTES);
-    let length = u32::try_from(record.len()).expect("a record is far shorter").to_le_bytes();
+    let length = u32::try_from(record.len()).expect("a record is shorter than 4 GiB").to_le_bytes();
     head[..4].copy_from_slice(&length);
     head[4..8].copy_from_slice(&crc32c(&length).to_le_bytes());
     head[8..].copy_from_slice(&crc32c(record).to_le_bytes());
@@ -228,7 +230,7 @@ pub fn put_end(end: End, out: &mut Vec<u8>) {
             End::Late => 2,
             End::Disk => 3,
             End::Panicked => 4,
-            End::Torn { .. } => unreachable!("what was cut off has no mark"),
+            End::Torn { .. } => unreachable!("a truncated recording has no end marker"),
         });
     });
 }
@@ -237,8 +239,8 @@ pub fn put_end(end: End, out: &mut Vec<u8>) {
 
 fn decode_start(reader: &mut Reader<'_>) -> Result<Start, DecodeError> {
     let offset = reader.offset();
-    let program =
-        str::from_utf8(reader.bytes()?).map_err(|_| DecodeError::new(offset, "a name is no text"))?;
+    let program = str::from_utf8(reader.bytes()?)
+        .map_err(|_| DecodeError::new(offset, "the program version is not UTF-8"))?;
     Ok(Start {
         program: program.to_string(),
         started_us: reader.u64()?,
@@ -253,7 +255,7 @@ fn decode_start(reader: &mut Reader<'_>) -> Result<Start, DecodeError> {
 fn decode_steps(reader: &mut Reader<'_>, next: u64, steps: &mut VecDeque<Step>) -> Result<(), DecodeError> {
     let offset = reader.offset();
     if reader.u64()? != next {
-        return Err(DecodeError::new(offset, "steps before these are missing"));
+        return Err(DecodeError::new(offset, "earlier steps are missing"));
     }
     while reader.remaining() > 0 {
         let (time_us, input) = (reader.u64()?, Input::decode(reader)?);
@@ -294,14 +296,14 @@ impl<S: Source> Recording<S> {
         let mut recording = Recording { source, offset_bytes: 0, record, steps, next: 1, end: None };
         recording.fill(MAGIC.len())?;
         if recording.record != MAGIC {
-            return Err(recording.refuse("this is no recording, or one of another version"));
+            return Err(recording.refuse("not a dkv recording, or an unsupported version"));
         }
         recording.offset_bytes = MAGIC.len() as u64;
         let mut disk = Vec::new();
         loop {
             let at = recording.offset_bytes;
             let Some(tag) = recording.read_frame()? else {
-                return Err(recording.refuse("it is cut off before it says from what the member started"));
+                return Err(recording.refuse("the recording is truncated before its start record"));
             };
             match tag {
                 DISK => disk.extend_from_slice(&recording.record[1..]),
@@ -309,15 +311,17 @@ impl<S: Source> Recording<S> {
                     let start = recording.decode(at, decode_start)?;
                     let refuse = |reason| Unreadable { offset_bytes: at, reason };
                     let disk: Durable<Bytes> = from_bytes(&disk)
-                        .map_err(|error| refuse(format!("the disk that it begins with: {error}")))?;
+                        .map_err(|error| refuse(format!("invalid initial disk state: {error}")))?;
                     // What `Node::restore` takes for granted.
                     let (first, last) = (disk.snapshot.last.index, disk.last().index);
                     if start.applied < first || start.applied > last.max(first) {
-                        return Err(refuse("a state machine that does not fit to its log".into()));
+                        return Err(refuse("the initial applied index is outside the log".into()));
                     }
                     return Ok((start, disk, recording));
                 }
-                _ => return Err(Unreadable { offset_bytes: at, reason: "steps before a start".into() }),
+                _ => {
+                    return Err(Unreadable { offset_bytes: at, reason: "the start record is missing".into() });
+                }
             }
         }
     }
@@ -339,7 +343,12 @@ impl<S: Source> Recording<S> {
                     self.steps = steps;
                 }
                 Some(END) => self.end = Some(self.decode(at, decode_end)?),
-                Some(_) => return Err(Unreadable { offset_bytes: at, reason: "a second start".into() }),
+                Some(_) => {
+                    return Err(Unreadable {
+                        offset_bytes: at,
+                        reason: "unexpected record after the start".into(),
+                    });
+                }
             }
         }
         Ok(self.steps.pop_front())
@@ -368,12 +377,12 @@ impl<S: Source> Recording<S> {
         if let (Ok(length), Ok(check), Ok(checksum)) = (header.u32(), header.u32(), header.u32()) {
             let is_intact = crc32c(&length.to_le_bytes()) == check;
             if !is_intact || length == 0 || length as usize > RECORD_BYTES_MAX {
-                return Err(self.refuse("it is damaged: here is no record"));
+                return Err(self.refuse("the recording is corrupt: invalid frame header"));
             }
             self.fill(length as usize)?;
             if self.record.len() == length as usize {
                 if crc32c(&self.record) != checksum {
-                    return Err(self.refuse("it is damaged: a record does not have its checksum"));
+                    return Err(self.refuse("the recording is corrupt: record checksum mismatch"));
                 }
                 self.offset_bytes += FRAME_HEADER_BYTES as u64 + u64::from(length);
                 return Ok(Some(self.record[0]));

@@ -1,9 +1,8 @@
-//! What happened to a replica, in a file: enough for the code that ships to do all of it once more.
+//! Records a replica's inputs in a file, and replays them with the production code.
 //!
-//! A replica is a value with one method that changes it, so a server's consensus is its start and the inputs in their
-//! order. `dkv serve --record` writes these down, with checksums of everything that each step asked for. Whoever has the
-//! file has the replica in every state that it was in, and can hold each of them to the
-//! [invariants](crate::cluster::invariants).
+//! A replica is deterministic, so its initial state and its inputs determine every later state.
+//! `dkv serve --record` writes them, with checksums of each step's effects. A replay reconstructs every state
+//! and can check the [invariants](crate::cluster::invariants) on it.
 //!
 //! ```text
 //!   server:   Start, Input ─► Replica ─► Effects          file:  magic  disk…  start  steps…  end
@@ -11,16 +10,15 @@
 //!   later:    Start, Input ─► Replica ─► Effects = recorded?  ◄─────────────┘
 //! ```
 //!
-//! [`mod@format`] has the bytes, [`output`] the checksums, [`replay`] does the steps of one member again. [`order`] finds out in
-//! which order those of several members can have happened, and [`together`] does them in that order and judges.
+//! [`mod@format`] defines the file and [`output`] the checksums. [`replay`] replays one member. [`order`]
+//! merges the recordings of several members into a causal order, and [`together`] replays and checks that
+//! order.
 //!
-//! # Invariants
+//! A truncated file is read up to its last complete record. A corrupt file is rejected at the corrupt record.
+//! A recording is self-contained and needs no data directory.
 //!
-//! * A file that was cut off anywhere is read up to its last whole record; one that is damaged is refused there.
-//! * A recording stands for itself: it needs no directory and no other file.
-//!
-//! Left out: a recording that begins while a replica runs, for which all that it holds in memory would have to be written
-//! down; what threads beside the replica do, such as applying entries, of which only the reports are there.
+//! Recording must begin when the replica starts, because its in-memory state is not serialised. The work of
+//! other threads, such as applying entries, appears only as the reports that the replica receives.
 
 pub mod format;
 pub mod order;

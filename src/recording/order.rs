@@ -1,17 +1,16 @@
-//! In which order the things that several members recorded can have happened.
+//! Merges the recordings of several members into a causal order.
 //!
-//! Each recording has one member's steps in their order. A message arrives after it was sent; beyond that, any order of the
-//! steps of different members is one in which the same could have happened, since no member can tell them apart. A [`Plan`]
-//! knows what must come before what, and picks by the members' clocks among what is possible. [`Reels`] read the files in
-//! such an order, and [`Together`](super::together::Together) runs what they say.
+//! Each member's steps keep their order, and a message is received after it is sent. No member can
+//! distinguish the orders that satisfy this. A [`Plan`] holds these constraints and breaks ties by the
+//! members' clocks. [`Reels`] reads the files in that order for [`Together`](super::together::Together).
 //!
-//! **What is missing.** The end of a recording is lost when its server is killed, and a member may have run before it
-//! recorded. The next recording of the member says what its disk held after that. Messages that left meanwhile are in no
-//! recording; they are taken as they come, and counted. What depends on messages that left after the last recording of a
-//! member ends is not part of the run, which ends there for who received them.
+//! A killed server loses the end of its recording, and a member may have run before it recorded. Its next
+//! recording gives the resulting disk state. Messages sent during such a gap are accepted without a matching
+//! send, and counted. A member's replay ends when it receives a message sent after the sender's last
+//! recording.
 //!
-//! Left out: clocks of machines that differ by more than the restart of a member takes. Then it may be taken for missing
-//! what is not, and the run ends early.
+//! If clocks differ by more than the duration of a restart, a message may be wrongly treated as unrecorded,
+//! and the replay ends early.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::{String, ToString};
@@ -59,7 +58,7 @@ impl fmt::Display for Happening {
         match self {
             Happening::Start(_) => Event::Start.fmt(f),
             Happening::Step(step) => Event::of(&step.input).fmt(f),
-            Happening::Gone(_) => f.write_str("gone"),
+            Happening::Gone(_) => f.write_str("down"),
         }
     }
 }
@@ -161,8 +160,8 @@ impl Survey {
         while let Some(step) = recording.step().map_err(|error| Broken::new(file, error))? {
             steps.push((step.time_us, taken_from(&step.input)));
             let effects = replay.step(step).map_err(|difference| Broken::new(file, difference))?;
-            let number =
-                u32::try_from(steps.len()).map_err(|_| Broken::new(file, "it has too many steps"))?;
+            let number = u32::try_from(steps.len())
+                .map_err(|_| Broken::new(file, "the recording has too many steps"))?;
             note(number, &effects);
         }
         let end = recording.end().unwrap_or(End::Torn { rest_bytes: 0 });
@@ -194,7 +193,7 @@ impl Plan {
             lives.sort_by_key(|survey| survey.start.started_us);
             let mut pairs = lives.windows(2);
             if let Some(pair) = pairs.find(|pair| pair[0].start.started_us == pair[1].start.started_us) {
-                let reason = "it is a copy of another one of these recordings".into();
+                let reason = "the recording duplicates another one in the list".into();
                 return Err(Broken { file: pair[1].file, reason });
             }
         }
@@ -361,7 +360,7 @@ impl<S: Source, O: Fn(usize) -> Result<S, String>> Reels<S, O> {
         let (file, life, recording) = reel
             .next
             .take()
-            .ok_or_else(|| Broken { file: 0, reason: "nothing more happened to this member".into() })?;
+            .ok_or_else(|| Broken { file: 0, reason: "this member has no more recorded events".into() })?;
         reel.recording = Some((file, recording));
         Ok(Happening::Start(life))
     }

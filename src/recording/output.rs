@@ -1,4 +1,5 @@
-//! What a step asked for, as checksums of its parts: small enough to keep, and enough to tell where another run differs.
+//! Checksums of the parts of a step's effects. They are small enough to record, and show which part differs
+//! in a replay.
 
 use alloc::format;
 use alloc::string::String;

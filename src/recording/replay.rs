@@ -1,4 +1,4 @@
-//! One member's recording, done again by the code that ships.
+//! Replays one member's recording with the production code, and compares the effects of each step.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -48,11 +48,11 @@ impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         /// Enough to recognise it.
         const SHOWN_CHARS: usize = 1000;
-        write!(f, "step {} ({}) comes out differently:", self.step, self.event)?;
+        write!(f, "step {} ({}) differs from the recording:", self.step, self.event)?;
         for Unequal { part, recorded, replayed } in &self.parts {
             write!(f, "\n  {part}: recorded ")?;
             match recorded {
-                Some(checksum) => write!(f, "something with checksum {checksum:08x}")?,
+                Some(checksum) => write!(f, "checksum {checksum:08x}")?,
                 None => f.write_str("nothing")?,
             }
             match replayed {

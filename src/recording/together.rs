@@ -1,13 +1,10 @@
-//! Members that do together what they did, with what their disks held, judged after every step.
+//! Replays the recordings of several members together, and checks the invariants after every step.
 //!
-//! What holds of simulated clusters is held against a real one here: the same ledger and the same invariants as in
-//! [`cluster`](crate::cluster), over replicas that take the very inputs which servers took. What is on a disk follows from
-//! what was written and acknowledged, and from what a member found there when it started again.
+//! It applies the ledger and invariants of [`cluster`](crate::cluster) to the inputs of real servers. Each
+//! disk's content is derived from the synced writes and from the state found at a restart.
 //!
-//! The ledger needs to know the disks of all who take part. It begins once all of them have; before, and when somebody
-//! takes part of whom there is no recording, each member is judged by itself.
-//!
-//! Left out: what state machines hold, and clients' sessions.
+//! The ledger needs the disks of all members. While any member has no recording, each member is checked
+//! alone. The content of state machines and client sessions is not checked.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -55,7 +52,7 @@ impl<R: Rules> fmt::Display for Together<R> {
             let separator = if number > 0 { "\n" } else { "" };
             match &member.replica {
                 Some(replica) => write!(f, "{separator}{}", replica.node())?,
-                None => write!(f, "{separator}{id} gone")?,
+                None => write!(f, "{separator}{id} down")?,
             }
         }
         Ok(())
@@ -194,7 +191,7 @@ impl<R: Rules> Together<R> {
             };
             ensure(seen >= floor, Invariant::Linearizable, || {
                 format!(
-                    "{:?} at {id} saw {seen}, but {floor} was committed before it was made",
+                    "{:?} at {id} saw index {seen}, but index {floor} was committed before it began",
                     answer.request
                 )
             })?;

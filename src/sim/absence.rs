@@ -1,8 +1,8 @@
-//! Who may stay away: the premise of a calm, and of every loss that lasts.
+//! Decides which members may stay down, during a recovery phase or after losing their disk.
 //!
-//! A cluster promises progress while a majority of every configuration is up. With joint consensus and
-//! learners that is not quite enough, and this module says what is: see [`is_spared`]. What it leaves out of the
-//! simulation is inherent in the protocol and said in `docs/verification.md`.
+//! Progress needs a majority of every active configuration. With joint consensus and learners it also needs a
+//! member that can win an election; see [`is_spared`]. The excluded cases are inherent in the protocol, and
+//! `docs/verification.md` describes them.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -1,8 +1,6 @@
-//! Everything that can be done to a world, as values: what a seed draws, a replay repeats and shrinking
-//! leaves out.
+//! The actions of a simulation. A seed generates them, a replay repeats them and shrinking removes them.
 //!
-//! An action that finds nothing to act on does nothing, so any part of a list of actions is a list of
-//! actions.
+//! An action with nothing to act on has no effect, so every subsequence of a run can be replayed.
 
 use alloc::vec::Vec;
 

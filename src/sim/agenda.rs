@@ -1,4 +1,4 @@
-//! What will happen when: the future of a simulated world, in the order of virtual time.
+//! The event queue of a simulation, ordered by virtual time.
 
 use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;

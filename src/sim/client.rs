@@ -1,4 +1,5 @@
-//! Clients: what they ask for as commands, and what the answers tell them.
+//! Simulated clients: their state, and conversions between their calls and the store's commands and
+//! responses.
 
 use alloc::vec::Vec;
 

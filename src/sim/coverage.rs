@@ -1,5 +1,4 @@
-//! What a run did, counted: faults, messages by the role that took them, and shapes of histories that a
-//! good simulation must have seen.
+//! The coverage counters of a run: faults, messages by the receiver's role, and coverage points ([`Shape`]).
 
 use core::ops::AddAssign;
 

@@ -1,4 +1,4 @@
-//! What clients asked and what they were told, in the order in which they saw it.
+//! The client history: each operation's call and response, with their order in time.
 
 use alloc::vec::Vec;
 use core::fmt;

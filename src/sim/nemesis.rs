@@ -1,4 +1,4 @@
-//! The nemesis: partitions, crashes, disks, clocks, and operators who change members at bad times.
+//! The nemesis: injects partitions, crashes, disk swaps, clock skew and badly timed membership changes.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

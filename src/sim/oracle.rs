@@ -1,8 +1,7 @@
-//! What every replica must agree with: a store of its own that applies what was ever committed.
+//! The oracle: a reference store that applies every committed entry.
 //!
-//! The oracle reads the ledger, not the replicas. It runs the shipped rules whatever the replicas run, and
-//! remembers of the latest entries what they answered and which state they left, so that an answer given
-//! now and a replica that stands at an earlier entry can be judged as well.
+//! It reads the ledger instead of the replicas, and always uses the production rules. It keeps the responses
+//! and state hashes of recent entries, so it can also check late responses and lagging replicas.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -76,7 +75,7 @@ impl Oracle {
         while self.store.applied() != ledger.last() {
             let index = self.store.applied().index.next();
             let entry =
-                ledger.entry(index).expect("the ledger forgets nothing within the step that commits it");
+                ledger.entry(index).expect("the ledger keeps an entry during the step that commits it");
             let answer = match &entry.payload {
                 Payload::Command(command) => {
                     let fate = self.fates.entry(command.clone()).or_default();
@@ -84,11 +83,11 @@ impl Oracle {
                     retries += u32::from(fate.committed > 1 && fate.is_repeatable);
                     fate.check(command)?;
                     let response = StateMachine::apply(&mut self.store, entry.id, command)
-                        .expect("what a client submits can be applied");
+                        .expect("simulated commands are valid");
                     Some((command.clone(), response))
                 }
                 Payload::Noop | Payload::Configuration(_) => {
-                    StateMachine::skip(&mut self.store, entry.id).expect("an engine in memory does not fail");
+                    StateMachine::skip(&mut self.store, entry.id).expect("the in-memory engine cannot fail");
                     None
                 }
             };
@@ -111,11 +110,11 @@ impl Oracle {
         let Some(known) = self.remembered(applied.index) else {
             let is_committed = applied.index <= self.store.applied().index;
             return ensure(is_committed, Invariant::StateMachineSafety, || {
-                format!("applied {applied}, and {} is all that was committed", self.store.applied())
+                format!("a store applied {applied}, but the last committed entry is {}", self.store.applied())
             });
         };
         ensure(known.id == applied && known.digest == digest(store), Invariant::StateMachineSafety, || {
-            format!("the state at {applied} is not that of the committed entries up to {}", known.id)
+            format!("the state at {applied} differs from the reference store at {}", known.id)
         })
     }
 
@@ -137,7 +136,7 @@ impl Oracle {
     pub(super) fn answered(&self, command: &Bytes, id: EntryId, response: &Response) -> Verdict {
         let Some(known) = self.remembered(id.index) else {
             return ensure(id.index <= self.store.applied().index, Invariant::StateMachineSafety, || {
-                format!("{id} was answered and is not committed")
+                format!("a client got a response for {id}, which is not committed")
             });
         };
         let is_so = known.id == id
@@ -147,7 +146,7 @@ impl Oracle {
                 .is_some_and(|(submitted, expected)| submitted == command && expected == response);
         ensure(is_so, Invariant::StateMachineSafety, || {
             format!(
-                "{command:?} was answered as {id} with {response:?}; committed is {:?} there",
+                "{command:?} at {id} returned {response:?}, but the reference store has {:?}",
                 known.answer
             )
         })
@@ -161,7 +160,7 @@ impl Oracle {
 
     /// The state, as a history of clients begins with it.
     pub(super) fn start(&self) -> Start {
-        let all = self.store.range(&Range::new(KeyRange::all())).expect("an engine in memory does not fail");
+        let all = self.store.range(&Range::new(KeyRange::all())).expect("the in-memory engine cannot fail");
         let keys = all.kvs.iter().map(|kv| (Bytes::from(kv.key.as_slice()), client::found(kv)));
         Start { revision: self.store.revision().0, keys: keys.collect() }
     }
@@ -179,7 +178,8 @@ impl Fate {
         let Fate { submitted, denied, committed, .. } = self;
         ensure(committed + denied <= submitted, Invariant::Linearizable, || {
             format!(
-                "{command:?} was submitted {submitted} times, {denied} of them told to have no effect, and is in the log {committed} times"
+                "{command:?} was submitted {submitted} times, failed definitely {denied} times, but was \
+                 committed {committed} times"
             )
         })
     }

@@ -1,4 +1,4 @@
-//! When clients act: what they ask for, whom they ask, and how long they wait.
+//! The client workload: which operations clients send, to which members, and when they time out and retry.
 
 use alloc::vec::Vec;
 

@@ -1,8 +1,8 @@
-//! What a seed decides before anything happens: the cluster, and for each round the weather, the load and
-//! the troubles.
+//! The parameters sampled from a seed: the cluster's settings and, for each round, the link and disk faults,
+//! the workload and the nemesis faults.
 //!
-//! Every rate is drawn per round, and many are zero in any one of them (swarm testing, Groce et al. 2012):
-//! a run in which nothing is ever lost finds other bugs than one in which half of everything is.
+//! Rates are sampled per round, and many are zero (swarm testing, Groce et al. 2012). A run without message
+//! loss finds different bugs than a run that loses half of its messages.
 
 use crate::cluster::Options;
 use crate::raft::Limits;

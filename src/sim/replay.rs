@@ -1,14 +1,11 @@
-//! Replays: a list of actions carried out in a fresh world, and whether it fails as before.
+//! Replays a list of actions on a new cluster, and checks whether the same failure recurs.
 //!
-//! A safety failure is found by the action that causes it. Two others need an end: what clients saw is judged
-//! when a round is closed, and `liveness` is found in the calm after the storm, so a replay of it goes on
-//! with a calm of its own, drawn from a given seed, until the world is at rest or should have been.
+//! A safety violation appears at the action that causes it. Linearizability is checked at the end, over one
+//! history for all rounds. For a `liveness` failure, the replay continues with recovery phases generated from
+//! a given seed. Time does not advance in a replay, because actions fire the timers. No check depends on
+//! that.
 //!
-//! Time stands still in a replay, because timers are fired by actions; that changes nothing that is checked.
-//! Rounds are not told apart either: all that clients saw is one history.
-//!
-//! Left out: panics. Where a node's own assertion stops a replay, whoever asked for it catches the panic and
-//! finds in `kept` how far it came, the fatal step last.
+//! The caller must catch panics. `kept` then holds the executed steps, ending with the one that panicked.
 
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};

@@ -1,4 +1,4 @@
-//! What clients ask of a cluster, attempt by attempt, and what becomes of it.
+//! Submits the clients' operations and retries, and records their outcomes in the history.
 
 use alloc::vec::Vec;
 

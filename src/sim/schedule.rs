@@ -1,10 +1,8 @@
-//! What happens next in a world: messages, disks, timers and clients in virtual time, each with the delays
-//! and losses that the seed draws.
+//! Chooses the next [`Action`] in virtual time, with the delays and losses sampled from the seed.
 //!
-//! The world is moved by [`Action`]s alone. The schedule looks at what a step left behind (messages on
-//! links, writes on a disk, clients with nothing to wait for) and puts what follows on the agenda; timers
-//! it finds in the members. A round has two phases: a storm, in which anything may fail, and a calm, in
-//! which nothing does and the world must come to rest within [`CALM_MS_MAX`].
+//! After each step the schedule queues events for new messages, unsynced writes and idle clients. It reads
+//! timer deadlines from the members. It also switches between the fault phase and the recovery phase, in
+//! which the cluster must become quiescent within [`CALM_MS_MAX`].
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -558,8 +556,10 @@ impl Schedule {
                 true
             }
             reason if is_late => {
-                let reason = reason.unwrap_or_else(|| "no client found anything to do".into());
-                let detail = format!("{calm_ms}ms and {calm_steps} steps after all faults ended: {reason}");
+                let reason = reason.unwrap_or_else(|| "the clients completed too few operations".into());
+                let detail = format!(
+                    "not recovered {calm_ms} ms and {calm_steps} steps after the last fault: {reason}"
+                );
                 world.fail("liveness", detail);
                 true
             }

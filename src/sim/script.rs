@@ -1,20 +1,17 @@
-//! Actions in the language of scenarios, so that a failure can be read, traced and kept.
+//! Writes a list of actions as a scenario, so that a failure can be read, traced and kept.
 //!
-//! A script is written beside a world that carries out the same actions, which knows what the lines must
-//! name: the number of a request, the request that opened a session, what a retry repeats. Requests are
-//! named after their numbers and sessions after the request that asks for them. The scenario is the very
-//! same run: it ends with the same trace hash as a [`replay`](super::replay).
+//! The writer executes the actions as it goes, to learn the request ids, sessions and retries that each line
+//! needs. Requests are named after their ids, and sessions after the request that opened them. The scenario
+//! has the same trace hash as a [`replay`](super::replay).
 //!
-//! It ends with what does not hold. Most invariants the runner of scenarios checks after every line;
-//! where the simulation found a state or an answer that is not that of the committed entries, `expect folded`
-//! does; a cluster that does not come to rest is healed and must converge. Whether it does may depend on who
-//! stays away, and on what arrives first, so of such a failure there are several scripts, the last with a whole calm of
-//! the simulation in it. The first that fails is taken.
+//! The scenario runner checks most invariants itself. An oracle failure adds `expect folded`. A liveness
+//! failure adds lines that heal the cluster and expect convergence. That result can depend on which members
+//! stay down and on message order, so several endings are generated and the first that fails is used. The
+//! last ending contains a whole simulated recovery phase.
 //!
-//! Left out: the rates of clocks, which mean nothing where lines fire the timers; and the expectation itself
-//! where the language has none, which the first line says. Sessions live longer in scenarios than in
-//! simulations: a failure for which one must expire does not show. A bound of the language that a script
-//! exceeds is named in its first line; such a script is for reading alone.
+//! Clock rates are omitted, because the script fires timers explicitly. Sessions live longer in scenarios, so
+//! a failure that needs an expiry does not reproduce. The first line says if the language cannot express the
+//! failure, or if the script exceeds a limit of the language and cannot be run.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -105,7 +102,7 @@ where
         let text = lines.join("\n");
         match exceeded(&lines, &writer.known) {
             None => format!("{intent}\n{text}\n"),
-            Some(bound) => format!("# Not to be run: {bound}.\n{intent}\n{text}\n"),
+            Some(bound) => format!("# Cannot be run: {bound}.\n{intent}\n{text}\n"),
         }
     });
     ended.collect()
@@ -115,13 +112,13 @@ where
 fn exceeded(lines: &[String], known: &BTreeSet<NodeId>) -> Option<String> {
     let bytes: usize = lines.iter().map(|line| line.len() + 1).sum::<usize>() + 2 * LINE_BYTES_MAX;
     if lines.len() + 2 > LINES_MAX {
-        return Some(format!("{} lines are more than {LINES_MAX}", lines.len()));
+        return Some(format!("{} lines exceed the limit of {LINES_MAX}", lines.len()));
     }
     if bytes > SOURCE_BYTES_MAX {
-        return Some(format!("{bytes} bytes are more than {SOURCE_BYTES_MAX}"));
+        return Some(format!("{bytes} bytes exceed the limit of {SOURCE_BYTES_MAX}"));
     }
     if let Some(id) = known.last().filter(|id| id.0 >= MEMBERS_MAX) {
-        return Some(format!("member {} is beyond {}", id.0, MEMBERS_MAX - 1));
+        return Some(format!("member id {} exceeds the limit of {}", id.0, MEMBERS_MAX - 1));
     }
     lines.iter().any(|line| line.len() > LINE_BYTES_MAX).then(|| "a line is too long".to_string())
 }
@@ -271,7 +268,7 @@ where
         Some(match &client.current.as_ref()?.what {
             What::Read(keys) => self.ask(read(keys), at),
             What::Write { command, tag } => {
-                let command = from_bytes::<Command>(command).expect("what a client submits can be read");
+                let command = from_bytes::<Command>(command).expect("simulated commands are valid");
                 match (command.op, tag) {
                     (Op::OpenSession, _) => self.ask(format!("open-session s{}", self.next_request), at),
                     (op, Some(tag)) => self.write(number, at, &op, tag.sequence),
@@ -302,7 +299,7 @@ where
                 ("", Vec::from([faulty.map(|(id, _)| format!("expect fault {} none", id.0)).collect()]))
             }
             "no_panic" => (" (the last line panics)", Vec::from([Vec::new()])),
-            "bounded" => (" (which a scenario does not notice)", Vec::from([Vec::new()])),
+            "bounded" => (" (which scenarios do not check)", Vec::from([Vec::new()])),
             _ if self.world.cluster().violation().is_some() => ("", Vec::from([Vec::new()])),
             _ => ("", one("expect folded")),
         }
@@ -399,9 +396,9 @@ fn operation(op: &Op) -> String {
         Op::Txn(txn) => transaction(txn),
         Op::NoOp => "noop".to_string(),
         Op::OpenSession | Op::CloseSession { .. } => {
-            unreachable!("sessions are opened by actions of their own")
+            unreachable!("sessions have their own actions")
         }
-        Op::Note(_) => unreachable!("clients note nothing of members"),
+        Op::Note(_) => unreachable!("clients do not write member metadata"),
     }
 }
 

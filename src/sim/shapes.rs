@@ -1,4 +1,4 @@
-//! Which [`Shape`]s a step brought about, by what its member was before and after.
+//! Detects coverage points ([`Shape`]) by comparing a member before and after a step.
 
 use super::action::Action;
 use super::coverage::{Coverage, Shape};

@@ -1,23 +1,20 @@
-//! Shrinking: from the thousands of actions of a run that failed to the few that matter.
+//! Minimises a failing run by delta debugging over its actions (Zeller and Hildebrandt 2002).
 //!
-//! Delta debugging (Zeller and Hildebrandt 2002) over actions. What does nothing is free to leave out, and
-//! what comes after the failure too, so a first replay cuts both. Of a long run whole rounds go next, the
-//! oldest first: each begins and ends at rest, so those after it stay plausible. Then go whole kinds of actions, all that
-//! one client, member or link has a part in, then chunks from large to small, from the end to the beginning
-//! because causes come before their effects, and back, and at last pairs and the insides of single actions. What is
-//! left is short, and no single action of it can be left out, unless the tries were used up. On the way the
-//! cluster shrinks too: founding members go, whose names the later ones take, and unusual limits.
+//! A first replay drops the actions that have no effect or follow the failure. The passes then remove:
 //!
-//! All of that is done in several orders, and once with messages and disks that move by themselves while
-//! what drives them is shrunk; the shortest result counts.
+//! 1. Whole rounds, oldest first. Each starts and ends quiescent, so later rounds stay plausible.
+//! 2. All actions of one kind, client, member or link.
+//! 3. Chunks of decreasing size, first from the end because causes precede effects, then from the start.
+//! 4. Initial members, parts of single actions, non-default limits and pairs of actions.
 //!
-//! **Messages keep their identity.** An action names a message by its position on a link, which means
-//! another one as soon as an earlier action is gone: taken literally, nearly every shorter list derails. So
-//! each replay remembers what an action did to ([`Step`]), and the next one looks that message up on its
-//! link wherever it is now, and does nothing if it was never sent. Losses, heartbeats and copies that did not
-//! matter can then be left out in any order.
+//! The passes run in several orders, and once with automatic delivery and syncing. The shortest result wins.
+//! Unless the replay limit is reached, no single action can be removed from it.
 //!
-//! Left out: simpler requests, and other failures than the one that is looked for, even if they are shorter.
+//! An action names a message by its position on a link. Removing an earlier action shifts that position,
+//! which would derail almost every shorter run. Each [`Step`] therefore keeps a fingerprint of its message.
+//! The next replay finds the message by that fingerprint, and skips the step if the message was never sent.
+//!
+//! Shrinking does not simplify client requests, and ignores failures other than the original one.
 
 mod parts;
 

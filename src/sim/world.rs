@@ -1,5 +1,5 @@
-//! A cluster with its clients and everything that judges it. It carries out [`Action`]s one by one and
-//! checks after each; it draws nothing and knows no time.
+//! The state of a simulation: a cluster, its clients and the checkers. It executes [`Action`]s and checks
+//! each one. Randomness and timing belong to the schedule.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -351,11 +351,11 @@ where
     fn outgrown(&self) -> Option<String> {
         let carrying = self.cluster.links().cuts().find(|link| self.cluster.links().len(*link) > 0);
         if let Some((from, to)) = carrying {
-            return Some(format!("messages on the cut link from {from} to {to}"));
+            return Some(format!("the cut link from {from} to {to} holds messages"));
         }
         let messages: usize = self.cluster.links().loaded().iter().map(|(_, count)| count).sum();
         let measured = |what: &str, found: usize, most: usize| {
-            (found > most).then(|| format!("{found} {what}, more than {most}"))
+            (found > most).then(|| format!("{found} {what}, over the limit of {most}"))
         };
         let waiting_max = 2 * self.unapplied_entries_max as usize + WAITING_MORE;
         let log_max = (self.snapshots.every_entries * LOG_SNAPSHOTS_MAX
@@ -370,7 +370,7 @@ where
                 .or_else(|| measured(&format!("entries in the log of {id}"), entries, log_max))
         });
         of_members
-            .or_else(|| measured("messages under way", messages, MESSAGES_MAX))
+            .or_else(|| measured("messages in flight", messages, MESSAGES_MAX))
             .or_else(|| measured("entries in the ledger", self.cluster.ledger().len(), ENTRIES_MAX))
     }
 
@@ -382,18 +382,18 @@ where
         let Some(leader) = self.settled_leader() else {
             return Some(match self.cluster.leader() {
                 Some(leader) => format!("{leader} has not committed in its term"),
-                None => "nobody leads".into(),
+                None => "there is no leader".into(),
             });
         };
         // Appended for a client that gave up, and lost on its way: it may take effect yet.
         if leader.log().last().index > leader.commit_index() {
-            return Some(format!("{} has entries that are not committed", leader.id()));
+            return Some(format!("{} has uncommitted entries", leader.id()));
         }
         if let Some(number) = self.clients.iter().position(|client| client.current.is_some()) {
-            return Some(format!("client {number} waits"));
+            return Some(format!("client {number} is waiting for a response"));
         }
         if let Some((link, count)) = self.cluster.links().loaded().first() {
-            return Some(format!("{count} messages on {link:?}"));
+            return Some(format!("{count} messages are in flight on {link:?}"));
         }
         for (id, member) in self.cluster.members() {
             let Some(replica) = member.replica().filter(|_| leader.configuration().contains(*id)) else {
@@ -403,10 +403,10 @@ where
                 return Some(format!("{} unsynced writes at {id}", member.disk().pending()));
             }
             if Worker::ALL.into_iter().any(|worker| member.has_work(worker)) {
-                return Some(format!("work that is not done at {id}"));
+                return Some(format!("{id} has unfinished background work"));
             }
             if replica.waiting_requests() > 0 {
-                return Some(format!("{} requests wait at {id}", replica.waiting_requests()));
+                return Some(format!("{} requests are pending at {id}", replica.waiting_requests()));
             }
         }
         self.cluster.check_convergence().err().map(|violation: Violation| violation.to_string())

@@ -7,13 +7,13 @@ use crate::tools::campaign::bench::measure;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// Steps of the long run
+    /// Number of steps in the long run
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     steps: u64,
     /// Number of short runs, of 2000 steps each
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     seeds: u64,
-    /// How often each is measured
+    /// Number of times to repeat each measurement
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
     repetitions: u64,
     /// Print one JSON object

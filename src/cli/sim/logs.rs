@@ -20,7 +20,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "COUNT", default_value_t = 200,
         value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     seeds: u64,
-    /// Steps of each seed until its last calm
+    /// Steps per seed; the last recovery phase is always completed
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     steps: u64,
     /// Print one JSON object
@@ -81,8 +81,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         let [seeds, batches, recoveries, torn] = [seeds, batches, recoveries, torn].map(grouped);
         let interrupted = if is_interrupted { "interrupted: " } else { "" };
         print(&format!(
-            "{interrupted}{seeds} worlds wrote {batches} batches; {recoveries} times a log was opened after a crash, {torn} times one \
-             in the middle of a batch\n"
+            "{interrupted}{seeds} runs wrote {batches} batches; {recoveries} logs were recovered after a \
+             crash, {torn} of them after an interrupted batch\n"
         ))
     };
     match (failure, printed) {

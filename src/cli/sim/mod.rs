@@ -29,26 +29,26 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "COUNT", default_value_t = 10_000,
         value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// Steps of each seed until its last calm; a calm takes some more
+    /// Steps per seed; the last recovery phase is always completed
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
     steps: u64,
-    /// Threads; as many as there are cores by default
+    /// Number of threads [default: one per core]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
     threads: Option<u64>,
-    /// Print one JSON object with all there is to tell
+    /// Print the full report as one JSON object
     #[arg(long)]
     json: bool,
-    /// Also print how often each fault, shape, message and outcome of a rule occurred
+    /// Also print the counts of faults, coverage points, messages and rule outcomes
     #[arg(long)]
     coverage: bool,
-    /// Where the scenario files of failures go
+    /// Directory for the minimised scenario of each failure
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
-    /// Run this one seed again and show how its members end
+    /// Replay one seed and print the final state of its members
     #[arg(long, value_name = "SEED", value_parser = seed,
         conflicts_with_all = ["seed", "seeds", "threads", "json", "out"])]
     replay: Option<u64>,
-    /// End the replay at this step, or right after it if several things happen at once
+    /// Stop the replay at this step, or just after it if several steps form one event
     #[arg(long, value_name = "STEP", requires = "replay")]
     until: Option<u64>,
     /// Print every step of the replay
@@ -58,7 +58,7 @@ pub(super) struct Arguments {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Run worlds whose members also write the log of a server, and compare what is in it after every crash
+    /// Simulate with the real write-ahead log, and check its content after every crash
     Logs(logs::Arguments),
     /// Simulate whole servers, with their timeouts, retries, membership changes and admission of peers
     Servers(servers::Arguments),
@@ -67,7 +67,7 @@ enum Command {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("a seed is a number from 0 to {}, decimal or 0x…", u64::MAX)]
+#[error("a seed must be a number from 0 to {}, decimal or 0x-prefixed hexadecimal", u64::MAX)]
 pub(super) struct InvalidSeed;
 
 /// Parses a decimal or hexadecimal seed.
@@ -90,7 +90,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     }
     // clap waives what an option requires when that conflicts with another one that is there.
     if arguments.replay.is_none() && (arguments.until.is_some() || arguments.trace) {
-        return fail(USAGE, &"--until and --trace belong to --replay SEED");
+        return fail(USAGE, &"--until and --trace require --replay SEED");
     }
     interrupt::watch();
     let Arguments { steps, until, trace, coverage, .. } = *arguments;
@@ -113,12 +113,12 @@ fn search(arguments: &Arguments) -> ExitCode {
     if seed.checked_add(seeds - 1).is_none() {
         return fail(
             USAGE,
-            &format_args!("there are no {seeds} seeds from {seed} on: the last is {}", u64::MAX),
+            &format_args!("--seed {seed} with --seeds {seeds} exceeds the largest seed, {}", u64::MAX),
         );
     }
     // What is no directory is told before the work and not after it.
     if !out.is_dir() {
-        return fail(USAGE, &format_args!("{} is not a directory", out.display()));
+        return fail(USAGE, &format_args!("--out {} is not a directory", out.display()));
     }
     let threads = threads.unwrap_or_else(cores).min(seeds);
     let campaign = Campaign { first_seed: seed, seeds, steps, threads };
@@ -153,7 +153,7 @@ fn search(arguments: &Arguments) -> ExitCode {
     let printed = print(&output);
     match (printed, findings.len(), &servers.failure) {
         _ if is_interrupted => ExitCode::from(interrupt::STATUS),
-        (_, failures @ 1.., _) => fail(FAILED, &format_args!("seeds failed: {failures}")),
+        (_, failures @ 1.., _) => fail(FAILED, &format_args!("failed seeds: {failures}")),
         (_, 0, Some(failure)) => fail(FAILED, failure),
         (Err(status), 0, None) => status,
         (Ok(()), 0, None) => ExitCode::SUCCESS,

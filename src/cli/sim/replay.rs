@@ -1,4 +1,4 @@
-//! One seed again, up to a step, with everything that happened on the way if somebody wants to read it.
+//! `dkv sim --replay`: runs one seed again, optionally up to a given step and with a trace.
 
 use std::process::ExitCode;
 
@@ -104,7 +104,7 @@ impl Replay {
             }
         }
         match trial.failure() {
-            None => text.push_str("nothing failed\n"),
+            None => text.push_str("no failure\n"),
             Some(failure) => {
                 text.push_str(&format!("FAILED at step {}: {}\n", failure.step, failure.name));
                 text.push_str(&format!("  {}\n", failure.detail));

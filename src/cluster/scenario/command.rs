@@ -1,4 +1,4 @@
-//! The commands of the language.
+//! The commands of the scenario language.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -8,122 +8,122 @@ use crate::cluster::{Options, Worker};
 use crate::kv::Op;
 use crate::raft::{Bytes, MemberChange, NodeId, Timer};
 
-/// `cluster`: what is founded.
+/// The `cluster` command, which creates the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
-    /// How many members found it; member 0 leads.
+    /// The number of initial members. Member 0 leads.
     pub nodes: u64,
-    /// Everything else about the cluster.
+    /// The cluster's settings.
     pub options: Options,
-    /// Whether the run stops at a command that has nothing to do.
+    /// Whether a command that has nothing to act on fails the run.
     pub is_strict: bool,
-    /// The line as it was written.
+    /// The command's text.
     pub text: String,
 }
 
-/// One line.
+/// One command of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// A client, or an operator, asks for something.
+    /// A request from a client or an operator.
     Ask(Request, Asking),
-    /// `cancel NAME`: the client gives up.
+    /// `cancel NAME`: cancels a request.
     Cancel(String),
-    /// `partition ID…`: these are cut off from all others and stay connected among themselves.
+    /// `partition ID…`: partitions these members from the others. They stay connected to each other.
     Partition(Vec<NodeId>),
-    /// `cut FROM TO`: one direction.
+    /// `cut FROM TO`: cuts a link in one direction.
     Cut(NodeId, NodeId),
-    /// `restore FROM TO`: one direction.
+    /// `restore FROM TO`: restores a link in one direction.
     Restore(NodeId, NodeId),
-    /// `heal`: all links; then the protocol converges.
+    /// `heal`: restores all links and stabilizes the cluster.
     Heal,
-    /// `crash ID [keep=N]`: the N oldest unsynced writes survive.
+    /// `crash ID [keep=N]`: crashes a member. Its N oldest unsynced writes survive.
     Crash(NodeId, usize),
-    /// `restart ID`: from its disk.
+    /// `restart ID`: restarts a member from its disk.
     Restart(NodeId),
-    /// `join ID`: a member with an empty disk, in no configuration.
+    /// `join ID`: starts a member with an empty disk, outside the configuration.
     Join(NodeId),
-    /// `retire ID`: a member that is down leaves for good.
+    /// `retire ID`: permanently deletes a member that is down.
     Retire(NodeId),
-    /// `back-up ID`: what it has synced is copied.
+    /// `back-up ID`: copies a member's synced state.
     BackUp(NodeId),
-    /// `lose-disk ID`: it stops, and finds an empty directory when it starts again.
+    /// `lose-disk ID`: crashes a member and empties its data directory.
     LoseDisk(NodeId),
-    /// `roll-back-disk ID`: it stops, and finds the copy of its directory when it starts again.
+    /// `roll-back-disk ID`: crashes a member and replaces its data directory by the copy.
     RollBackDisk(NodeId),
-    /// `hold-disk ID`: its writes wait.
+    /// `hold-disk ID`: stops syncing a member's writes automatically.
     HoldDisk(NodeId),
-    /// `release-disk ID`: they no longer do.
+    /// `release-disk ID`: undoes `hold-disk`.
     ReleaseDisk(NodeId),
-    /// `sync ID [N]`: the N oldest waiting writes become durable, by default all.
+    /// `sync ID [N]`: syncs the N oldest unsynced writes, by default all.
     Sync(NodeId, Option<usize>),
-    /// `work ID machine|files`: where work is late, the next thing that waits there is done.
+    /// `work ID machine|files`: runs the worker's next job. It needs `late_work=on`.
     Work(NodeId, Worker),
-    /// `compact ID`: a snapshot, and the log up to it goes.
+    /// `compact ID`: takes a snapshot and purges the log.
     Compact(NodeId),
-    /// `deliver`: messages and syncs until nothing moves.
+    /// `deliver`: delivers messages and syncs disks until the cluster is idle.
     Deliver,
-    /// `stabilize`: heartbeats too.
+    /// `stabilize`: like `deliver`, and also fires heartbeats.
     Stabilize,
-    /// `deliver FROM TO [N] [skip=K]`: messages of one link, and no sync.
+    /// `deliver FROM TO [N] [skip=K]`: delivers messages on one link, without syncing.
     DeliverOn(Messages),
-    /// `drop FROM TO [N] [skip=K]`: messages of one link are lost.
+    /// `drop FROM TO [N] [skip=K]`: drops messages on one link.
     Drop(Messages),
-    /// `duplicate FROM TO [skip=K]`: a message is sent once more, after the others.
+    /// `duplicate FROM TO [skip=K]`: appends a copy of a message to its link.
     Duplicate(Messages),
-    /// `delay FROM TO`: the others overtake the oldest message.
+    /// `delay FROM TO`: moves the oldest message behind the others.
     Delay(NodeId, NodeId),
-    /// `timeout ID TIMER`: fires, and nothing is delivered.
+    /// `timeout ID TIMER`: fires a timer, without delivering messages.
     Timeout(NodeId, Timer),
-    /// `campaign ID`: silence everywhere, then its election timer, then delivery.
+    /// `campaign ID`: fires every `leader-fresh` timer and this member's election timer, then delivers.
     Campaign(NodeId),
-    /// `elapse DURATION`, in milliseconds.
+    /// `elapse DURATION`: advances time by this many milliseconds.
     Elapse(u64),
-    /// `await-leader [timeouts=N]`: until a leader has committed in its term.
+    /// `await-leader [timeouts=N]`: advances time until a leader has committed in its term.
     AwaitLeader(u64),
-    /// `status [ID…]`: prints members, by default all.
+    /// `status [ID…]`: prints the state of these members, by default all.
     Status(Vec<NodeId>),
-    /// `log ID`: prints its log.
+    /// `log ID`: prints a member's log.
     Log(NodeId),
-    /// `store ID`: prints its keys and sessions.
+    /// `store ID`: prints a member's keys and sessions.
     Store(NodeId),
-    /// `links`: prints what is under way, and the cuts.
+    /// `links`: prints the messages in flight and the cut links.
     Links,
-    /// `trace on`, `trace off`: prints every step.
+    /// `trace on`, `trace off`: starts or stops printing every step.
     Trace(bool),
-    /// `expect …`: what must hold now.
+    /// `expect …`: asserts a condition.
     Expect(Expectation),
 }
 
-/// Some messages of one link, one after the other.
+/// Consecutive messages on one link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Messages {
-    /// Who sent them.
+    /// The sender.
     pub from: NodeId,
-    /// Whom they are for.
+    /// The receiver.
     pub to: NodeId,
-    /// How many.
+    /// The number of messages.
     pub count: usize,
-    /// How many older ones they overtake, which stay where they are.
+    /// The number of older messages to skip. They stay on the link.
     pub skip: usize,
 }
 
-/// What is asked for.
+/// A request from a client or an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// `propose OP`: so many times.
+    /// `propose OP`: the operation, its session, and how many times to propose it.
     Propose(Op, Option<Session>, u64),
-    /// `read KEY`.
+    /// `read KEY`: a linearizable read of one key.
     Read(Bytes),
-    /// `read-all`: every key at one moment.
+    /// `read-all`: a linearizable read of all keys.
     ReadAll,
-    /// `open-session NAME`.
+    /// `open-session NAME`: opens a client session.
     OpenSession(String),
-    /// `close-session NAME`.
+    /// `close-session NAME`: closes a client session.
     CloseSession(String),
-    /// `add-learner`, `promote`, `remove`, `change-members`. A learner that is no member yet starts with
-    /// an empty disk.
+    /// `add-learner`, `promote`, `remove` or `change-members`: a membership change. A new learner is started
+    /// with an empty disk.
     Change(Vec<MemberChange>),
-    /// `transfer ID`.
+    /// `transfer ID`: a leadership transfer.
     Transfer(NodeId),
 }
 
@@ -132,17 +132,17 @@ pub enum Request {
 pub struct Session {
     /// The session's name in the scenario.
     pub name: String,
-    /// The request's number in it.
+    /// The request's sequence number in the session.
     pub sequence: u64,
 }
 
-/// How a request is made.
+/// The options that all requests share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Asking {
-    /// The member that is asked; otherwise the leader.
+    /// `at=ID`: the member that receives the request, by default the leader.
     pub at: Option<NodeId>,
-    /// The request's name.
+    /// `as=NAME`: the name by which later commands refer to the request.
     pub name: Option<String>,
-    /// Whether messages are delivered afterwards: not for `submit`.
+    /// Whether messages are delivered afterwards. It is false for `submit`.
     pub deliver: bool,
 }

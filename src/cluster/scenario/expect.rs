@@ -1,7 +1,7 @@
-//! What a scenario may expect, and how it is looked up.
+//! The assertions of the scenario language, and their evaluation.
 //!
-//! A fact is expected and found in the same shape: looking up replaces the content of the expected fact
-//! by what is there, so that the two compare as values and print alike.
+//! Evaluating a [`Fact`] returns the same variant with the actual value, so the expected and actual facts can
+//! be compared and printed in the same way.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -14,87 +14,90 @@ use crate::raft::progress::Flow;
 use crate::raft::{Bytes, Configuration, EntryId, Index, NodeId, Refusal, Role, Term};
 use crate::replica::Failure;
 
-/// What must hold.
+/// The condition of an `expect` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expectation {
-    /// `leader ID`, `leader none`: who leads the highest term, among the members that are up.
+    /// `leader ID`, `leader none`: the running leader with the highest term.
     Leader(Option<NodeId>),
-    /// `FACT ID …`: about one member.
+    /// `FACT ID …`: a [`Fact`] about one member.
     Member(NodeId, Fact),
-    /// `outcome NAME FATE …`: what became of a request.
+    /// `outcome NAME FATE …`: the outcome of a request.
     Outcome(String, OutcomeFacts),
-    /// `answered NAME`: the request has an outcome, whichever.
+    /// `answered NAME`: the request has any outcome.
     Answered(String),
-    /// `members CONFIGURATION`: in the leader's log, written `0,1,2+3` with learners after the plus, and
-    /// `0,1,2=>1,2,3` in a joint phase.
+    /// `members CONFIGURATION`: the leader's latest configuration. Learners follow a plus sign, as in
+    /// `0,1,2+3`. A joint configuration is written `0,1,2=>1,2,3`.
     Members(Configuration),
-    /// `partitioned ID true`, `partitioned ID false`.
+    /// `partitioned ID true`, `partitioned ID false`: whether the member is cut off from the majority.
     Partitioned(NodeId, bool),
-    /// `committed ENTRY`: the last entry that was ever committed.
+    /// `committed ENTRY`: the last entry that any member has committed.
     Committed(EntryId),
-    /// `queued FROM TO N`: messages on a link.
+    /// `queued FROM TO N`: the number of messages on a link.
     Queued(NodeId, NodeId, usize),
-    /// `inflight LEADER TO N`: appends without an answer.
+    /// `inflight LEADER TO N`: the number of unacknowledged appends.
     Inflight(NodeId, NodeId, usize),
-    /// `converged`: all live members of the leader's configuration hold everything that was committed
-    /// and the same state.
+    /// `converged`: the running members of the leader's configuration have applied every committed entry and
+    /// have the same state.
     Converged,
-    /// `folded`: everything is as one store under the rules that ship would have it that applied what is
-    /// committed: the store of every member that is up, every answer to a write, what every read saw, and
-    /// nothing is committed whose client was told that it has no effect.
+    /// `folded`: the cluster agrees with a reference store that applies the committed log.
+    ///
+    /// This compares the store of every running member, every write response and every read result. It also
+    /// checks that no refused or lost write was committed.
     Folded,
-    /// `hash-equal [ID…]`: the exam projections are byte-identical, by default those of all members.
+    /// `hash-equal [ID…]`: these members, by default all, have identical bytes in the five-replica [exam
+    /// format](exams).
     HashEqual(Vec<NodeId>),
 }
 
-/// Something about one member.
+/// An assertion about one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fact {
-    /// `role ID ROLE`.
+    /// `role ID ROLE`: the member's role.
     Role(RoleName),
-    /// `fault ID`, `fault ID none`: whether it stopped by itself, or was refused its start.
+    /// `fault ID`, `fault ID none`: whether an error stopped the member or prevented its restart.
     Fault(bool),
-    /// `term ID N`: in memory.
+    /// `term ID N`: the term in memory.
     Term(Term),
-    /// `durable-term ID N`: on disk.
+    /// `durable-term ID N`: the term on disk.
     DurableTerm(Term),
-    /// `vote ID ID`, `vote ID none`: in its term, in memory.
+    /// `vote ID ID`, `vote ID none`: the vote in the current term, in memory.
     Vote(Option<NodeId>),
-    /// `last ID ENTRY`: the end of its log.
+    /// `last ID ENTRY`: the last entry of the log.
     Last(EntryId),
-    /// `commit ID N`.
+    /// `commit ID N`: the commit index.
     Commit(Index),
-    /// `applied ID N`.
+    /// `applied ID N`: the applied index.
     Applied(Index),
-    /// `durable ID N`: the log on disk ends there, as far as receipts tell.
+    /// `durable ID N`: the last index that the node knows to be durable.
     Durable(Index),
-    /// `unsynced ID N`: writes that wait for the disk.
+    /// `unsynced ID N`: the number of unsynced writes.
     Unsynced(usize),
-    /// `snapshot ID ENTRY`, `snapshot ID none`.
+    /// `snapshot ID ENTRY`, `snapshot ID none`: the last entry of the latest snapshot.
     Snapshot(Option<EntryId>),
-    /// `purged ID N`: the log starts after it.
+    /// `purged ID N`: the last index that was purged from the log.
     Purged(Index),
-    /// `staged ID N`, `staged ID none`: bytes of a snapshot that is arriving.
+    /// `staged ID N`, `staged ID none`: the bytes received of an incoming snapshot.
     Staged(Option<u64>),
-    /// `holds ID ENTRY`: the entry at that index has that term.
+    /// `holds ID ENTRY`: the log has an entry with this index and term.
     Holds(Index, Option<Term>),
-    /// `waiting ID N`: requests that have no answer yet.
+    /// `waiting ID N`: the number of pending requests.
     Waiting(usize),
-    /// `revision ID N`: of the store.
+    /// `revision ID N`: the store's revision.
     Revision(u64),
-    /// `keys ID N`: live keys; a store with none is empty.
+    /// `keys ID N`: the number of live keys.
     Keys(usize),
-    /// `get ID KEY=VALUE`, `get ID KEY none`: what the store holds, not linearizably.
+    /// `get ID KEY=VALUE`, `get ID KEY none`: the value in the member's own store. This is not a linearizable
+    /// read.
     Get(Bytes, Option<Bytes>),
-    /// `version ID KEY=N`: how often the key was put since it was created.
+    /// `version ID KEY=N`: the number of puts since the key was created.
     Version(Bytes, Option<u64>),
     /// `created ID KEY=N`: the revision that created the key.
     Created(Bytes, Option<u64>),
-    /// `snapshot-bytes ID N`: the size of the exam projection.
+    /// `snapshot-bytes ID N`: the size of the member's state in the five-replica [exam format](exams).
     SnapshotBytes(usize),
 }
 
-/// A role by its name.
+/// A member's role, as `expect role` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // each is the variant of `Role` of the same name
 pub enum RoleName {
@@ -102,26 +105,26 @@ pub enum RoleName {
     PreCandidate,
     Candidate,
     Leader,
-    /// The member is crashed, or stopped itself.
+    /// The member crashed, or an error stopped it.
     Down,
 }
 
-/// What became of a request; `at`, `revision` and `response` only as far as they are given.
+/// The expected outcome of a request. Fields that are `None` are not compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutcomeFacts {
-    /// In a word.
+    /// The kind of outcome.
     pub fate: Fate,
-    /// `at=ENTRY`: where it was applied.
+    /// `at=ENTRY`: the command's log entry.
     pub at: Option<EntryId>,
-    /// `revision=N`: of the store, by the response.
+    /// `revision=N`: the revision in the response.
     pub revision: Option<u64>,
-    /// `response=WORD`: what the store answered.
+    /// `response=WORD`: the kind of response, such as `put` or `txn-failed`.
     pub response: Option<String>,
-    /// `value=VALUE`, or `none`: what a read found.
+    /// `value=VALUE` or `none`: the result of a read.
     pub value: Option<Option<Bytes>>,
 }
 
-/// What became of a request, in a word.
+/// The kind of a request's outcome. Scenarios write it in kebab case, such as `refused-not-leader`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // the variants of `Outcome`, `Failure` and `Refusal` of the same names
 pub enum Fate {
@@ -137,7 +140,7 @@ pub enum Fate {
     RefusedChangeInProgress,
     RefusedInvalidChange,
     RefusedNotVoter,
-    /// Refused: it holds no command, or too many.
+    /// The proposal was refused because it has no commands or too many.
     RefusedInvalidProposal,
     RefusedNoRoom,
     Lost,
@@ -357,7 +360,7 @@ impl fmt::Display for Fact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Fact::Role(role) => f.write_str(name_of(&RoleName::ALL, role)),
-            Fact::Fault(true) => f.write_str("stopped by itself"),
+            Fact::Fault(true) => f.write_str("stopped with an error"),
             Fact::Fault(false) => f.write_str("no fault"),
             Fact::Term(term) => write!(f, "term {term}"),
             Fact::DurableTerm(term) => write!(f, "durable term {term}"),

@@ -1,11 +1,8 @@
-//! What one store makes of everything that was committed, compared with what the members hold and what the
-//! clients were told.
+//! `expect folded`: compares the members' stores and the clients' results with a reference store.
 //!
-//! The members may run under other rules; the fold never does, but for how long sessions live. It starts at the first entry, so the ledger
-//! must have forgotten nothing: a run that expects this keeps it whole.
-//!
-//! Left out: the order in which clients saw their answers, beyond that a read sees what was committed when
-//! it was made. Histories are for the simulation.
+//! The reference applies the whole committed log, so the ledger must keep every entry. It always uses the
+//! production rules, except for the session lifetime. The only ordering check is that a read sees everything
+//! committed before it began; the simulator checks whole histories.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -47,15 +44,15 @@ impl fmt::Display for Divergence {
                 write!(f, "{member} applied {applied}, but the last committed entry is {last}")
             }
             Divergence::State { member, applied } => {
-                write!(f, "the state of {member} at {applied} is not that of the committed entries")
+                write!(f, "the state of {member} at {applied} differs from the reference store")
             }
             Divergence::Read(request) => write!(f, "read {request:?} matches no state since it began"),
             Divergence::Response { request, entry, found, expected } => {
-                write!(f, "{request:?} was answered {found:?} as {entry}, not {expected:?}")
+                write!(f, "{request:?} at {entry} returned {found:?} instead of {expected:?}")
             }
             Divergence::CommittedTooOften { command, fate: Fate { submitted, denied, committed } } => write!(
                 f,
-                "{command:?} was submitted {submitted} times, failed {denied} times without effect, and is \
+                "{command:?} was submitted {submitted} times, failed definitely {denied} times, but was \
                  committed {committed} times"
             ),
         }

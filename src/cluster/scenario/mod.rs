@@ -1,7 +1,7 @@
-//! Scenarios: what can happen to a cluster, told line by line, with what must hold.
+//! Scenarios: scripted cluster tests, with one command or assertion per line.
 //!
 //! ```text
-//! # Three of five reachable members commit; the two that are cut off do not hear of it.
+//! # Three of five members commit while two are partitioned.
 //! cluster nodes=5
 //! partition 3 4
 //! propose put a=v as=write
@@ -12,62 +12,70 @@
 //! expect converged
 //! ```
 //!
-//! A scenario is a comment that says what it shows, then `cluster`, then commands in the order in which
-//! they happen. Commands are named after the methods of [`Cluster`](super::Cluster), and a run is as
-//! deterministic as the cluster is: it ends in the same text, step count and trace hash every time. The
-//! text is a transcript (each command, and below it what it printed and which requests it settled), fit
-//! to be kept as a golden file and reviewed as a diff.
+//! A scenario starts with a comment that describes it, followed by `cluster` and the other commands. Commands
+//! are named after the methods of [`Cluster`](super::Cluster). A run is deterministic: it always produces the
+//! same transcript, step count and trace hash. The transcript shows each command with its output and the
+//! requests that it completed, and is suitable as a golden file.
 //!
-//! After every command the run stops if an invariant is violated, and it stops where an expectation does
-//! not hold or a command had nothing to do: a drop from an empty link shows that the author's picture of
-//! the run was wrong. Scripts that a search printed say `strict=off`: once the mistake that they show is gone,
-//! some of their lines find nothing to do, and are passed over.
+//! A run fails if an invariant is violated or an assertion does not hold. It also fails if a command has
+//! nothing to act on, such as a drop from an empty link, because the author then misjudged the state. With
+//! `strict=off` such commands are skipped. Generated scenarios use that option, so that they still run after
+//! their bug is fixed.
 //!
 //! # The language
 //!
-//! One command per line, of words between spaces. A word that starts with `#` begins a comment. Options
-//! are `name=value` and come last. Members are numbers, entries read `index@term`, durations `500ms` or
-//! `2s`, requests and sessions have names of lower-case letters, digits, `-` and `_`; `it` is the latest
-//! request. Keys and values are words; a key has no `=` and no `!`.
+//! Each line has one command, made of words separated by spaces. A word that starts with `#` begins a
+//! comment. Options have the form `name=value` and come last.
 //!
-//! | command | what it does |
+//! Members are numbers, entries are written `index@term`, and durations `500ms` or `2s`. Names of requests
+//! and sessions consist of lower-case letters, digits, `-` and `_`. The name `it` refers to the latest
+//! request. Keys and values are single words, and a key cannot contain `=` or `!`.
+//!
+//! | command | effect |
 //! |---|---|
-//! | `cluster nodes=N` | founds the cluster; member 0 leads term 1. Options: `seed` `snapshot_every` `keep` `snapshot_by_size` `log_bytes` `chunk_bytes` `append_entries` `append_bytes` `inflight` `inflight_bytes` `unapplied` `waiting_reads` `remembered_forwards` `eager_commit` `codec` `election_timeout` `heartbeat` `strict` |
-//! | `propose OP` | proposes and delivers. Options: `at=ID` asks that member and not the leader, `as=NAME`, `session=NAME seq=N`, `times=N` |
-//! | `read KEY`, `read-all` | reads linearizably and delivers. Options `at` `as` |
-//! | `open-session NAME`, `close-session NAME` | proposes it and delivers. Options `at` `as` |
-//! | `add-learner ID`, `promote ID`, `remove ID` | asks for the change and delivers. Options `at` `as` |
-//! | `change-members learner=ID promote=ID remove=ID …` | asks for several changes at once. Options `at` `as` |
-//! | `transfer ID` | asks to hand leadership over and delivers. Options `at` `as` |
-//! | `submit …` | any of the above without delivery; `submit OP` is a proposal |
-//! | `cancel NAME` | the client gives up on the request |
-//! | `partition ID…`, `cut FROM TO`, `restore FROM TO`, `heal` | links |
-//! | `crash ID`, `restart ID` | `keep=N` unsynced writes survive the crash; otherwise none |
-//! | `back-up ID`, `roll-back-disk ID`, `lose-disk ID` | copies what is synced; stops the member and gives it the copy, or an empty directory, in place of its own: its restart is refused, which `expect fault ID` sees |
-//! | `join ID`, `retire ID` | a member with an empty disk starts, in no configuration; one that is down leaves for good, and its id is not used again |
-//! | `hold-disk ID`, `sync ID [N]`, `release-disk ID` | writes wait until they are synced |
-//! | `compact ID` | takes a snapshot and purges the log |
-//! | `deliver`, `stabilize` | until nothing moves; `stabilize` fires heartbeats too |
-//! | `deliver FROM TO [N]`, `drop FROM TO [N]`, `duplicate FROM TO`, `delay FROM TO` | the oldest messages on one link; with `skip=K`, but for `delay`, those that come after the K oldest |
-//! | `timeout ID TIMER` | fires `election`, `leader-fresh`, `check-quorum`, `heartbeat` or `transfer`, delivers nothing |
-//! | `campaign ID` | every member forgets that it heard a leader, this one's election timer fires, and messages are delivered; a leader that it reaches still refuses |
-//! | `elapse DURATION`, `await-leader` | time passes, until a leader has committed in its term; `timeouts=N` bounds the wait. The founding leader commits nothing before somebody proposes or reads |
-//! | `status [ID…]`, `log ID`, `store ID`, `links`, `trace on`, `trace off` | prints |
-//! | `expect …` | what must hold now, see [`Expectation`] and [`Fact`] |
+//! | `cluster nodes=N` | Creates the cluster. Member 0 leads term 1. Options: `seed` `snapshot_every` `keep` `snapshot_by_size` `log_bytes` `chunk_bytes` `append_entries` `append_bytes` `inflight` `inflight_bytes` `unapplied` `waiting_reads` `remembered_forwards` `eager_commit` `late_work` `keeps_commit` `codec` `election_timeout` `heartbeat` `strict` |
+//! | `propose OP` | Proposes an operation. Extra options: `session=NAME seq=N`, `times=N` |
+//! | `read KEY`, `read-all` | Reads linearizably. |
+//! | `open-session NAME`, `close-session NAME` | Opens or closes a client session. |
+//! | `add-learner ID`, `promote ID`, `remove ID` | Changes the membership. |
+//! | `change-members learner=ID promote=ID remove=ID …` | Makes several membership changes at once. |
+//! | `transfer ID` | Transfers leadership. |
+//! | `submit …` | Makes one of the requests above without delivering messages. `submit OP` is a proposal. |
+//! | `cancel NAME` | Cancels a request. |
+//! | `partition ID…`, `cut FROM TO`, `restore FROM TO`, `heal` | Cuts or restores links. |
+//! | `crash ID`, `restart ID` | Crashes or restarts a member. With `keep=N`, N unsynced writes survive the crash. |
+//! | `back-up ID` | Copies a member's synced state. |
+//! | `roll-back-disk ID`, `lose-disk ID` | Crashes a member and replaces its data directory by the copy or by an empty one. Its restart is refused, which `expect fault ID` detects. |
+//! | `join ID` | Starts a member with an empty disk, outside the configuration. |
+//! | `retire ID` | Deletes a member that is down. Its id cannot be reused. |
+//! | `hold-disk ID`, `sync ID [N]`, `release-disk ID` | Stops automatic syncs, syncs N writes, or resumes automatic syncs. |
+//! | `work ID machine`, `work ID files` | Runs one background job. It needs `late_work=on`. |
+//! | `compact ID` | Takes a snapshot and purges the log. |
+//! | `deliver`, `stabilize` | Runs until the cluster is idle. `stabilize` also fires heartbeats. |
+//! | `deliver FROM TO [N]`, `drop FROM TO [N]`, `duplicate FROM TO`, `delay FROM TO` | Acts on the oldest messages of one link. Except with `delay`, `skip=K` skips the K oldest. |
+//! | `timeout ID TIMER` | Fires `election`, `leader-fresh`, `check-quorum`, `heartbeat` or `transfer`, without delivering messages. |
+//! | `campaign ID` | Fires every `leader-fresh` timer and this member's election timer, then delivers. A reachable leader still refuses its vote. |
+//! | `elapse DURATION` | Advances time. |
+//! | `await-leader` | Advances time until a leader has committed in its term, for at most `timeouts=N` election timeouts (default 10). The initial leader commits nothing before the first proposal or read. |
+//! | `status [ID…]`, `log ID`, `store ID`, `links` | Prints part of the state. |
+//! | `trace on`, `trace off` | Starts or stops printing every step. |
+//! | `expect …` | Asserts a condition. See [`Expectation`] and [`Fact`]. |
 //!
-//! `OP` is `noop`, `put KEY=VALUE`, `del KEY`, or `txn [if COMPARE…] then STEP… [else STEP…]`, where a
-//! compare is `KEY=VALUE`, `KEY!=VALUE`, `version:KEY=N`, `create:KEY=N` or `mod:KEY=N`, and a step is
-//! `put KEY=VALUE`, `del KEY` or `get KEY`.
+//! The requests from `propose` to `transfer` go to the leader and then deliver messages. `at=ID` selects
+//! another member, and `as=NAME` names the request.
 //!
-//! # Bounds
+//! `OP` is `noop`, `put KEY=VALUE`, `del KEY` or `txn [if COMPARE…] then STEP… [else STEP…]`. A `COMPARE` is
+//! `KEY=VALUE`, `KEY!=VALUE`, `version:KEY=N`, `create:KEY=N` or `mod:KEY=N`. A `STEP` is `put KEY=VALUE`,
+//! `del KEY` or `get KEY`.
 //!
-//! Whatever a file says, parsing and running it end soon and in little memory: the constants below bound
-//! its size, the members, the proposals, the time that passes and the text that is printed. What is
-//! malformed is refused with line, column and reason before anything runs; so is a member, request or
-//! session that no earlier line introduced.
+//! # Limits
 //!
-//! Left out: loops, variables and arithmetic (a scenario is a story; searching is for
-//! the models and the simulation), bytes outside of printable ASCII, and ranges of keys.
+//! The constants of this module limit a scenario's size, members, proposals, virtual time and output. Any
+//! input therefore runs in bounded time and memory. Syntax errors and references to unknown members, requests
+//! or sessions are reported with line and column before anything runs.
+//!
+//! The language has no loops, variables, arithmetic or key ranges. Outside comments it accepts only printable
+//! ASCII.
 
 mod command;
 mod expect;
@@ -91,24 +99,24 @@ use crate::kv::{self, BTreeEngine, Store};
 /// The store of a member, under the rules `K`.
 type StoreOf<K> = Store<BTreeEngine, K>;
 
-/// Bytes of a scenario's text.
+/// The maximum size of a scenario's text.
 pub const SOURCE_BYTES_MAX: usize = 1 << 20;
-/// Lines of a scenario.
+/// The maximum number of lines.
 pub const LINES_MAX: usize = 30_000;
-/// Bytes of a line.
+/// The maximum length of a line.
 pub const LINE_BYTES_MAX: usize = 500;
-/// Founding members.
+/// The maximum number of initial members.
 pub const NODES_MAX: u64 = 9;
-/// Members that ever were, founding ones and others; their ids are below this number.
+/// The maximum number of members in a whole run. All ids are below this number.
 pub const MEMBERS_MAX: u64 = 16;
-/// Proposals of a whole scenario.
+/// The maximum number of proposals in a scenario.
 pub const PROPOSALS_MAX: u64 = 2000;
-/// Time that passes in a whole scenario, waiting for leaders at its longest.
+/// The maximum virtual time of a scenario. Each `await-leader` counts with its full timeout.
 pub const ELAPSED_MS_MAX: u64 = 600_000;
-/// Bytes that a run prints.
+/// The maximum size of a transcript.
 pub const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-/// A scenario that was read and makes sense.
+/// A parsed and validated scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scenario {
     intent: String,
@@ -116,25 +124,25 @@ pub struct Scenario {
     lines: Vec<Line>,
 }
 
-/// A command where it stands.
+/// A command with its position in the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// Its line, from 1.
+    /// The line number, from 1.
     pub number: usize,
-    /// Its words, one space between them.
+    /// The command's words, separated by single spaces.
     pub text: String,
-    /// What they mean.
+    /// The parsed command.
     pub command: Command,
 }
 
-/// Why a text is no scenario, and where.
+/// An error in a scenario's text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseError {
-    /// The line, from 1.
+    /// The line number, from 1.
     pub line: usize,
-    /// The column of the word that is wrong, from 1; where the line ends if a word is missing.
+    /// The column of the invalid word, from 1. If a word is missing, this is the end of the line.
     pub column: usize,
-    /// What is wrong with it.
+    /// The error message.
     pub reason: String,
 }
 
@@ -146,33 +154,33 @@ impl fmt::Display for ParseError {
 
 impl core::error::Error for ParseError {}
 
-/// What a run left behind.
+/// The result of running a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The transcript.
     pub output: String,
-    /// How many events there were.
+    /// The number of steps in the trace.
     pub steps: u64,
-    /// The running hash of all events.
+    /// The hash of the trace.
     pub trace_hash: u64,
     /// The virtual time at the end.
     pub time_ms: u64,
-    /// Where the run stopped, unless everything held.
+    /// The failure that ended the run, or `None` if it passed.
     pub failure: Option<Failure>,
 }
 
-/// Something that must hold did not.
+/// A failed command, failed assertion or invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The line, from 1.
+    /// The line number, from 1.
     pub line: usize,
-    /// The command there.
+    /// The text of the command on that line.
     pub command: String,
-    /// What must hold.
+    /// The expected state, or the name of the violated invariant.
     pub expected: String,
-    /// What was found.
+    /// The actual state.
     pub found: String,
-    /// Every member as one dense line.
+    /// The state of each member, one line each.
     pub status: Vec<String>,
 }
 
@@ -190,45 +198,45 @@ impl fmt::Display for Failure {
 impl core::error::Error for Failure {}
 
 impl Scenario {
-    /// Reads a scenario.
+    /// Parses a scenario.
     ///
     /// # Errors
-    /// The text is none; the first thing that is wrong, and where.
+    /// The first error in the text, with its position.
     pub fn parse(text: &str) -> Result<Scenario, ParseError> {
         parse::parse(text)
     }
 
-    /// What the scenario shows, by its first line.
+    /// Returns the scenario's description: the comment on its first line.
     #[must_use]
     pub fn intent(&self) -> &str {
         &self.intent
     }
 
-    /// The cluster that it founds.
+    /// Returns the `cluster` command.
     #[must_use]
     pub fn setup(&self) -> &Setup {
         &self.setup
     }
 
-    /// The commands after `cluster`.
+    /// Returns the commands after `cluster`.
     #[must_use]
     pub fn lines(&self) -> &[Line] {
         &self.lines
     }
 
-    /// Runs the scenario under the rules that ship. With `trace`, every step is printed.
+    /// Runs the scenario with the production rules. With `trace`, the transcript includes every step.
     #[must_use]
     pub fn run(&self, trace: bool) -> Report {
         self.run_under::<Shipped>(trace)
     }
 
-    /// Runs the scenario under other rules, to see what they break.
+    /// Runs the scenario with the policies `P`, which may inject a bug.
     #[must_use]
     pub fn run_under<P: Policies>(&self, trace: bool) -> Report {
         self.run_with::<P, kv::Shipped>(trace)
     }
 
-    /// Runs the scenario under other rules for the cluster and for the store.
+    /// Runs the scenario with the policies `P` and the store rules `K`.
     #[must_use]
     pub fn run_with<P: Policies, K: kv::Rules>(&self, trace: bool) -> Report {
         run::Run::<P, K>::new(self, trace).finish()

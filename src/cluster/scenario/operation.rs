@@ -1,4 +1,4 @@
-//! Operations of the store, as words: `put a=v`, `txn if version:a=0 then put a=v else get a`.
+//! Parses store operations, such as `put a=v` and `txn if version:a=0 then put a=v else get a`.
 
 use alloc::vec::Vec;
 
@@ -58,7 +58,7 @@ fn read_steps(words: &mut Words<'_>) -> Parsed<Vec<TxnOp>> {
 }
 
 fn read_compare(words: &mut Words<'_>) -> Parsed<Compare> {
-    let word = words.next("a compare")?;
+    let word = words.next("a comparison")?;
     let line = words.line;
     let (kind, rest) = match word.text.split_once(':') {
         Some((kind @ ("version" | "create" | "mod"), rest)) => {
@@ -72,7 +72,7 @@ fn read_compare(words: &mut Words<'_>) -> Parsed<Compare> {
         None => (Relation::Equal, left),
     };
     if !rest.text.contains('=') {
-        return words.wrong(word, "a compare such as a=v, a!=v or version:a=1");
+        return words.wrong(word, "a comparison such as a=v, a!=v or version:a=1");
     }
     let keys = KeyRange::One(key(line, Word { text: left, column: rest.column })?);
     let operand = Word { text: right, column: rest.column + rest.text.len() - right.len() };

@@ -1,5 +1,5 @@
-//! Text to scenario. Reads one line after the other and keeps what later lines may refer to: members,
-//! requests, sessions, and what is left of the bounds.
+//! Parses a scenario line by line. It tracks the members, requests and sessions that later lines may name,
+//! and enforces the limits.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -36,7 +36,7 @@ const COUNT_MAX: u64 = 10_000;
 
 pub(super) fn parse(text: &str) -> Parsed<Scenario> {
     if text.len() > SOURCE_BYTES_MAX {
-        return error(1, 1, format_args!("a scenario has at most {SOURCE_BYTES_MAX} bytes"));
+        return error(1, 1, format_args!("a scenario may have at most {SOURCE_BYTES_MAX} bytes"));
     }
     let mut intent = None;
     let mut parser = Parser::default();
@@ -44,13 +44,13 @@ pub(super) fn parse(text: &str) -> Parsed<Scenario> {
     for (line, text) in (1..).zip(text.lines()) {
         last = line;
         if line > LINES_MAX {
-            return error(line, 1, format_args!("a scenario has at most {LINES_MAX} lines"));
+            return error(line, 1, format_args!("a scenario may have at most {LINES_MAX} lines"));
         }
         if text.len() > LINE_BYTES_MAX {
             return error(
                 line,
                 LINE_BYTES_MAX + 1,
-                format_args!("a line has at most {LINE_BYTES_MAX} bytes"),
+                format_args!("a line may have at most {LINE_BYTES_MAX} bytes"),
             );
         }
         if line == 1 {
@@ -65,11 +65,11 @@ pub(super) fn parse(text: &str) -> Parsed<Scenario> {
         }
     }
     let Some(intent) = intent else {
-        return error(1, 1, "a scenario starts with a comment that says what it shows");
+        return error(1, 1, "a scenario must start with a comment that describes it");
     };
     match parser.setup {
         Some(setup) => Ok(Scenario { intent: intent.to_string(), setup, lines: parser.lines }),
-        None => error(last, 1, "a scenario founds a cluster: expected cluster nodes=N"),
+        None => error(last, 1, "the scenario has no cluster: expected cluster nodes=N"),
     }
 }
 
@@ -93,7 +93,9 @@ impl Parser {
         match (&self.setup, verb.text) {
             (None, "cluster") => self.setup = Some(self.read_cluster(&mut words, text)?),
             (None, _) => return words.wrong(verb, "the first command to be cluster"),
-            (Some(_), "cluster") => return error(number, verb.column, "a scenario has one cluster"),
+            (Some(_), "cluster") => {
+                return error(number, verb.column, "a scenario may have only one cluster");
+            }
             (Some(_), _) => {
                 let command = self.read_command(verb, &mut words)?;
                 words.finish()?;
@@ -163,7 +165,7 @@ impl Parser {
         }
         if options.heartbeat_ms * 3 >= options.election_timeout_ms {
             let at = given.get("heartbeat").or(given.get("election_timeout"));
-            let reason = "the election timeout is more than three times the heartbeat";
+            let reason = "the election timeout must be more than three times the heartbeat";
             return error(line, at.map_or(1, |word| word.column), reason);
         }
         self.members = (0..nodes).map(NodeId).collect();
@@ -243,7 +245,7 @@ impl Parser {
     fn read_request(&mut self, verb: Word<'_>, words: &mut Words<'_>) -> Parsed<Option<(Request, Asking)>> {
         const ASKING: [&str; 2] = ["at", "as"];
         let is_submit = verb.text == "submit";
-        let verb = if is_submit { words.next("what to submit")? } else { verb };
+        let verb = if is_submit { words.next("a request to submit")? } else { verb };
         let line = words.line;
         let request = match verb.text {
             "propose" => {
@@ -256,15 +258,15 @@ impl Parser {
             "read" => Request::Read(key(line, words.next("a key")?)?),
             "read-all" => Request::ReadAll,
             "open-session" => {
-                let word = words.next("a session's name")?;
+                let word = words.next("a session name")?;
                 let name = name(line, word)?;
                 if !self.sessions.insert(name.clone()) {
-                    return error(line, word.column, format_args!("session {name} was opened before"));
+                    return error(line, word.column, format_args!("session {name} was already opened"));
                 }
                 Request::OpenSession(name)
             }
             "close-session" => {
-                let word = words.next("a session's name")?;
+                let word = words.next("a session name")?;
                 Request::CloseSession(self.session(line, word)?)
             }
             "add-learner" => {
@@ -304,7 +306,7 @@ impl Parser {
         let times = options.number("times", 1..=PROPOSALS_MAX)?.unwrap_or(1);
         self.proposals += times;
         if self.proposals > PROPOSALS_MAX {
-            let reason = format!("a scenario proposes at most {PROPOSALS_MAX} times");
+            let reason = format!("a scenario may make at most {PROPOSALS_MAX} proposals");
             return error(line, verb.column, reason);
         }
         let session = match (options.get("session"), options.get("seq")) {
@@ -314,7 +316,7 @@ impl Parser {
             }),
             (None, None) => None,
             (Some(word), None) | (None, Some(word)) => {
-                return error(line, word.column, "session=NAME and seq=N go together");
+                return error(line, word.column, "session=NAME and seq=N must be given together");
             }
         };
         Ok((Request::Propose(op, session, times), self.read_asking(&options, line, deliver)?))
@@ -362,7 +364,7 @@ impl Parser {
     fn add_member(&mut self, line: usize, word: Word<'_>) -> Parsed<NodeId> {
         let id = NodeId(number(line, word, 0..=MEMBERS_MAX - 1)?);
         if self.retired.contains(&id) {
-            return error(line, word.column, format_args!("member {} has left for good", id.0));
+            return error(line, word.column, format_args!("member {} was retired; use a new id", id.0));
         }
         self.members.insert(id);
         Ok(id)
@@ -375,7 +377,7 @@ impl Parser {
         if self.members.insert(id) {
             return Ok(id);
         }
-        error(words.line, word.column, format_args!("there is a member {} already", id.0))
+        error(words.line, word.column, format_args!("member {} already exists", id.0))
     }
 
     /// The name of a session that an earlier line opens.
@@ -406,7 +408,7 @@ impl Parser {
         let word = words.next("a member")?;
         let to = self.known_member(words.line, word)?;
         if from == to {
-            return error(words.line, word.column, "a link is between two members");
+            return error(words.line, word.column, "a link needs two different members");
         }
         Ok((from, to))
     }
@@ -434,7 +436,7 @@ impl Parser {
     fn spend_time(&mut self, line: usize, column: usize, duration_ms: u64) -> Parsed<()> {
         self.elapsed_ms += duration_ms;
         if self.elapsed_ms > ELAPSED_MS_MAX {
-            return error(line, column, format_args!("at most {ELAPSED_MS_MAX}ms pass in a scenario"));
+            return error(line, column, format_args!("a scenario may last at most {ELAPSED_MS_MAX}ms"));
         }
         Ok(())
     }
@@ -442,7 +444,7 @@ impl Parser {
     // --- expectations ----------------------------------------------------------------------------
 
     fn read_expectation(&self, words: &mut Words<'_>) -> Parsed<Expectation> {
-        let what = words.next("what to expect")?;
+        let what = words.next("an assertion")?;
         let line = words.line;
         Ok(match what.text {
             "leader" if words.take("none") => Expectation::Leader(None),
@@ -471,7 +473,7 @@ impl Parser {
             }
             _ => {
                 if !FACTS.contains(&what.text) {
-                    return words.wrong(what, "something to expect");
+                    return words.wrong(what, "an assertion");
                 }
                 let id = self.member(words)?;
                 Expectation::Member(id, self.read_fact(what, words)?)
@@ -515,7 +517,7 @@ impl Parser {
                 if what.text == "version" { Fact::Version(key, value) } else { Fact::Created(key, value) }
             }
             "snapshot-bytes" => Fact::SnapshotBytes(one_number(words)? as usize),
-            _ => return words.wrong(what, "something to expect"),
+            _ => return words.wrong(what, "an assertion"),
         })
     }
 }
@@ -569,7 +571,7 @@ fn value_or_none<'a>(words: &mut Words<'a>) -> Parsed<(Bytes, Option<Word<'a>>)>
 }
 
 fn read_outcome(words: &mut Words<'_>) -> Parsed<OutcomeFacts> {
-    let fate_word = words.next("what became of it")?;
+    let fate_word = words.next("an outcome")?;
     let fate = one_of(words.line, fate_word, &Fate::ALL)?;
     let mut facts = OutcomeFacts { fate, at: None, revision: None, response: None, value: None };
     match fate {

@@ -1,4 +1,4 @@
-//! How a run shows outcomes, logs, stores and links.
+//! Formats outcomes, logs, stores and links for a transcript.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -12,8 +12,8 @@ use crate::kv::{self, KeyRange, Op, SimpleOp, TxnOp};
 use crate::raft::{Entry, Limits, NodeId, Payload};
 use crate::replica;
 
-/// The command that founds a cluster of `nodes` with these options, of which it names what differs from the
-/// default.
+/// Returns the `cluster` command for `nodes` members with these options. It includes the seed, and the
+/// limits, snapshot settings and switches that differ from their defaults. It omits the timeouts.
 #[must_use]
 pub fn cluster_line(nodes: u64, options: &Options) -> String {
     let Options { seed, limits, snapshots, late_work, keeps_commit, codec, .. } = options;

@@ -1,4 +1,4 @@
-//! One run of a scenario.
+//! Runs a scenario and builds its transcript.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -215,7 +215,7 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
             Command::RollBackDisk(id) => {
                 self.member(*id)?;
                 if !self.cluster.roll_back_disk(*id) {
-                    return mismatch(format_args!("a copy from before {id} last started"), "none");
+                    return mismatch(format_args!("a backup from before the latest start of {id}"), "none");
                 }
             }
             Command::HoldDisk(id) => cluster.hold_disk(*id, true),
@@ -232,10 +232,7 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
             Command::Work(id, worker) => {
                 self.must_be_up(*id)?;
                 if !self.cluster.work(*id, *worker) {
-                    return mismatch(
-                        format_args!("something to do for the {} of {id}", worker.name()),
-                        "nothing",
-                    );
+                    return mismatch(format_args!("a job for the {} worker of {id}", worker.name()), "none");
                 }
             }
             Command::Compact(id) => {
@@ -285,7 +282,7 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
     }
 
     fn member(&self, id: NodeId) -> Result<&Member<StoreOf<K>, P>, Mismatch> {
-        let gone = || Mismatch { expected: format!("a member {id}"), found: "it left".to_string() };
+        let gone = || Mismatch { expected: format!("a member {id}"), found: "it was retired".to_string() };
         self.cluster.members().get(&id).ok_or_else(gone)
     }
 
@@ -460,7 +457,7 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
             },
             Expectation::Folded => match fold::check(cluster, &self.asked) {
                 Ok(()) => Ok(()),
-                Err(found) => mismatch("what one store makes of the committed entries", found),
+                Err(found) => mismatch("agreement with the reference store", found),
             },
             Expectation::HashEqual(ids) => self.expect_equal_projections(ids),
         }
@@ -477,7 +474,7 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
             };
             match &first {
                 Some((other, theirs)) if *theirs != bytes => {
-                    return mismatch(expected, format_args!("those of {other} and {id} differ"));
+                    return mismatch(expected, format_args!("the snapshots of {other} and {id} differ"));
                 }
                 Some(_) => {}
                 None => first = Some((*id, bytes)),

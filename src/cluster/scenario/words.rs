@@ -1,4 +1,4 @@
-//! Lines as words that know where they stand, and the small things words can mean.
+//! Splits a line into words with their columns, and parses numbers, durations, names and options.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -58,7 +58,7 @@ impl<'a> Words<'a> {
             let length = bytes[at..].iter().take_while(|byte| byte.is_ascii_graphic()).count();
             let end = at + length;
             if end < bytes.len() && bytes[end] != b' ' {
-                return error(line, end + 1, "only printable ASCII and spaces, outside of comments");
+                return error(line, end + 1, "only printable ASCII and spaces are allowed outside comments");
             }
             words.push(Word { text: &text[at..end], column: at + 1 });
             at = end;
@@ -128,7 +128,7 @@ impl<'a> Words<'a> {
             };
             if !known.contains(&name) {
                 let list = if known.is_empty() { "none".to_string() } else { known.join(", ") };
-                let reason = format!("unknown option {name:?}, known here: {list}");
+                let reason = format!("unknown option {name:?}; valid options: {list}");
                 return error(self.line, word.column, reason);
             }
             let is_repeatable = name == "learner" || name == "promote" || name == "remove";
@@ -147,7 +147,7 @@ impl<'a> Words<'a> {
 impl<'a> Options<'a> {
     /// The value of an option.
     pub(super) fn get(&self, name: &'static str) -> Option<Word<'a>> {
-        debug_assert!(self.known.contains(&name), "{name} is asked for and never allowed");
+        debug_assert!(self.known.contains(&name), "{name} is not a declared option");
         self.given.iter().find(|(given, _)| given.text == name).map(|(_, value)| *value)
     }
 
@@ -244,7 +244,7 @@ pub(super) fn key(line: usize, word: Word<'_>) -> Parsed<Bytes> {
     if !word.text.is_empty() && !word.text.contains(['=', '!']) {
         return Ok(Bytes::from(word.text));
     }
-    error(line, word.column, format_args!("expected a key without = and !, found {:?}", word.text))
+    error(line, word.column, format_args!("expected a key without = or !, found {:?}", word.text))
 }
 
 /// `key=value`; the value may be empty.

@@ -1,11 +1,8 @@
-//! Whether a history is one: what the checks take for granted, and its recorder owes them.
+//! Checks that a [history](crate::sim::history) is well formed.
 //!
-//! A history that breaks a rule of [`history`](crate::sim::history) is reported like one that is not
-//! linearizable: a recorder that is wrong must not look like a store that is right. That values are unique
-//! is only needed, and checked, where revisions are ([`revisions`](super::revisions)).
-//!
-//! Left out: that a client has one operation outstanding at a time, since operations do not name their
-//! clients.
+//! A malformed history is reported as a violation, so that a broken recorder cannot pass for a correct store.
+//! Only [`revisions`](super::revisions) needs unique values, and it checks them itself. Operations do not
+//! name their clients, so the limit of one outstanding operation per client is not checked.
 
 use alloc::vec::Vec;
 
@@ -27,9 +24,11 @@ pub(super) fn check(history: &[Operation]) -> Result<(), Violation> {
     }
     times.sort_unstable();
     match times.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-        Some(pair) => {
-            Err(Violation::new(history, [pair[0].1, pair[1].1], "not a history: two moments are one"))
-        }
+        Some(pair) => Err(Violation::new(
+            history,
+            [pair[0].1, pair[1].1],
+            "malformed history: two events have the same timestamp",
+        )),
         None => Ok(()),
     }
 }
@@ -37,11 +36,11 @@ pub(super) fn check(history: &[Operation]) -> Result<(), Violation> {
 fn misfit(operation: &Operation) -> Option<&'static str> {
     let Operation { call, invoked, returned } = operation;
     if !is_written_once(call, true) || !is_written_once(call, false) {
-        return Some("not a history: a list writes a key twice");
+        return Some("malformed history: a transaction branch writes a key twice");
     }
     let (time, answer) = returned.as_ref()?;
     if time < invoked {
-        return Some("not a history: a return is before its call");
+        return Some("malformed history: a response precedes its call");
     }
     let mut found = answer.found.iter().map(|(key, _)| key);
     let gets = call.steps(answer.succeeded).filter_map(|step| match step {
@@ -49,12 +48,12 @@ fn misfit(operation: &Operation) -> Option<&'static str> {
         Doing::Put(..) | Doing::Delete(_) => None,
     });
     if !gets.eq(found.by_ref()) {
-        return Some("not a history: the keys of the answer are not those of the call");
+        return Some("malformed history: the keys of a response do not match its call");
     }
     match call {
-        Call::Read(_) if !answer.succeeded => Some("not a history: a read cannot fail"),
+        Call::Read(_) if !answer.succeeded => Some("malformed history: a read reports a failed comparison"),
         Call::Write { .. } if answer.revision.is_none() => {
-            Some("not a history: the answer to a write lacks the revision")
+            Some("malformed history: a write response has no revision")
         }
         Call::Read(_) | Call::Write { .. } => None,
     }

@@ -1,38 +1,31 @@
-//! Whether what clients saw could have been seen of one store that does one thing at a time.
+//! Checks that a client history is linearizable.
 //!
-//! A history records what clients asked, when, and what they were told. It is linearizable (Herlihy and
-//! Wing, "Linearizability: a correctness condition for concurrent objects", 1990) if every operation can be
-//! given a moment between its call and its return at which it took effect as a whole. Two checks look for
-//! proof that it is not, each where it is strong:
+//! A history is linearizable if each operation can be placed at one instant between its call and its return
+//! (Herlihy and Wing, "Linearizability: a correctness condition for concurrent objects", 1990). [`check`]
+//! runs two checks. Neither rejects a linearizable history.
 //!
-//! - [`check_values`] searches for an order, key by key, that explains the values ([`wgl`]: Wing and Gong,
-//!   1993, with Lowe's memo, 2017). It tries the order that revisions suggest first, and believes none. *Complete* for
-//!   operations about one key, as long as its budget lasts; for operations about several keys it is only
-//!   necessary that it finds nothing.
-//! - [`check_revisions`] takes the revisions at their word: every change has its own, so the order of
-//!   changes is known, and all that was seen is compared with the fold of the changes up to it, over all
-//!   keys together, in O(n log n). *Complete* if every outcome is known; with unknown outcomes it is only
-//!   necessary, by a little, that it finds nothing (the module `revisions` says what slips through).
-//!
-//! Neither ever convicts a history that is linearizable. [`check`] is both.
+//! - [`check_values`] searches each key for an order that explains the observed values; see [`wgl`]. It tries
+//!   the order of the revisions first, but does not rely on it. Within its step limit it is complete for
+//!   single-key operations. It can miss violations that involve several keys.
+//! - [`check_revisions`] orders the changes by their revisions, and compares every observation with the
+//!   resulting state. It covers all keys together in O(n log n). It is complete if every outcome is known.
+//!   The module `revisions` lists what it can miss otherwise.
 //!
 //! # Unknown outcomes
 //!
-//! An operation whose client gave up, or is still waiting, may take effect at any time after it was
-//! invoked, or never; the record of it says nothing. A request that is repeated by its client under a
-//! session is one operation: if it takes effect twice, that is a violation.
+//! An operation without a response may take effect at any time after its call, or never. Retries within a
+//! session count as one operation, so taking effect twice is a violation.
 //!
 //! # Segments
 //!
-//! A long history is checked in segments. Each begins with the [`Start`]: what the store held, and its
-//! revision, at a moment when no operation was in flight. An operation of unknown outcome from an earlier
-//! segment that may yet take effect is part of the later one too, under its old call time.
+//! A long history is checked in segments. Each begins with a [`Start`]: the store's keys and revision at a
+//! time when no operation was in flight. An earlier operation that may still take effect is included in the
+//! later segment too, with its original call time.
 //!
-//! # What this leaves out
+//! # Not checked
 //!
-//! Ranges, leases, watches and reads of earlier revisions are not in the vocabulary of
-//! [`history`](super::history). That something happens at all, and in time, is not a matter of
-//! linearizability.
+//! A [`history`](super::history) cannot express ranges, leases, watches or reads of past revisions. Liveness
+//! is not part of linearizability.
 
 mod form;
 mod register;
@@ -186,13 +179,13 @@ fn explain(
     let origins = |at: &[usize]| -> Vec<usize> { at.iter().map(|at| of_key.origins[*at]).collect() };
     let (last, next) = (origins(last), origins(next));
     let state = match (state, of_key.value(*state)) {
-        (None, _) => String::from("nothing"),
+        (None, _) => String::from("the key absent"),
         (Some(_), Some(value)) => format!("{value:?}"),
-        (Some(_), None) => String::from("a value that nobody saw"),
+        (Some(_), None) => String::from("a value that no client read"),
     };
     let what = format!(
-        "no order of the operations on {key:?} explains their values: at most {linearized} can be put in \
-         one, the last of them {last:?}, which leaves {state}; none of {next:?} can come next"
+        "no order of the operations on {key:?} explains their values: the longest valid order has \
+         {linearized} operations, ends with {last:?} and leaves {state}; none of {next:?} can come next"
     );
     Violation::new(history, last.iter().chain(&next).copied(), &what)
 }

@@ -1,22 +1,18 @@
-//! One key as a register: what a history says about it, for the [search](super::wgl).
+//! Projects a history onto one key, as a register for the [search](super::wgl).
 //!
-//! The register holds a value or nothing. Every call becomes what it does and shows of this key alone:
+//! The register holds a value or is empty. Each call is reduced to its effect on this key:
 //!
-//! | call | on the key |
+//! | call | constraint on the key |
 //! |---|---|
-//! | returned, compares held | the key had the compared value; gets saw what they saw; the last step stays |
-//! | returned, a compare failed | if all compares are on this key, it did not have the value; gets and steps as above |
-//! | unknown | nothing, or the steps of either list of which the compares on this key allow it |
+//! | returned, comparisons held | it had the compared value; gets match it; the last write remains |
+//! | returned, a comparison failed | if all comparisons are on this key, it lacked the value; gets and writes as above |
+//! | unknown outcome | no effect, or either branch that the comparisons on this key allow |
 //!
-//! A call about this key alone loses nothing by this, and linearizability is local (Herlihy and Wing, 1990,
-//! theorem 1): a history of such calls is linearizable if and only if it is for every key. A call about
-//! several keys loses that its parts happen at one moment and with one outcome: what is found wrong is
-//! wrong, but not all that is wrong is found.
+//! Linearizability is local (Herlihy and Wing, 1990, theorem 1), so the projection is exact for single-key
+//! calls. A multi-key call loses its atomicity: every reported violation is real, but some are missed.
 //!
-//! Values become numbers, and all values that nobody ever saw or compared with become one number: no
-//! operation can tell them apart, so that the search need not either.
-//!
-//! Left out: revisions, which the [other check](super::revisions) is about.
+//! Values are mapped to numbers. All values that were never read or compared share one number, because no
+//! operation can distinguish them. The [revision check](super::revisions) covers revisions.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,31 +1,30 @@
-//! The revisions that clients saw, over all keys together.
+//! Checks the revisions that clients observed, over all keys together.
 //!
-//! Every command that changed a key owns a revision, one more than the one before. Where clients are told
-//! revisions, the order of the changes need not be searched for, and transactions over several keys, which
-//! cannot be checked key by key, are as easy as the rest:
+//! Each command that changes a key owns the next revision. Revisions therefore give the order of changes
+//! without a search, even for multi-key transactions. The check has six parts:
 //!
-//! 1. Every returned write is a change with a revision of its own, or changed nothing and is a look at the
-//!    store at its revision, or is a delete that may be either. A value names the put that it is from, so one
-//!    that was read gives its revision to a write whose client never learned the outcome.
-//! 2. No two changes own one revision.
-//! 3. Along each key, all that was seen is the fold of the changes ([`timeline`](super::timeline)).
-//! 4. A read past the log has no revision, but there are revisions at which what it saw held.
-//! 5. What returned before another was invoked is not after it: its revision is not larger, and smaller if
-//!    the other is a change. Reads past the log are put at the least revision that is left to them.
-//! 6. Every revision that the store reached was owned by somebody: by what is known or by a write of unknown
-//!    outcome that was invoked early enough.
+//! 1. Each completed write is a change that owns its revision, a no-op that observes its revision, or a
+//!    delete that may be either. Values are unique, so reading a value reveals the revision of its put, even
+//!    if that put has no response.
+//! 2. No two changes own the same revision.
+//! 3. For each key, every observation matches the changes up to its revision ([`timeline`](super::timeline)).
+//! 4. A linearizable read has no revision, but its result must hold at some revision.
+//! 5. If A returned before B was called, A's revision is at most B's, and smaller if B is a change. Each read
+//!    is placed at the lowest possible revision.
+//! 6. Each revision that the store reached is owned by a known change, or by a write of unknown outcome that
+//!    was called early enough.
 //!
-//! # What this leaves out
+//! # Completeness
 //!
-//! If every outcome is known, so is every change, and what passes is linearizable: changes in the order of
-//! revisions, what only looks after the change it looks at, in the order of invocation. With unknown outcomes
-//! these slip through:
+//! If every outcome is known, a history that passes is linearizable. The witness orders changes by revision,
+//! and puts each observation after the change that it saw, in call order. With unknown outcomes the check has
+//! these gaps:
 //!
-//! - writes that nobody read a value of are only counted: whether one explains something is asked for every
-//!   key and every fact on its own, so that one may serve twice, for a revision and against it;
-//! - what such a write compares with is only looked at as far as that somebody puts it, and what else it
-//!   would have changed not at all; nor is whether what it deletes was there;
-//! - a value that was compared with but never read does not give its put a revision.
+//! - Writes whose values were never read are only counted. Each key and fact is explained separately, so one
+//!   such write may be used in two incompatible explanations.
+//! - For such a write, the check only requires that some operation puts each compared value. It ignores the
+//!   write's other changes, and whether a deleted key existed.
+//! - A value that was compared but never read does not give its put a revision.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -97,7 +96,7 @@ impl<'a> Ledger<'a> {
             {
                 let Doing::Put(key, value) = step else { continue };
                 if let Some((other, _)) = sources.insert((key, value), (at, list)) {
-                    let what = format!("not a history: {key:?}={value:?} is put twice");
+                    let what = format!("malformed history: {key:?}={value:?} is put twice");
                     return Err(Violation::new(history, [other, at], &what));
                 }
             }
@@ -112,8 +111,10 @@ impl<'a> Ledger<'a> {
             ledger.succeeded.push(operation.returned.as_ref().is_some_and(|(_, answer)| answer.succeeded));
             let earliest = start.revision + u64::from(matches!(role, Role::Change(_)));
             if let Some(revision) = role.revision().filter(|revision| *revision < earliest) {
-                let what =
-                    format!("revision {revision} was over when the history began at {}", start.revision);
+                let what = format!(
+                    "revision {revision} is too old for a history that starts at revision {}",
+                    start.revision
+                );
                 return Err(Violation::new(history, [at], &what));
             }
         }
@@ -132,7 +133,7 @@ impl<'a> Ledger<'a> {
             let left_over = left_over.get(key).unwrap_or(&nobody);
             let walk = timeline::walk(&owned, left_over, self.start.keys.get(key), marks);
             let walk = walk.map_err(|Misfit { operations, detail }| {
-                self.violation(operations, &format!("{key:?} does not fit: {detail}"))
+                self.violation(operations, &format!("key {key:?} is inconsistent: {detail}"))
             })?;
             timelines.insert(key, walk.timeline);
             all.claims.extend(walk.claims);
@@ -167,18 +168,18 @@ impl<'a> Ledger<'a> {
             let at_first = self.start.keys.get(key);
             let what = match self.roles[writer] {
                 _ if at_first.is_some_and(|found| found.value == *value) => {
-                    "it was already put before the start"
+                    "that value was put before the history began"
                 }
                 Role::LeftOver => {
                     self.roles[writer] = Role::Change(*mod_revision);
                     self.succeeded[writer] = list;
                     continue;
                 }
-                _ if self.succeeded[writer] != list => "it is in the list that was not taken",
+                _ if self.succeeded[writer] != list => "its put is in the branch that was not taken",
                 Role::Change(own) if own == *mod_revision => continue,
                 _ => "its put is at another revision",
             };
-            let what = format!("{key:?} was seen as {found}, but {what}");
+            let what = format!("{key:?} was read as {found}, but {what}");
             return Err(self.violation([writer, reader], &what));
         }
         Ok(())
@@ -397,7 +398,10 @@ impl<'a> Ledger<'a> {
         for same in held.chunk_by(|one, other| one == other) {
             let at = same[0];
             if same.len() == self.history[at].call.compares().len() {
-                return Err(self.violation([at], "a compare failed, but all held"));
+                return Err(self.violation(
+                    [at],
+                    "a transaction reported a failed comparison, but all its comparisons held",
+                ));
             }
         }
         Ok(())
@@ -437,9 +441,9 @@ impl<'a> Ledger<'a> {
             };
             if !is_after {
                 let what = format!(
-                    "revision {} {}, but {} was reached before it was invoked",
+                    "revision {} {} by an operation that was called after the store reached revision {}",
                     placed[at],
-                    if matches!(role, Role::Change(_)) { "is a change" } else { "was looked at" },
+                    if matches!(role, Role::Change(_)) { "was written" } else { "was observed" },
                     floor.0
                 );
                 return Err(self.violation(floor.1.into_iter().chain([at]), &what));
@@ -465,10 +469,12 @@ impl<'a> Ledger<'a> {
                     timelines.get(key).and_then(|of_key| of_key.least(found.as_ref(), revision, returned));
                 revision = least.ok_or_else(|| {
                     let what = match found {
-                        Some(found) => format!("{key:?}={found} was over"),
-                        None => format!("{key:?} did not go missing again"),
+                        Some(found) => format!("{key:?}={found} was no longer current"),
+                        None => format!("{key:?} was not absent"),
                     };
-                    let what = format!("{what} at revision {revision}, which the read cannot be before");
+                    let what = format!(
+                        "{what} at or after revision {revision}, the earliest possible for this read"
+                    );
                     self.violation(floor.1.into_iter().chain([read]), &what)
                 })?;
             }
@@ -496,8 +502,9 @@ impl<'a> Ledger<'a> {
         while gap <= highest {
             if !claims.contains(&gap) {
                 if fillers.partition_point(|floor| *floor < gap) <= filled {
-                    let what =
-                        format!("no operation can have changed anything at revision {gap} of {highest}");
+                    let what = format!(
+                        "the store reached revision {highest}, but no operation can have written revision {gap}"
+                    );
                     return Err(self.violation(by, &what));
                 }
                 filled += 1;

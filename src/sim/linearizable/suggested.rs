@@ -1,21 +1,20 @@
-//! The order that revisions suggest, to be tried before all others.
+//! Tries the order that the revisions suggest, before the full search.
 //!
-//! The [search](super::wgl) tries first what was called first. When dozens of clients ask at once there are many orders, and it
-//! may spend its budget on wrong ones. But whoever was answered knows the revision of the store, and if the store is right, these
-//! say in which order things happened. Each operation is given the earliest moment at which it can stand in that order:
+//! The [search](super::wgl) tries operations in call order, and can exhaust its step limit with dozens of
+//! concurrent clients. In a correct store, the revisions in the responses give the real order. Each operation
+//! is placed at the earliest instant that this order allows:
 //!
 //! ```text
 //! called      [─────── put 7 ───────]  [──── get 8 ────]         moments      ·7  ·8  ·8
 //!                  [──────── put 8 ────────]                                  put put get
 //! ```
 //!
-//! Moments lie between call and return, and what was seen is compared with what the register holds then. So an order that
-//! explains everything is one, whatever the revisions are worth. If it does not, nothing is known, and all orders are searched.
+//! Each instant lies between call and return, and each result is compared with the register. An order that
+//! passes is therefore a valid linearization even if the revisions are wrong. If it fails, the full search
+//! runs.
 //!
-//! An operation of unknown outcome whose value somebody saw took effect, at the revision that he saw. Any other takes effect where
-//! an answer makes no sense without it, and else never.
-//!
-//! Left out: a history in which somebody was told no revision. Nothing is suggested for it.
+//! An operation of unknown outcome whose value was read takes effect at the revision that the reader saw. Any
+//! other takes effect only where a response needs it. No order is suggested if a response has no revision.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,23 +1,19 @@
-//! One key in the order of revisions: what is known about it at each, and whether that fits together.
+//! Checks that the facts about one key are consistent in revision order.
 //!
-//! A [`Mark`] is a fact: at a revision the key was put or deleted, was seen or was missed. The marks of a
-//! key are walked in order of revision. A revision that no known write owns is a gap: a write of unknown
-//! outcome may have had it. What can have happened in the gaps between two facts is bounded by the writes
-//! that are left over and were invoked early enough (their `floor`: a revision that the store had reached
-//! before they were invoked, which is therefore not theirs):
+//! A [`Mark`] states that the key was put, deleted, read or absent at a revision. A *gap* is a revision that
+//! no known write owns. A *left-over* write, whose outcome is unknown, may own a gap above its *floor*: the
+//! revision that the store had reached before its call. The rules are:
 //!
-//! - what was put stays until the next mark that says otherwise, unless a left-over write may delete it in a
-//!   gap after it was last seen;
-//! - a put that follows puts has their `create_revision` and one `version` more for each, and one for every
-//!   gap at most in which a left-over write may have put the key;
-//! - a put that follows an absence creates the key, unless a gap between them does.
+//! - A value stays until a later mark changes it, or a left-over write deletes it in a gap after it was last
+//!   read.
+//! - A put over an existing key keeps `create_revision` and increments `version`. Each gap in which a
+//!   left-over write may have put the key can add one more version.
+//! - A put of an absent key creates it, unless a write in an earlier gap did.
 //!
-//! The walk leaves a [`Timeline`]: when each put can have been seen, and when the key can have been missing.
+//! The resulting [`Timeline`] gives the revisions at which each value, or the key's absence, can be observed.
 //!
-//! # What this leaves out
-//!
-//! Each question is asked on its own: two answers may need the same gap, or the same left-over write, for
-//! different things. A value that was only compared with, never read, does not give its write a revision.
+//! Each fact is explained separately, so two explanations may use the same gap or left-over write. A value
+//! that was compared but never read does not give its write a revision.
 
 use alloc::format;
 use alloc::string::String;
@@ -227,8 +223,8 @@ impl<'a> Walker<'a> {
     fn misfit(&self, mark: &Mark<'_>, what: &str) -> Misfit {
         let latest = self.latest();
         let state = match (latest.value, latest.by) {
-            (Some(value), _) => format!("{value:?}, put at {}", latest.at),
-            (None, _) => format!("absent since {}", latest.at),
+            (Some(value), _) => format!("{value:?}, put at revision {}", latest.at),
+            (None, _) => format!("absent since revision {}", latest.at),
         };
         let operations = latest.by.into_iter().chain([mark.by]).collect();
         Misfit { operations, detail: format!("{what} at revision {}, but it was {state}", mark.revision) }
@@ -249,7 +245,7 @@ impl<'a> Walker<'a> {
                 if latest.value == Some(value) {
                     latest.seen = revision;
                 } else if floor.is_none_or(|floor| !self.owned.has_gap(latest.seen.max(floor), revision)) {
-                    return Err(self.misfit(mark, &format!("it was compared and equal to {value:?}")));
+                    return Err(self.misfit(mark, &format!("it compared equal to {value:?}")));
                 }
             }
             What::PerhapsIsNot(value) => {
@@ -312,7 +308,7 @@ impl<'a> Walker<'a> {
                 self.walk.forced.push((revision, vec![by]));
             }
         } else if matches!(mark.what, What::Absent) && !is_explained {
-            return Err(self.misfit(mark, "it was missing"));
+            return Err(self.misfit(mark, "it was observed as absent"));
         }
         self.end_latest(revision - 1);
         self.points.clear();
@@ -325,11 +321,14 @@ impl<'a> Walker<'a> {
         let latest = self.latest();
         let born = (found.create_revision, found.version);
         if latest.value != Some(&found.value) || latest.at != found.mod_revision {
-            return Err(self.misfit(mark, &format!("it was seen as {found}")));
+            return Err(self.misfit(mark, &format!("it was read as {found}")));
         }
         let is_possible = if self.points.len() == 1 { self.born == Some(born) } else { self.may_be(born) };
         if !is_possible {
-            return Err(self.misfit(mark, &format!("it was seen as {found}, which does not count its puts")));
+            return Err(self.misfit(
+                mark,
+                &format!("its version or create revision is impossible: it was read as {found}"),
+            ));
         }
         let seen = Point { seen: mark.revision, ..*latest };
         self.points.clear();

@@ -1,33 +1,29 @@
-//! The search for a linearization: the algorithm of Wing and Gong with the memo of Lowe.
+//! Searches for a linearization with the algorithm of Wing and Gong and Lowe's memoisation.
 //!
-//! A history is linearizable (Herlihy and Wing, "Linearizability: a correctness condition for concurrent
-//! objects", 1990) if its operations can be put in one order that a sequential object explains and that
-//! keeps every operation that returned before another was invoked in front of it. Wing and Gong ("Testing
-//! and verifying concurrent objects", 1993) find such an order by trying: calls and returns are a linked
-//! list in the order of time; whatever was called before the first return of the list may come next; what
-//! is chosen is lifted out of the list, and put back when nothing fits after it. Lowe ("Testing for
-//! linearizability", 2017) remembers every configuration, which operations were chosen and the state they
-//! led to, and never searches from the same one twice.
+//! A linearization is an order of the operations that a sequential object allows and that respects real time.
+//! Wing and Gong ("Testing and verifying concurrent objects", 1993) find one by backtracking. Calls and
+//! returns form a linked list in time order, and any call before the first return may come next. The chosen
+//! operation is unlinked, and relinked if no order follows from it. Lowe ("Testing for linearizability",
+//! 2017) caches each configuration, which is the set of chosen operations and the resulting state, and never
+//! expands one twice.
 //!
 //! # Unknown outcomes
 //!
-//! An operation that never returned may be chosen at any time after it was invoked, or never: the search is
-//! over when all that returned are chosen. They are tried last, so that they are only used to explain
-//! something; one that would not change the state is not tried, and of several equal ones the earliest
-//! comes first, since it may stand wherever a later one may.
+//! An operation that never returned may be chosen at any time after its call, or never. The search succeeds
+//! when all completed operations are chosen. Unknown operations are tried last, and only if they change the
+//! state. Of several equal ones the earliest is tried first, because it fits wherever a later one does.
 //!
-//! # Configurations
+//! # Memory
 //!
-//! Chosen operations are a bit set in the order of invocation. Almost always all before some moment are
-//! chosen and none after another, so a configuration keeps the number of full words and the words between.
-//! A search that goes straight ahead therefore needs memory in proportion to the length of the history
-//! times the number of clients, not to the square of the length.
+//! The chosen operations are a bit set in call order. It is almost always a run of ones followed by a short
+//! mixed part, so a configuration stores only the number of full words and that part. Without backtracking,
+//! memory is proportional to the history's length times the number of clients.
 //!
-//! # What this leaves out
+//! # Limits
 //!
-//! The time is exponential in the number of operations that overlap, in the worst case: deciding is
-//! NP-complete. The search counts its steps and gives up at a bound, which is [`Outcome::Undecided`] and not
-//! success. Only the last few of the longest order are kept to explain a failure.
+//! The problem is NP-complete, and the worst-case time is exponential in the number of concurrent operations.
+//! At its step limit the search returns [`Outcome::Undecided`], which is not a success. A failure reports
+//! only the last few operations of the longest order.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;

@@ -1,4 +1,4 @@
-//! Everything that can be done to a cluster of servers.
+//! The actions of the server simulation.
 
 use alloc::{format, vec};
 use core::fmt;
@@ -113,12 +113,12 @@ impl fmt::Display for Action {
             Action::Cut((from, to), true) => write!(f, "cut {from} -> {to}"),
             Action::Cut((from, to), false) => write!(f, "restore {from} -> {to}"),
             Action::Work(id, worker) => write!(f, "{id} runs its {worker:?} worker"),
-            Action::Elapse(id, duration) => write!(f, "{duration:?} pass at {id}"),
+            Action::Elapse(id, duration) => write!(f, "the clock of {id} advances by {duration:?}"),
             Action::Call(id, ticket, call) => write!(f, "request {ticket} at {id}: {call:?}"),
             Action::Abandon(id, ticket) => write!(f, "request {ticket} at {id} is abandoned"),
             Action::DiskFull(id, true) => write!(f, "the disk of {id} fills"),
             Action::DiskFull(id, false) => write!(f, "the disk of {id} has space"),
-            Action::DamageSnapshot(id) => write!(f, "the snapshot file of {id} is damaged"),
+            Action::DamageSnapshot(id) => write!(f, "the snapshot file of {id} is corrupted"),
             Action::FailSnapshotWrites(id, true) => write!(f, "{id} cannot write snapshot files"),
             Action::FailSnapshotWrites(id, false) => write!(f, "{id} can write snapshot files"),
             Action::Crash(id, 0) => write!(f, "{id} crashes and loses its unsynced writes"),

@@ -170,8 +170,9 @@ impl Checker {
                 match core::mem::replace(fate, Fate::AppliedAt(index)) {
                     Fate::Possible => {}
                     Fate::AppliedAt(first) => {
-                        return Err(Property::ExactlyOnce
-                            .violated(format!("entries {first} and {index} are one write")));
+                        return Err(Property::ExactlyOnce.violated(format!(
+                            "one write was applied twice, at entries {first} and {index}"
+                        )));
                     }
                     Fate::Refused(failure) => {
                         let detail = format!("entry {index} is a write that failed with {failure:?}");
@@ -184,7 +185,7 @@ impl Checker {
             .logged(index)
             .is_none_or(|(first, expected)| first == entry && expected.as_ref() == response);
         Property::StateMachineSafety.require(agrees && index <= self.applied(), || {
-            format!("{member} applied {} with the response {response:?}", entry.id)
+            format!("{member} applied {} with response {response:?}, unlike the reference store", entry.id)
         })
     }
 
@@ -230,7 +231,8 @@ impl Checker {
         let is_late =
             |open: &Open| open.at == member && open.deadline.is_some_and(|deadline| deadline <= now);
         let late = self.open.iter().find(|(_, open)| is_late(open));
-        Property::AnsweredInTime.require(late.is_none(), || format!("{member} has not answered {late:?}"))
+        Property::AnsweredInTime
+            .require(late.is_none(), || format!("{member} did not answer {late:?} by its deadline"))
     }
 
     /// A member has stopped, so its clients get no reply.

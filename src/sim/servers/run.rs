@@ -330,7 +330,7 @@ impl<E: Engine + Clone, H: Rules> Run<E, H> {
                 self.call(leader, Call::Defragment);
             }
         }
-        self.cluster.fail_progress("messages cause each other without end".into());
+        self.cluster.fail_progress("livelock: message delivery does not terminate".into());
     }
 
     fn is_amid_transfer(&self, leader: NodeId, follower: NodeId) -> bool {

@@ -46,7 +46,7 @@ impl<E, H: Rules> Process<E, H> {
                 let count = if faults.failures.0 == now { faults.failures.1 + 1 } else { 1 };
                 faults.failures = (now, count);
                 Property::RetriesBackOff.require(count <= FAILURES_AT_ONCE_MAX, || {
-                    format!("{count} writes of a snapshot failed at once")
+                    format!("{count} snapshot writes failed without a delay between them")
                 })?;
                 failure(SnapshotFault::Write, last)
             }

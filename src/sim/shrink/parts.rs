@@ -1,6 +1,5 @@
-//! What an action is about, and what it could be instead: the knowledge of the alphabet that shrinking needs.
-//!
-//! Left out: simpler requests of clients.
+//! Classifies actions and generates simpler variants of them for shrinking. Client requests are not
+//! simplified.
 
 use alloc::vec::Vec;
 

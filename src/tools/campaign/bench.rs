@@ -67,13 +67,13 @@ impl Display for Rates {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let (min, median, max) = self.bounds();
         let [min, median, max] = [min, median, max].map(grouped);
-        write!(f, "min {min}, median {median}, max {max} steps/s and core")
+        write!(f, "min {min}, median {median}, max {max} steps/s per core")
     }
 }
 
 /// A measured run failed.
 #[derive(Debug, thiserror::Error)]
-#[error("seed {seed} of {steps} steps failed: {source}")]
+#[error("seed {seed} with {steps} steps failed: {source}")]
 pub(crate) struct RunFailed {
     seed: u64,
     steps: u64,
@@ -174,7 +174,7 @@ pub(crate) fn measure(steps: u64, seeds: u64, repetitions: u64, json: bool) -> R
     let clock = stopwatch::clock();
     let _ = writeln!(text, "one thread, all checks on, {repetitions} repetitions, {clock} time");
     let (short_seeds, short_steps) = (grouped(seeds), grouped(short_steps));
-    let _ = writeln!(text, "short  {short_seeds} seeds, {short_steps} steps together: {short}");
+    let _ = writeln!(text, "short  {short_seeds} seeds, {short_steps} steps in total: {short}");
     let _ = writeln!(text, "long   seed {LONG_SEED}, {} steps: {long}", grouped(long_steps));
     let _ = writeln!(text, "\nlong run{:>12}{:>12}{:>16}{:>16}", "step", "steps/s", "resident kB", "peak kB");
     let memory = |memory: Option<Memory>| {

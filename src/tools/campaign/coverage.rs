@@ -81,14 +81,14 @@ impl CoverageReport<'_> {
     pub(crate) fn tables(&self) -> String {
         let mut text = String::new();
         for (title, counts) in
-            [("faults", self.faults().collect()), ("shapes", self.shapes().collect::<Vec<_>>())]
+            [("faults", self.faults().collect()), ("coverage points", self.shapes().collect::<Vec<_>>())]
         {
             let _ = writeln!(text, "\n{title}");
             for (name, n) in counts {
                 let _ = writeln!(text, "  {name:<24}{:>15}", counted(n));
             }
         }
-        let _ = write!(text, "\n{:<26}", "messages, by who took them");
+        let _ = write!(text, "\n{:<26}", "messages, by receiver role");
         ROLES.iter().for_each(|role| _ = write!(text, "{role:>15}"));
         let mut kind = "";
         for count in observed::taken(self.coverage) {
@@ -102,8 +102,7 @@ impl CoverageReport<'_> {
                 if count.n == 0 && count.impossible.is_some() { "-".into() } else { counted(count.n) }
             );
         }
-        let _ =
-            writeln!(text, "\n  {:<24}{:>15}", "forwarded, by anybody", counted(self.coverage.forwards()));
+        let _ = writeln!(text, "\n  {:<24}{:>15}", "forwards, any role", counted(self.coverage.forwards()));
         for count in observed::taken(self.coverage) {
             if let Some(reason) = count.impossible {
                 let _ = writeln!(text, "  {count}: cannot happen: {reason}");

@@ -17,7 +17,7 @@ pub(crate) fn watch() {
         }
     });
     if let Err(error) = noted {
-        eprintln!("dkv: an interrupt will end this without a summary: {error}");
+        eprintln!("dkv: cannot handle Ctrl-C, so an interrupt will print no summary: {error}");
     }
 }
 

@@ -375,9 +375,9 @@ fn kind_name(kind: MessageKind) -> &'static str {
 
 /// What a correct cluster never brings about in a simulation.
 const CANNOT_HAPPEN: &[(Rule, &str, &str)] = &[
-    (Rule::purge_limit, "limited by the snapshot", "a replica asks for no more than the snapshot covers"),
-    (Rule::purge_limit, "limited by what is applied", "a snapshot is only taken of what is applied"),
-    (Rule::admits, "yes", "a directory that is swapped in is empty, or from before the latest start"),
+    (Rule::purge_limit, "limited by the snapshot", "a replica never purges beyond its snapshot"),
+    (Rule::purge_limit, "limited by what is applied", "a snapshot covers only applied entries"),
+    (Rule::admits, "yes", "a swapped data directory is always empty or stale"),
 ];
 
 /// Messages that no member can take in a role.

@@ -100,7 +100,7 @@ impl Shrinking {
                 [self.actions as u64, shortest as u64, tries.into()].map(grouped);
             let (seed, seconds) = (self.seed, elapsed.as_secs());
             bar.set_message(format!(
-                "shrinking seed {seed}: {shortest} of {actions} actions left after {tries} tries, {seconds} s"
+                "shrinking seed {seed}: {shortest} of {actions} actions left after {tries} replays, {seconds} s"
             ));
             bar.tick();
         }

@@ -57,7 +57,7 @@ pub(crate) struct ScenarioFile {
 pub(crate) enum NoScenario {
     #[error("interrupted")]
     Interrupted,
-    #[error("its actions alone do not fail")]
+    #[error("the failure did not recur on replay")]
     NotReproduced,
     #[error("shrunk to {} actions, but writing their script panicked: {source}", grouped(*.actions as u64))]
     ScriptPanicked { actions: usize, source: Panic },
@@ -312,8 +312,11 @@ mod tests {
 
     #[test]
     fn what_does_not_fail_again_leaves_nothing() {
-        let failure = Failure { name: "liveness", detail: "nobody leads".into(), step: 7 };
+        let failure = Failure { name: "liveness", detail: "there is no leader".into(), step: 7 };
         let written = write_scenario::<Shipped, BriefSessions>(1, 50, &failure, Path::new("."), false);
-        assert_eq!(written.map_err(|reason| reason.to_string()), Err("its actions alone do not fail".into()));
+        assert_eq!(
+            written.map_err(|reason| reason.to_string()),
+            Err("the failure did not recur on replay".into())
+        );
     }
 }

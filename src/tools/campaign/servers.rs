@@ -100,7 +100,7 @@ pub(crate) fn run(Campaign { first_seed, seeds, steps, threads }: Campaign, may_
             && !interrupt::is_requested()
         {
             let outcome = run_seed(first_seed.wrapping_add(place), steps, None);
-            let (totals, progress) = &mut *shared.lock().expect("a run's panic is caught");
+            let (totals, progress) = &mut *shared.lock().expect("panics of runs are caught");
             totals.add(outcome);
             if totals.failure.is_some() {
                 next.store(seeds, Ordering::Relaxed);
@@ -121,7 +121,7 @@ pub(crate) fn run(Campaign { first_seed, seeds, steps, threads }: Campaign, may_
         (1..threads.min(seeds)).for_each(|_| drop(thread::Builder::new().spawn_scoped(scope, work)));
         work();
     });
-    let (totals, progress) = shared.into_inner().expect("a run's panic is caught");
+    let (totals, progress) = shared.into_inner().expect("panics of runs are caught");
     progress.finish();
     totals
 }

@@ -153,10 +153,10 @@ pub(crate) fn text(campaign: &Campaign, total: &Total, findings: &[Finding], is_
         let _ = write!(seeds, " of {}", grouped(campaign.seeds));
     }
     if total.seeds_in_part > 0 {
-        let _ = write!(seeds, ", {} more in part", total.seeds_in_part);
+        let _ = write!(seeds, ", {} more unfinished", total.seeds_in_part);
     }
     if total.is_cut_short {
-        let _ = write!(seeds, "; ended after {} failures", findings.len());
+        let _ = write!(seeds, "; stopped after {} failures", findings.len());
     }
     if is_interrupted {
         seeds.push_str("; interrupted");
@@ -166,12 +166,12 @@ pub(crate) fn text(campaign: &Campaign, total: &Total, findings: &[Finding], is_
     let rate = grouped(total.steps_per_second());
     let threads = if campaign.threads == 1 { "thread" } else { "threads" };
     let took = format!("{} {threads}, {:.1} s", campaign.threads, total.elapsed.as_secs_f64());
-    line(&mut text, "speed", format!("{rate} steps/s and core, {took}"));
+    line(&mut text, "speed", format!("{rate} steps/s per core, {took}"));
     text.push_str(&activity(total));
     line(&mut text, "never seen", named(&total.seen().never()));
     let contradictions = total.seen().contradictions();
     if !contradictions.is_empty() {
-        line(&mut text, "impossible", format!("and yet seen: {}", named(&contradictions)));
+        line(&mut text, "impossible", format!("but seen: {}", named(&contradictions)));
     }
     line(&mut text, "trace hash", format!("{:016x}", total.trace_hash));
     line(
@@ -198,16 +198,19 @@ pub(crate) fn text(campaign: &Campaign, total: &Total, findings: &[Finding], is_
 pub(crate) fn activity(total: &Total) -> String {
     let mut text = String::new();
     line(&mut text, "virtual time", duration(total.time_ms));
-    line(&mut text, "rounds", format!("{} (a storm, then rest)", grouped(total.rounds)));
-    let calm = format!("{} ms of at most {} ms", grouped(total.longest_calm_ms), grouped(CALM_MS_MAX));
+    line(&mut text, "rounds", format!("{} (faults, then recovery)", grouped(total.rounds)));
+    let calm = format!("{} ms (limit {} ms)", grouped(total.longest_calm_ms), grouped(CALM_MS_MAX));
     let (steps, most) = (grouped(total.longest_calm_steps), grouped(CALM_STEPS_MAX));
-    line(&mut text, "longest calm", format!("{calm}; {steps} steps of at most {most}"));
+    line(&mut text, "max recovery", format!("{calm}; {steps} steps (limit {most})"));
     line(&mut text, "committed", format!("{} entries", grouped(total.committed)));
     line(&mut text, "terms", format!("{} with a leader", grouped(total.terms)));
     let (operations, answered) = (grouped(total.work.operations), grouped(total.work.answered));
     let operations = format!("{operations}, {answered} answered ({} reads)", grouped(total.work.reads));
     line(&mut text, "operations", operations);
-    let undecided = format!("{} rounds by their values; their revisions hold", grouped(total.work.undecided));
+    let undecided = format!(
+        "{} rounds (revision check passed, value search hit its limit)",
+        grouped(total.work.undecided)
+    );
     line(&mut text, "undecided", undecided);
     text
 }
@@ -244,7 +247,7 @@ mod tests {
         let told = "seed 9 failed at step 12345: liveness\n  nobody \"leads\"\n  \
                     replay    dkv sim --replay 9 --steps 900 --until 12345 --trace\n  scenario  runs/seed-9.scn (12 lines)\n";
         assert!(text.ends_with(told), "{text}");
-        assert!(text.contains("3 (7 to 11) of 5; ended after 1 failures"), "{text}");
+        assert!(text.contains("3 (7 to 11) of 5; stopped after 1 failures"), "{text}");
     }
 
     #[test]

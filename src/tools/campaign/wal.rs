@@ -39,9 +39,9 @@ pub(crate) enum WalCheckError {
     Append { member: NodeId, source: AppendError },
     #[error("{member}: {source}")]
     Open { member: NodeId, source: OpenError },
-    #[error("{0}: a batch was acknowledged without power")]
+    #[error("{0}: the WAL acknowledged a batch during a power loss")]
     AcknowledgedWithoutPower(NodeId),
-    #[error("{member} synced up to {synced}, and its log holds {found}")]
+    #[error("{member}: the recovered WAL (ends at {found}) differs from the synced state (ends at {synced})")]
     Mismatch { member: NodeId, synced: EntryId, found: EntryId },
 }
 

@@ -1,11 +1,12 @@
-//! `leader_stability`, of those who do not lead.
+//! Checks `leader_stability` for followers, candidates and timers.
 //!
-//! A member that hears its leader supports no call for an election, and one that is told something by its leader takes it to be there.
-//! Nobody claims that a leader asked it to take over unless one did, and no promise of another term makes anybody campaign. Whoever
-//! gives its vote away is no candidate any more.
+//! A member that hears its leader treats it as fresh and supports no election. A member campaigns only after
+//! an election timeout, a pre-vote granted for its current term, or a leadership transfer. Only a transfer
+//! sets the transfer flag of a vote request. A member that votes for another stops being a candidate.
 //!
-//! The same of timers, since only what a step asks for lets time pass: whatever is set has been started, and whoever hears a leader, gives
-//! its vote away or campaigns begins to wait anew (§5.2). Nobody else does, since what is always put off never comes.
+//! The executor learns of timers only from effects, so a step must report each timer that it starts or
+//! cancels. Hearing a leader, voting and campaigning restart the election timer (§5.2). Other inputs must
+//! not, because a timer that is always postponed never fires.
 
 use super::*;
 
@@ -80,30 +81,30 @@ impl Before {
         if let Some(leader) = *heard {
             let is_fresh = node.leader() == Some(leader) && node.is_leader_fresh();
             ensure(is_fresh, Invariant::LeaderStability, || {
-                format!("{id} hears {leader} and takes it for gone")
+                format!("{id} heard from leader {leader} but does not treat it as fresh")
             })?;
         }
         let is_called = *occasion == Some(Occasion::Transfer);
         let stays = is_called && !stands(node) && node.configuration().is_voter(id);
         ensure(!stays, Invariant::LeaderStability, || {
-            format!("{id} is asked to take over, and does not campaign")
+            format!("{id} received TimeoutNow but did not campaign")
         })?;
         let Some(candidate) = after.voted_for.filter(|_| after != before) else { return Ok(()) };
         ensure(candidate == id || !stands(node), Invariant::LeaderStability, || {
-            format!("{id} votes for another in term {term}, and is a candidate itself")
+            format!("{id} voted for another member in term {term} but is still a candidate")
         })?;
         if term == before.term || candidate != id {
             return Ok(());
         }
         ensure(occasion.is_some(), Invariant::LeaderStability, || {
-            format!("{id} campaigns in term {term} without a reason")
+            format!("{id} campaigned in term {term} without a timeout, pre-vote or transfer")
         })?;
         let says_why = |envelope: &Envelope<C>| match envelope.message {
             Message::RequestVote { transfer, .. } if envelope.term == term => transfer == is_called,
             _ => true,
         };
         ensure(sent.iter().chain(node.held_messages()).all(says_why), Invariant::LeaderStability, || {
-            format!("{id} is wrong about whether a leader asked it to campaign in term {term}")
+            format!("{id} requested votes in term {term} with the wrong transfer flag")
         })
     }
 
@@ -127,12 +128,12 @@ impl Before {
         let running = timers - self.fired.into();
         let postponed = (running & started) - may_restart;
         ensure(postponed.is_empty(), Invariant::LeaderStability, || {
-            format!("{id} has its timers {postponed:?} begin anew without a reason, and might for ever")
+            format!("{id} restarted its timers {postponed:?} without cause, so they might never fire")
         })?;
         let not_started = node.timers() - started - (running - must_restart);
         let untold = not_started | (running - node.timers() - cancelled);
         ensure(untold.is_empty(), Invariant::LeaderStability, || {
-            format!("{id} does not say what becomes of its timers {untold:?}")
+            format!("{id} did not report starting or cancelling its timers {untold:?}")
         })
     }
 }

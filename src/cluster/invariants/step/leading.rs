@@ -1,16 +1,13 @@
-//! What a leader owes its followers, and what it may take, keep and send.
+//! Checks a leader's steps.
 //!
-//! `leader_stability`: a leader that looks and has heard no quorum leads no more (dissertation §6.2), and an answer from an earlier term
-//! says nothing of this one. It sends each follower heartbeats, keeps it until it is committed that it leaves, tells it so, and stays
-//! that long itself (§4.2.2). It asks only those to take over who have all of its log, one at a time, and takes no proposals meanwhile,
-//! which would keep its successor from having all of it (§3.10).
-//!
-//! `commit_monotonic`, of what the commit index rests on: what a leader knows a follower to have never becomes less (Figure 2).
-//!
-//! `limits_hold`, while others lag. Of a snapshot one chunk is on its way at a time: another one leaves when the follower asks for it,
-//! and the same one again with a heartbeat, but not with each round of reads.
-//!
-//! `election_safety`: a leader is announced once it has applied an entry of its term, and when it leads no more.
+//! - `leader_stability`: a leader steps down when its quorum check fails (dissertation §6.2), and replies
+//!   from earlier terms do not count. It sends heartbeats to every follower. It tracks a removed member until
+//!   the removal commits and then notifies it. A removed leader stays until then too (§4.2.2). A transfer has
+//!   one target at a time, which needs the whole log, so the leader accepts no proposals meanwhile (§3.10).
+//! - `commit_monotonic`: a follower's match index never decreases (Figure 2).
+//! - `limits_hold`: the limits hold while followers lag. One snapshot chunk is in flight at a time. The next
+//!   is sent on request. A heartbeat resends a chunk, but a read round does not.
+//! - `election_safety`: leadership is announced once an entry of the term is applied, and again when it ends.
 
 use super::*;
 
@@ -117,17 +114,17 @@ impl Leading {
         let (id, limits) = (node.id(), node.limits());
         let Some(followers) = node.progress() else { return Ok(()) };
         ensure(!self.is_unheard, Invariant::LeaderStability, || {
-            format!("{id} leads on, and hears no quorum")
+            format!("{id} is still leader after a failed quorum check")
         })?;
         let mut heard = 0;
         for (to, progress) in followers {
             heard += usize::from(progress.heard);
             if let Some(sender) = self.sender.filter(|sender| sender.id == *to) {
                 ensure(!(sender.is_silent && progress.heard), Invariant::LeaderStability, || {
-                    format!("{id} takes a message of an earlier term for an answer in this one")
+                    format!("{id} counted a message from an earlier term as a reply in this term")
                 })?;
                 ensure(progress.match_index >= sender.matched, Invariant::CommitMonotonic, || {
-                    format!("{id} knew more of the log of {to} before it answered: up to {}", sender.matched)
+                    format!("{id} lowered the match index of {to} from {}", sender.matched)
                 })?;
             }
             let Flow::Replicate { inflight, inflight_bytes } = &progress.flow else { continue };
@@ -135,24 +132,24 @@ impl Leading {
             let fits = inflight.len() <= limits.inflight_appends_max as usize
                 && before_last < limits.inflight_bytes_max;
             ensure(fits, Invariant::LimitsHold, || {
-                format!("{id} has {} appends of {inflight_bytes} bytes on their way to {to}", inflight.len())
+                format!("{id} has {} appends of {inflight_bytes} bytes in flight to {to}", inflight.len())
             })?;
         }
         ensure(heard <= self.heard, Invariant::LeaderStability, || {
-            format!("{id} takes a follower for heard that has sent nothing")
+            format!("{id} marked a follower as active without a message from it")
         })
     }
 
     fn judge_transfer<C: Command, R: Rules>(&self, node: &Node<C, R>, sent: &[Envelope<C>]) -> Verdict {
         let (id, Some(heir)) = (node.id(), node.transferee()) else { return Ok(()) };
         ensure(self.transferee.is_none_or(|before| before == heir), Invariant::LeaderStability, || {
-            format!("{id} hands over to another before it is known what became of the first")
+            format!("{id} changed its transfer target while a transfer was in progress")
         })?;
         let is_due = has_all(node, heir) && !self.is_heir_ready;
         ensure(
             !is_due || is_told(node, sent, heir, MessageKind::TimeoutNow),
             Invariant::LeaderStability,
-            || format!("{id} does not ask a member to take over that has all of its log"),
+            || format!("{id} sent no TimeoutNow to a transfer target that has its whole log"),
         )
     }
 
@@ -165,19 +162,19 @@ impl Leading {
         let (id, to, limits) = (node.id(), envelope.to, node.limits());
         match &envelope.message {
             Message::TimeoutNow => ensure(has_all(node, to), Invariant::LeaderStability, || {
-                format!("{id} hands over to a member that lacks some of its log")
+                format!("{id} sent TimeoutNow to a member that lacks part of its log")
             }),
             Message::AppendEntries { entries, .. } if entries.len() > 1 => {
                 let (count, bytes) = (entries.len(), entries.iter().map(Entry::size_bytes).sum::<usize>());
                 let fits =
                     count <= limits.append_entries_max as usize && bytes as u64 <= limits.append_bytes_max;
                 ensure(fits, Invariant::LimitsHold, || {
-                    format!("{id} sends {count} entries of {bytes} bytes in one append")
+                    format!("{id} sent an oversized append: {count} entries, {bytes} bytes")
                 })
             }
             Message::InstallSnapshot { snapshot, offset, length } => {
                 ensure(*length <= limits.chunk_bytes_max, Invariant::LimitsHold, || {
-                    format!("{id} sends {length} bytes of a snapshot at once")
+                    format!("{id} sent an oversized snapshot chunk: {length} bytes")
                 })?;
                 let ahead = self.chunks.iter().find(|chunk| chunk.to == to && chunk.last == snapshot.last);
                 let is_chunk = |other: &&Envelope<C>| {
@@ -187,7 +184,7 @@ impl Leading {
                 ensure(
                     is_only && ahead.is_none_or(|chunk| chunk.asked == Some(*offset)),
                     Invariant::LimitsHold,
-                    || format!("{id} sends {to} the chunk at {offset} unasked, while one is on its way"),
+                    || format!("{id} sent {to} an unrequested chunk at offset {offset} with one in flight"),
                 )
             }
             _ => Ok(()),
@@ -215,25 +212,25 @@ impl Before {
         let (id, is_told) = (node.id(), |to: &NodeId| is_told(node, sent, *to, MessageKind::Heartbeat));
         if let (Some(Timer::Heartbeat), Some(followers)) = (self.fired, node.progress()) {
             ensure(followers.keys().all(is_told), Invariant::LeaderStability, || {
-                format!("{id} sends some of its followers no heartbeat")
+                format!("{id} did not send a heartbeat to every follower")
             })?;
         }
         if let Some(leaver) = &self.leading.leaver {
             ensure(is_told(leaver), Invariant::LeaderStability, || {
-                format!("{id} does not tell {leaver} that it has left")
+                format!("{id} did not notify {leaver} of its removal")
             })?;
         }
         let (since, members) = node.log().configuration();
         let is_committed = since <= node.commit_index();
         let lets_go = node.progress().is_some_and(|progress| progress.len() < self.leading.followers);
         ensure(!lets_go || is_committed && !members.is_joint(), Invariant::LeaderStability, || {
-            format!("{id} lets followers go before it is committed that they leave")
+            format!("{id} stopped tracking followers before their removal was committed")
         })?;
         let abdicates = self.vitals.leads == Some(node.term())
             && !node.is_leader()
             && self.fired != Some(Timer::CheckQuorum);
         ensure(!abdicates || is_committed && !members.is_voter(id), Invariant::LeaderStability, || {
-            format!("{id} leads no more, before it is committed that it has left")
+            format!("{id} stepped down before its removal was committed")
         })
     }
 
@@ -246,16 +243,16 @@ impl Before {
             && node.log().entries().next_back().is_some_and(is_proposal)
         {
             ensure(self.leading.transferee.is_none(), Invariant::LeaderStability, || {
-                format!("{id} takes a proposal while it hands over")
+                format!("{id} accepted a proposal during a leadership transfer")
             })?;
             let unapplied = last.index.0 - self.applied.0;
             ensure(unapplied <= limits.unapplied_entries_max, Invariant::LimitsHold, || {
-                format!("{id} takes a proposal with {unapplied} entries to apply")
+                format!("{id} accepted a proposal with {unapplied} unapplied entries, over the limit")
             })?;
         }
         let reads = node.waiting_reads().count();
         ensure(reads <= limits.waiting_reads_max as usize, Invariant::LimitsHold, || {
-            format!("{reads} reads wait at {id}")
+            format!("{id} has {reads} pending reads, over the limit")
         })
     }
 
@@ -274,7 +271,7 @@ impl Before {
             self.vitals.leads.map(|_| Leadership::Ended)
         };
         ensure(announced == expected, Invariant::ElectionSafety, || {
-            format!("{} announces {announced:?} where {expected:?} is true", node.id())
+            format!("{} announced leadership change {announced:?} instead of {expected:?}", node.id())
         })
     }
 }

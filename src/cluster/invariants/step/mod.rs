@@ -1,15 +1,13 @@
-//! One step of a replica, judged by what it was before.
+//! Checks one step of a replica against its state before the step.
 //!
-//! Each subject keeps a few words from before the step, and has the rules that read them:
-//!
-//! | module | what it judges |
+//! | module | what it checks |
 //! |---|---|
-//! | [`elections`] | who may campaign, whom a member supports, and its timers |
-//! | [`leading`] | what a leader owes its followers, and what it may take, keep and send |
-//! | [`requests`] | that whoever waits is answered once |
-//! | [`snapshots`] | when one is taken, and what becomes of one that arrives |
+//! | [`elections`] | campaigns, votes and timers |
+//! | [`leading`] | a leader's heartbeats, progress tracking, transfers and limits |
+//! | [`requests`] | that every request is answered once |
+//! | [`snapshots`] | when snapshots are taken, and how they are received |
 //!
-//! Left out: what needs the other members or the past of the cluster, which is the [`Ledger`](super::Ledger)'s.
+//! Checks that need other members or the cluster's history are in the [`Ledger`](super::Ledger).
 
 mod elections;
 mod leading;
@@ -22,10 +20,10 @@ use self::requests::Requests;
 use self::snapshots::Snapshots;
 use super::*;
 
-/// A replica before it takes an input: what its step is judged against.
+/// The state of a replica before a step (the pre-state), reduced to what the step checks need.
 #[derive(Clone, Debug)]
 pub struct Before {
-    /// Its node.
+    /// The summary of its node.
     pub vitals: Vitals,
     applied: Index,
     /// The timer that is the input.
@@ -45,7 +43,7 @@ fn envelope_of<C, A>(input: &Input<C, A>) -> Option<&Envelope<C>> {
 }
 
 impl Before {
-    /// A replica that has just started: nobody waits, and whatever it leads it leads from now on.
+    /// Returns the pre-state for a replica's start. It has no pending requests and counts as not having led.
     #[must_use]
     pub fn started<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(replica: &Replica<C, A, R>) -> Before {
         let node = replica.node();
@@ -60,7 +58,7 @@ impl Before {
         }
     }
 
-    /// A replica that is about to take `input`.
+    /// Captures the pre-state of a replica that is about to receive `input`.
     #[must_use]
     pub fn of<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
         replica: &Replica<C, A, R>,
@@ -81,10 +79,10 @@ impl Before {
         }
     }
 
-    /// Judges the step.
+    /// Checks the step that led from this pre-state to `replica` and produced `effects`.
     ///
     /// # Errors
-    /// The first rule that it breaks.
+    /// The first violation.
     pub fn judge<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
         &self,
         replica: &Replica<C, A, R>,

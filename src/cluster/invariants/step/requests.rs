@@ -1,11 +1,12 @@
-//! `exactly_once`, of answers: a replica answers each request that it took once, and forgets nobody.
+//! Checks that a replica answers every request exactly once (`exactly_once`).
 //!
-//! So those who wait after a step and those who were answered in it are as many as waited before and came with it, and nobody is both.
-//! So it is with the reads that others ask for: who leads keeps each until it is answered, and who does not refuses it. A leader forgets
-//! no read of its clients, also when it leads no more: nobody else knows of it. What a replica asks a leader for a client is asked,
-//! however long that waits for its disk.
+//! Pending requests plus new ones must equal answered requests plus those still pending. A leader keeps each
+//! read index request until it answers it, and a non-leader refuses it. A leader keeps its own clients' reads
+//! after it steps down, because no other member knows of them. A read index request that waits for the disk
+//! is never dropped.
 //!
-//! `linearizable`: each leadership counts its rounds of reads from 1, so a round is confirmed only in the term in which it was asked for.
+//! Each leader numbers its read rounds from 1, so a follower may confirm a round only in the term of the
+//! heartbeat that carried it (`linearizable`).
 
 use super::*;
 
@@ -115,24 +116,24 @@ impl Requests {
             ensure(
                 replica.waiting().all(|waiting| waiting != (id, request)),
                 Invariant::ExactlyOnce,
-                || format!("{id} is to answer {request:?}, which its client has given up"),
+                || format!("{id} still holds cancelled request {request:?}"),
             )?;
         }
         if let Some((request, failure)) = self.refused {
             let is_true = |answer: &Answer<A>| answer.request != request || answer.outcome == Err(failure);
             ensure(effects.answers.iter().all(is_true), Invariant::ExactlyOnce, || {
-                format!("{id} does not tell its client what a leader says of {request:?}")
+                format!("{id} did not pass the leader's error for {request:?} to its client")
             })?;
         }
         let remembered = replica.remembered_forwards();
         let most = replica.node().limits().remembered_forwards_max as usize;
         ensure(remembered <= most, Invariant::LimitsHold, || {
-            format!("{id} remembers {remembered} requests of another member")
+            format!("{id} remembers {remembered} forwarded requests, over the limit")
         })?;
         let (waited, waiting) = (self.waiting, replica.waiting_requests());
         let is_copy = self.may_be_copy && waiting + answered + 1 == waited;
         ensure(is_copy || waiting + answered == waited, Invariant::ExactlyOnce, || {
-            format!("{waited} requests wait at {id}, {answered} are answered, and {waiting} wait then")
+            format!("{id} had {waited} pending requests and answered {answered}, but {waiting} remain")
         })
     }
 }
@@ -153,7 +154,7 @@ fn answered_once<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
         let is_over = once.insert(answered) && !replica.waiting().any(|waiting| waiting == answered);
         ensure(is_over, Invariant::ExactlyOnce, || {
             let (origin, request) = answered;
-            format!("{id} answers {request:?} of {origin} twice, or while it waits")
+            format!("{id} answered {request:?} from {origin} twice, or kept it pending")
         })?;
     }
     Ok(once.len())
@@ -169,20 +170,20 @@ impl Before {
         let (id, term) = (node.id(), self.vitals.hard_state.term);
         self.requests.judge_answers(replica, effects)?;
         let forgets = self.vitals.leads.is_some() && replica.reads_elsewhere() > *reads_elsewhere;
-        ensure(!forgets, Invariant::ExactlyOnce, || format!("{id} led, and forgets a read of its client"))?;
+        ensure(!forgets, Invariant::ExactlyOnce, || format!("leader {id} lost a client's read"))?;
         // What has left counts as what is still owed.
         let mut kept = Owed::of(node, term);
         effects.messages.iter().for_each(|sent| kept.count(&sent.message, true));
         ensure(kept.answers == owed.answers, Invariant::ExactlyOnce, || {
             let (asked, kept) = (owed.answers, kept.answers);
-            format!("reads that others asked {id} for: {asked}, of which {kept} are kept or answered")
+            format!("{id} received {asked} read index requests, but kept or answered {kept}")
         })?;
         ensure(kept.questions >= owed.questions, Invariant::ExactlyOnce, || {
-            format!("{id} was to ask a leader for a read, and never does")
+            format!("{id} dropped a read index request before sending it")
         })?;
         ensure(node.term() > term || kept.of_term >= owed.of_term, Invariant::ExactlyOnce, || {
             let (held, kept) = (owed.of_term, kept.of_term);
-            format!("{held} messages of {id} waited for its disk, and {kept} do or have left")
+            format!("{id} held {held} messages for a sync, but only {kept} are still held or were sent")
         })?;
         if let Some(asked) = self.requests.round {
             let is_asked = |sent: &Envelope<C>| match sent.message {
@@ -191,10 +192,10 @@ impl Before {
             };
             let mut new = effects.messages.iter().chain(node.held_messages().skip(owed.held));
             ensure(new.all(is_asked), Invariant::Linearizable, || {
-                format!("{id} confirms a round of reads that nobody asked it for in term {}", node.term())
+                format!("{id} confirmed a read round that was not requested in term {}", node.term())
             })?;
         }
         let is_late = node.is_leader() && node.is_round_confirmed();
-        ensure(!is_late, Invariant::ExactlyOnce, || format!("{id} may answer its reads, and does not"))
+        ensure(!is_late, Invariant::ExactlyOnce, || format!("{id} did not answer its confirmed reads"))
     }
 }

@@ -1,15 +1,14 @@
-//! When a snapshot is taken, and what becomes of one that arrives (§7).
+//! Checks when snapshots are taken and how they are received (§7).
 //!
-//! `state_machine_safety`: bytes are staged as the part of the snapshot that they came as. Otherwise only a checksum stands between
-//! a mixture of two and the state machine.
+//! - `state_machine_safety`: a chunk is staged under the snapshot and offset that it arrived with. Otherwise
+//!   only a checksum would keep a mixture of two snapshots out of the state machine.
+//! - `limits_hold`: staged chunks are kept until the snapshot is installed, rejected or superseded, or the
+//!   log catches up. A transfer that restarts needlessly may never finish. To bound the log, only a transfer
+//!   may delay a due snapshot, and only until it is overdue.
+//! - `exactly_once`: an operator's snapshot request is kept until a snapshot is taken.
 //!
-//! `limits_hold`: what has arrived is kept until it is installed or rejected, another snapshot comes, or the log has caught up; a transfer
-//! that begins anew for nothing may never end. And a log does not grow for ever: a snapshot that is due waits for nothing but a
-//! transfer, and for that only until it is overdue.
-//!
-//! `exactly_once`: an operator's request for a snapshot is kept until there is one.
-//!
-//! Left out: snapshots that are due by `log_bytes` only after more entries than any model has, as those of a server usually are.
+//! Not checked: snapshots that `log_bytes` makes due only after more than `COUNTED_ENTRIES_MAX` entries, as
+//! is usual on a real server.
 
 use super::*;
 
@@ -84,21 +83,19 @@ impl Before {
         let id = node.id();
         if let Some((Stage { snapshot, offset, .. }, _)) = &effects.stage {
             ensure(*chunk == Some((snapshot.clone(), *offset)), Invariant::StateMachineSafety, || {
-                format!("{id} stages other bytes as those of snapshot {} at {offset}", snapshot.last)
+                format!("{id} staged the wrong chunk for snapshot {} at offset {offset}", snapshot.last)
             })?;
         }
         if let Some((last, staged)) = *arriving {
             let is_kept =
                 node.incoming_snapshot().is_some_and(|(now, bytes)| now.last == last && bytes >= staged);
             ensure(is_kept || last.index <= node.commit_index(), Invariant::LimitsHold, || {
-                format!("{id} drops what has arrived of snapshot {last}, which it needs")
+                format!("{id} dropped staged chunks of snapshot {last}, which it still needs")
             })?;
         }
         let behind = node.applied_index().0.saturating_sub(node.log().snapshot().last.index.0);
         let forgets = *is_asked && behind > 0 && !effects.take_snapshot && !replica.is_asked_for_snapshot();
-        ensure(!forgets, Invariant::ExactlyOnce, || {
-            format!("{id} forgets that it was asked for a snapshot")
-        })?;
+        ensure(!forgets, Invariant::ExactlyOnce, || format!("{id} dropped an operator's snapshot request"))?;
         let is_behind = |times| behind > 0 && self.is_behind(node, replica.snapshot_policy(), times);
         let is_due = is_behind(1) || *is_asked && behind > 0;
         if !is_due || !steps || replica.is_taking_snapshot() {
@@ -111,7 +108,7 @@ impl Before {
         let knows_nobody = node.log().configuration_at(node.applied_index()).voters.is_empty();
         let may_wait = knows_nobody || transfers && !is_behind(SnapshotPolicy::OVERDUE_FACTOR);
         ensure(may_wait, Invariant::LimitsHold, || {
-            format!("{id} takes no snapshot, {behind} entries after its last")
+            format!("{id} did not take a due snapshot, {behind} entries after its last one")
         })
     }
 }

@@ -197,7 +197,7 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
                 };
             }
             Property::StrangerHarmless
-                .require(is_harmless, || format!("{id} takes a stranger for {peer}"))?;
+                .require(is_harmless, || format!("{id} mistook a member of another cluster for {peer}"))?;
         }
         Ok(true)
     }

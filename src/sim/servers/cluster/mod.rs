@@ -1,4 +1,4 @@
-//! Servers and the network between them, moved one [`Action`] at a time.
+//! The simulated servers and their network, advanced one [`Action`] at a time.
 
 mod lifecycle;
 
@@ -371,7 +371,7 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
             if node.leader() != Some(leader.id()) || applied != leader.log().last().index {
                 return Some(format!("{id} is behind: {node}; the leader is {leader}"));
             }
-            (!host.is_idle()).then(|| format!("a request or procedure is under way at {id}"))
+            (!host.is_idle()).then(|| format!("a request or procedure is still in progress at {id}"))
         })
     }
 
@@ -388,11 +388,12 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
         let checked = self.configured().try_for_each(|id| {
             let (disk, store) =
                 (&self.servers[&id].directory.disk, &self.process(id).expect("it runs").store);
-            Property::StateMachineSafety
-                .require(content(store) == expected, || format!("the store of {id} differs"))?;
+            Property::StateMachineSafety.require(content(store) == expected, || {
+                format!("the store of {id} differs from the reference store")
+            })?;
             let obsolete = disk.oldest_snapshot().filter(|oldest| *oldest < disk.synced().snapshot.last);
             Property::SnapshotFiles
-                .require(obsolete.is_none(), || format!("{id} still has snapshot {obsolete:?}"))
+                .require(obsolete.is_none(), || format!("{id} still has obsolete snapshot {obsolete:?}"))
         });
         self.violation = self.violation.take().or(checked.err());
         self.checker.trim();
@@ -415,7 +416,7 @@ fn check_write<E, H: Rules>(process: &Process<E, H>, write: &Write<Bytes>, elect
             let has_quorum = 2 * next.voters.iter().filter(is_heard).count() > next.voters.len();
             Property::QuorumReachable.require(!next.is_joint() || has_quorum, || {
                 format!(
-                    "{} changes the voters to {:?} without having heard most of them",
+                    "{} changed the voters to {:?} without recent contact with a quorum of them",
                     node.id(),
                     next.voters
                 )
