@@ -78,7 +78,7 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
             if !P::Disk::admits(member.disk.generation(), found.generation()) {
                 // Nothing changes however often it is tried.
                 member.found = Some(found);
-                member.fault = Some(String::from("its data directory is empty or stale"));
+                member.fault = Some(String::from("its directory is not the one it had"));
                 return;
             }
             member.disk = *found;
