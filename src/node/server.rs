@@ -13,6 +13,7 @@ use tracing::Level;
 use super::client::Client;
 pub use super::error::ServerError;
 use super::group::driver::Driver;
+use super::group::pulse::{Pulse, Pulsing};
 use super::group::{self, Restored, random, recorder};
 use super::membership::admission::{self, AdmissionFiles, Command};
 use super::membership::{member_file, wait_for_removal};
@@ -101,21 +102,24 @@ impl<R: Rules> Server<R> {
     {
         let (identity, directory) = (settings.identity, Arc::new(disk));
         bootstrap::finish(&directory)?;
-        let found = member_file::open(&directory)?;
+        // An idle member writes only to admit a peer. The watchdog counts that write as the log thread's, so
+        // that it notices a hung disk then too.
+        let log_pulse = Arc::<Pulse>::default();
+        let watched = Pulsing(Arc::clone(&directory), Arc::clone(&log_pulse));
+        let found = member_file::open(&watched)?;
         found.as_ref().map_or(Ok(()), |(_, record)| identity.owns(record))?;
         let (wal, durable) = group::open_log(&directory, settings, found.is_none())?;
         let position = LogPosition::by(&durable);
-        let (files, incarnation) = AdmissionFiles::begin(&directory, identity, found, random)?;
-        let tracker = directory.tracker();
+        let (files, incarnation) = AdmissionFiles::begin(&watched, identity, found, random)?;
         let restored = Restored::<D, R>::new(directory, (wal, durable), settings)?;
         let peers = peer_addresses(restored.node(), restored.roster(), settings)?;
 
         let (report, events) = queue(usize::MAX);
         let process = Process { events: report, metrics: Arc::default() };
-        let guard = Guard::spawn(tracker, &process)?;
         let (admission, commands) = queue(usize::MAX);
         let (publish_refusals, refusals) = watch(0, BTreeMap::new());
-        let (standby, client, queues) = restored.spawn(settings, &process, (admission.clone(), refusals))?;
+        let (standby, client, queues, guard) =
+            restored.spawn(settings, &process, (admission.clone(), refusals), log_pulse)?;
         let (roster, reporter) = (client.roster.clone(), process.clone());
         process
             .spawn("admission", move || Ok(files.run(commands, &roster, &reporter, publish_refusals)?))?;

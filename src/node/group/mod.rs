@@ -16,7 +16,7 @@ pub(crate) mod apply;
 pub(crate) mod driver;
 mod log_writer;
 mod memory;
-mod pulse;
+pub(super) mod pulse;
 pub mod recorder;
 mod snapshot_worker;
 
@@ -37,6 +37,7 @@ use super::server::Settings;
 use super::storage::applied_hint::{self, AppliedHint};
 use super::storage::corruption::REPLACE;
 use super::storage::disk::Disk;
+use super::storage::guard::Guard;
 use super::storage::preallocator;
 use super::storage::snapshots::Snapshots;
 use super::storage::wal::{OpenError, Wal};
@@ -135,13 +136,15 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         &self.roster
     }
 
-    /// Starts the worker threads. Returns the group, a client of it, and the transport's ends of its queues.
+    /// Starts the worker threads. Returns the group, a client of it, the transport's ends of its queues, and the
+    /// guard of its directory.
     pub(crate) fn spawn(
         self,
         settings: &Settings,
         process: &Process,
         (admission, refusals): (Sender<admission::Command>, Watch<u64, Refusals>),
-    ) -> io::Result<(Standby<R>, Client, GroupQueues)> {
+        log_pulse: Arc<Pulse>,
+    ) -> io::Result<(Standby<R>, Client, GroupQueues, Guard)> {
         let Restored { directory, wal, durable, hint, store, roster, replica } = self;
         let (node, applied) = (replica.0.node(), store.applied().index);
         let recorder = match &settings.recording {
@@ -158,7 +161,8 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             None => Recorder::default(),
         };
         let (report, reports) = queue(UNBOUNDED);
-        let pulses: [Arc<Pulse>; Thread::ALL.len()] = Default::default();
+        let guard = Guard::spawn(directory.tracker(), report.clone(), process)?;
+        let pulses: [Arc<Pulse>; Thread::ALL.len()] = [log_pulse, Arc::default(), Arc::default()];
         let [log_pulse, apply_pulse, snapshot_pulse] = pulses.clone();
         let files =
             |pulse: &Arc<Pulse>| Snapshots::new(Arc::new(Pulsing(Arc::clone(&directory), Arc::clone(pulse))));
@@ -242,7 +246,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             position,
             process: process.clone(),
         };
-        Ok((Standby { replica, roster, channels, recorder }, client, queues))
+        Ok((Standby { replica, roster, channels, recorder }, client, queues, guard))
     }
 }
 

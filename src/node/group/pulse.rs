@@ -8,7 +8,7 @@ use crate::node::storage::disk::{Disk, DiskFile};
 
 /// The activity of one thread. Relaxed counters suffice: a stall must last for many samples.
 #[derive(Debug, Default)]
-pub(super) struct Pulse {
+pub(crate) struct Pulse {
     /// How many pieces of work are under way. They nest.
     busy: AtomicU64,
     /// How many have finished.
@@ -49,7 +49,7 @@ impl Drop for Busy<'_> {
 }
 
 /// A disk or a file, each of whose operations is a piece of work. Long jobs show progress through it.
-pub(super) struct Pulsing<T>(pub(super) T, pub(super) Arc<Pulse>);
+pub(crate) struct Pulsing<T>(pub(crate) T, pub(crate) Arc<Pulse>);
 
 impl<D: Disk> Disk for Pulsing<D> {
     type File = Pulsing<D::File>;

@@ -1,4 +1,5 @@
-//! The thread that stops a server whose data directory is no longer [in place](super::disk::tracking).
+//! The thread that stops a server whose data directory is no longer [in place](super::disk::tracking). It also
+//! tells the host of a lost snapshot file, which the host replaces.
 //!
 //! The check blocks on the file system, so it never runs on the event loop. The event loop only asks for it. The thread
 //! therefore ends, and releases the directory, as soon as the server stops.
@@ -11,6 +12,7 @@ use tokio::time::sleep;
 
 use super::disk::{COPY_ON_WRITE_REMEDY, Tracker};
 use crate::handoff::{Sender, block_on, queue};
+use crate::host::{Input, SnapshotFault};
 use crate::node::process::{Event, Process};
 
 /// The time between two checks.
@@ -21,7 +23,11 @@ pub(crate) struct Guard(Sender<()>);
 
 impl Guard {
     /// Starts the thread. It warns once if the file system is copy-on-write, and has no work on a simulated disk.
-    pub(crate) fn spawn(tracker: Option<Arc<Tracker>>, process: &Process) -> io::Result<Guard> {
+    pub(crate) fn spawn(
+        tracker: Option<Arc<Tracker>>,
+        host: Sender<Input>,
+        process: &Process,
+    ) -> io::Result<Guard> {
         let ((request, mut requests), reporter) = (queue(1), process.clone());
         process.spawn("directory", move || {
             let Some(tracker) = tracker else { return Ok(()) };
@@ -33,6 +39,9 @@ impl Guard {
             }
             while block_on(requests.take(&mut Vec::new())).is_ok() {
                 tracker.check()?;
+                if let Some((last, reason)) = tracker.lost_snapshot() {
+                    drop(host.push(Input::SnapshotFailed(SnapshotFault::Read, last, reason)));
+                }
             }
             Ok(())
         })?;

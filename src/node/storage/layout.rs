@@ -10,6 +10,7 @@ use super::corruption::{Corruption, Kind};
 use super::disk::{Disk, DiskFile};
 use super::wal::SEGMENT_MAGIC;
 use crate::node::membership::member_file::Record;
+use crate::raft::{EntryId, Index, Term};
 
 /// The file that the process which uses the directory locks. It is never written.
 pub(crate) const LOCK: &str = "lock";
@@ -45,10 +46,14 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
     number(name.strip_prefix("log-")?)
 }
 
-/// Whether the name is `snapshot-TERM-INDEX`.
+/// The last entry of the snapshot with this name, if the name is `snapshot-TERM-INDEX`.
+pub(crate) fn snapshot_end(name: &str) -> Option<EntryId> {
+    let (term, index) = name.strip_prefix("snapshot-")?.split_once('-')?;
+    Some(EntryId { term: Term(number(term)?), index: Index(number(index)?) })
+}
+
 pub(crate) fn is_snapshot(name: &str) -> bool {
-    let numbers = name.strip_prefix("snapshot-").and_then(|numbers| numbers.split_once('-'));
-    numbers.is_some_and(|(term, index)| number(term).and(number(index)).is_some())
+    snapshot_end(name).is_some()
 }
 
 /// Whether a member writes a file with this name.

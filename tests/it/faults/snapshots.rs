@@ -138,6 +138,30 @@ fn a_missing_snapshot_is_replaced() {
 }
 
 #[test]
+fn a_lost_snapshot_is_written_again_before_any_peer_needs_it() {
+    if !has_etcdctl() {
+        return;
+    }
+    let scratch = Scratch::new("snapshot-lost");
+    let directory = scratch.0.join("a");
+    let mut member = single_member(&directory);
+    put_large(&member, "key 2");
+    assert!(defragment(&member).status.success());
+    let path = snapshot_file(&directory);
+    let bytes = fs::read(&path).expect("it exists");
+    let losses: [fn(&Path) -> std::io::Result<()>; 2] =
+        [|path| fs::remove_file(path), |path| fs::write(path, "")];
+    for lose in losses {
+        lose(&path).expect("it exists");
+        eventually("the file is back", || fs::read(&path).is_ok_and(|found| found == bytes));
+    }
+    member.complains_of("is missing");
+    drop(member);
+    let member = single_member(&directory);
+    eventually("the key is there after a restart", || has_caught_up(&member));
+}
+
+#[test]
 fn a_member_that_cannot_store_a_snapshot_says_so_and_recovers() {
     if !has_etcdctl() {
         return;

@@ -3,7 +3,8 @@
 //! Writes to an open file keep succeeding after the file is deleted or replaced, and a restart then finds none of them.
 //! So a locked [`Directory`](super::Directory) tracks the `member` file and the log segments that it opens or renames.
 //! [`Tracker::check`] compares them with what their paths lead to now. It also rereads the header of a recent batch,
-//! because copying over a file keeps its inode.
+//! because copying over a file keeps its inode. [`Tracker::lost_snapshot`] checks the newest snapshot, which a
+//! member can write again from memory.
 //!
 //! The lock is never held during I/O. Instead, a file is forgotten before dkv itself renames or removes it, and a
 //! mismatch counts only if the file is still tracked afterwards.
@@ -15,8 +16,10 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::node::storage::layout::{LOCK, MEMBER, segment_number};
+use crate::node::storage::layout::{LOCK, MEMBER, segment_number, snapshot_end};
+use crate::node::storage::snapshots;
 use crate::node::storage::wal::segment_name;
+use crate::raft::EntryId;
 
 /// The position and the header of a durable batch of the log.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +42,8 @@ pub struct Tracker {
 #[derive(Debug, Default)]
 struct State {
     files: BTreeMap<String, Arc<Tracked>>,
+    /// The last entry and the size of the newest snapshot.
+    snapshot: Option<(EntryId, u64)>,
     latest_batch: Option<BatchHeader>,
     /// The latest batch at the previous check. A batch that was written after an overwrite does not reveal it.
     earlier_batch: Option<BatchHeader>,
@@ -121,8 +126,13 @@ impl Tracker {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts to track the file with this name, if it is the `member` file or a log segment.
+    /// Starts to track the file with this name, if it is the `member` file, a log segment or a snapshot.
     pub(super) fn track(&self, name: &str) -> io::Result<()> {
+        if let Some(last) = snapshot_end(name) {
+            let length_bytes = fs::metadata(self.path.join(name))?.len();
+            let newest = &mut self.state().snapshot;
+            *newest = newest.filter(|(known, _)| *known >= last).or(Some((last, length_bytes)));
+        }
         if name != MEMBER && segment_number(name).is_none() || self.state().files.contains_key(name) {
             return Ok(());
         }
@@ -139,7 +149,9 @@ impl Tracker {
 
     /// Must be called before dkv renames, replaces or removes the file.
     pub(super) fn forget(&self, name: &str) {
-        self.state().files.remove(name);
+        let mut state = self.state();
+        state.files.remove(name);
+        state.snapshot.take_if(|(last, _)| Some(*last) == snapshot_end(name));
     }
 
     /// Records a batch that the log has made durable.
@@ -177,6 +189,19 @@ impl Tracker {
         // Without the lock file, a second process could use the directory.
         let path = self.path.join(LOCK);
         locate(&path, Some(&self.lock)).map(drop).map_err(|change| change.of(&path))
+    }
+
+    /// The newest snapshot and what happened to its file, if that is gone or has another size.
+    pub(crate) fn lost_snapshot(&self) -> Option<(EntryId, String)> {
+        let (last, length_bytes) = self.state().snapshot?;
+        let path = self.path.join(snapshots::name(last));
+        let what = match locate(&path, None) {
+            Ok(found) if found.len() == length_bytes => return None,
+            Ok(_) => "was truncated or overwritten".to_owned(),
+            Err(Change::Gone) => "is missing".to_owned(),
+            Err(change) => change.to_string(),
+        };
+        Some((last, format!("{} {what}", path.display())))
     }
 
     /// The name of the directory's file system, if it is known to be copy-on-write.
