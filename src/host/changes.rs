@@ -2,6 +2,9 @@
 //!
 //! A follower forwards the change to the leader. The leader rejects a change after which it could not reach a quorum
 //! ([`Replica::objection`](crate::replica::Replica::objection)), and transfers leadership before it removes itself.
+//!
+//! A voter whose disk hangs or is full still answers heartbeats. It counts towards the new quorum only if it has space
+//! and acknowledges what was committed when the change arrived.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -83,6 +86,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             }
             return self.conclude(key, Ok(Reply::Rejected(objection.into())), out);
         }
+        if let Some((objection, until)) = self.objection_of_lagging_voters(&changes) {
+            if self.now < until {
+                return self.park(key, Failure::Refused(Refusal::ChangeInProgress));
+            }
+            return self.conclude(key, Ok(Reply::Rejected(objection.into())), out);
+        }
         if changes.contains(&MemberChange::Remove(own))
             && self.resigned_until <= self.now
             && let Some(successor) = self.replica.heir(|peer| self.is_reachable(peer))
@@ -94,6 +103,25 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
         let request = Request::ChangeMembers(self.begin_attempt(key), changes);
         self.step_replica(ReplicaInput::Request(request), out);
+    }
+
+    /// The objection to a change if only the voters count that can append entries, and until when it may pass.
+    fn objection_of_lagging_voters(&mut self, changes: &[MemberChange]) -> Option<(Objection, Duration)> {
+        let election = self.config.timeouts.election;
+        // The goal stays fixed while the change waits, because under load a healthy voter is always a little behind.
+        let earlier = self.awaited.take().filter(|(_, until)| self.now < *until + election);
+        let (goal, until) = earlier.unwrap_or((self.node().commit_index(), self.now + 2 * election));
+        // If writes are refused already, replacing the full members is the way out.
+        let ignores_space = self.quorum_is_full();
+        let can_append = |peer| {
+            let progress = self.node().progress().and_then(|followers| followers.get(&peer));
+            self.is_reachable(peer)
+                && progress.is_some_and(|progress| progress.match_index >= goal)
+                && (ignores_space || !self.has_full_disk(peer))
+        };
+        let objection = self.replica.objection(changes, can_append)?;
+        self.awaited = Some((goal, until));
+        Some((objection, until))
     }
 
     /// Whether a member to be added is in the configuration already, by its id or a peer URL. Concurrent requests pass

@@ -77,7 +77,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             && (self.full_disk.is_full || self.quorum_is_full() && note(command).is_none())
     }
 
-    fn quorum_is_full(&self) -> bool {
+    pub(super) fn quorum_is_full(&self) -> bool {
         if !self.full_disk.full_peers.keys().any(|peer| self.has_full_disk(*peer)) {
             return false;
         }

@@ -74,7 +74,7 @@ use self::transfers::Transfers;
 pub use self::watchdog::Thread;
 use self::watchdog::Watchdog;
 use crate::kv::Response;
-use crate::raft::{Bytes, Message, Node, NodeId, Raft, Term, Timer};
+use crate::raft::{Bytes, Index, Message, Node, NodeId, Raft, Term, Timer};
 use crate::random::Random;
 use crate::replica::{self, Forward, Replica};
 
@@ -156,6 +156,8 @@ pub struct Host<R = Raft, H = Shipped> {
     heard: BTreeMap<NodeId, Duration>,
     /// Until when this member removes itself without transferring leadership first.
     resigned_until: Duration,
+    /// The commit index that voters must reach before a configuration change begins, and until when they may.
+    awaited: Option<(Index, Duration)>,
     ids: RequestIds,
     requests: Requests,
     reads: Reads,
@@ -190,6 +192,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             roster,
             heard: BTreeMap::new(),
             resigned_until: Duration::ZERO,
+            awaited: None,
             requests: Requests::default(),
             reads: Reads::default(),
             procedures: Procedures::default(),

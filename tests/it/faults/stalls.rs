@@ -6,12 +6,15 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use dkv::api::{self, Api, Port};
+use dkv::host::MembershipError;
 use dkv::kv::{Command, Op, Put};
 use dkv::node::client::Client;
 use dkv::node::disk::simulated::SimulatedDisk;
 use dkv::node::disk::{Disk, DiskFile};
+use dkv::node::links::Links;
 use dkv::node::server::Server;
-use dkv::node::transport::Hub;
+use dkv::node::tcp::Tcp;
+use dkv::node::transport::{Hub, Transport};
 use dkv::raft::{Raft, Refusal};
 use dkv::replica::Failure;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -101,11 +104,14 @@ struct Member {
 
 impl Member {
     async fn start(id: u64, hub: Hub) -> Member {
-        let addresses = ["a", "b", "c"].map(str::to_owned);
-        let settings = settings(id, Duration::from_secs(2), "unused".into(), &addresses);
+        Member::start_at(id, &["a", "b", "c"].map(str::to_owned), hub).await
+    }
+
+    async fn start_at(id: u64, addresses: &[String], transport: impl Transport) -> Member {
+        let settings = settings(id, Duration::from_secs(2), "unused".into(), addresses);
         let switch = Arc::new(Switch::default());
         let disk = Faulty(SimulatedDisk::new(), switch.clone(), String::new());
-        let server = Server::<Raft>::start_on(disk, &settings, hub).await.expect("it starts");
+        let server = Server::<Raft>::start_on(disk, &settings, transport).await.expect("it starts");
         let (client, log) = (server.client.clone(), Arc::new(Mutex::new(String::new())));
         let lines = log.clone();
         tokio::spawn(
@@ -180,6 +186,53 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
             stalled.get("/livez").await.ends_with("ok\n") && stalled.put().await.is_ok()
         })
         .await;
+    }
+}
+
+/// An idle member writes only when it admits a peer.
+#[tokio::test]
+async fn an_idle_member_notices_a_hung_disk_when_a_peer_starts() {
+    let (mut addresses, mut transports) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        addresses.push(listener.local_addr().expect("it is bound").to_string());
+        transports.push(Tcp::new(listener, Links::default()));
+    }
+    let mut start = |id| Member::start_at(id, &addresses, transports.remove(0));
+    let (hung, other) = tokio::join!(start(0), start(1));
+    eventually("a first write", async || other.put().await.is_ok()).await;
+    hung.switch.set(Some(Fault::Hang("member")));
+    let late = start(2).await;
+    eventually("a failed probe", async || hung.get("/livez").await.contains("has made no progress")).await;
+    eventually("a write at the new member", async || late.put().await.is_ok()).await;
+    hung.switch.set(None);
+}
+
+#[tokio::test]
+async fn a_healthy_voter_cannot_be_removed_while_another_cannot_append() {
+    for fault in [Fault::Hang(""), Fault::Full("spare")] {
+        let [leader, healthy, faulty] = &cluster().await;
+        faulty.switch.set(Some(fault));
+        eventually("the fault shows", async || {
+            leader.put().await.is_ok() && faulty.get("/health").await.starts_with("HTTP/1.0 503")
+        })
+        .await;
+        // The leader hears of a full disk with the next heartbeat.
+        sleep(Duration::from_secs(1)).await;
+        let remove = async |member: &Member| leader.client.remove_member(member.client.standing().id).await;
+        let mut outcome = Ok(());
+        eventually("a decision", async || {
+            outcome = remove(healthy).await;
+            !matches!(outcome, Err(MembershipError::Failed(_)))
+        })
+        .await;
+        assert_eq!(outcome, Err(MembershipError::TooFewStarted));
+        eventually("the faulty voter is removed", async || {
+            matches!(remove(faulty).await, Ok(()) | Err(MembershipError::NotFound))
+        })
+        .await;
+        eventually("a write", async || leader.put().await.is_ok()).await;
+        faulty.switch.set(None);
     }
 }
 
