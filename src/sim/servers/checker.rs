@@ -142,10 +142,12 @@ impl Checker {
         self.open.len()
     }
 
-    /// Forgets the history. Call it only when nothing is under way.
+    /// Forgets the history, unless a write still awaits its reply. One may, at a member that was removed.
     pub(super) fn trim(&mut self) {
-        self.log.clear();
-        self.writes.clear();
+        if self.open.values().all(|open| open.call != Call::Write) {
+            self.log.clear();
+            self.writes.clear();
+        }
     }
 
     fn logged(&self, index: Index) -> Option<&(Entry<Bytes>, Option<Response>)> {

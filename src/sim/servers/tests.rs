@@ -86,3 +86,22 @@ fn a_damaged_snapshot_is_repaired_without_a_quorum() {
     let mut run = super::Run::<_, Shipped>::new(73, <Store>::default().engine().clone());
     assert!(run.round(), "{:?}", run.report().violation);
 }
+
+/// Each of them transfers leadership before it removes itself, and each is the other's best successor.
+#[test]
+fn two_members_that_both_leave_do_not_pass_leadership_back_and_forth() {
+    let mut cluster = started(3);
+    cluster.perform(Action::Call(LEADER, 1, Call::Remove(LEADER)));
+    cluster.perform(Action::Call(FOLLOWER, 2, Call::Remove(FOLLOWER)));
+    let is_busy = |_| cluster.next_in_order().is_some_and(|action| cluster.perform(action));
+    assert!(!(0..2_000).all(is_busy), "the cluster never becomes quiescent");
+    assert_eq!(cluster.violation(), None);
+}
+
+#[test]
+fn the_checker_remembers_a_write_that_outlasts_a_recovery_phase() {
+    let mut checker = super::checker::Checker::default();
+    checker.begin(1, FOLLOWER, Call::Write, Timeouts::default().patience);
+    checker.trim();
+    assert_eq!(checker.cancel(1), Ok(()));
+}
