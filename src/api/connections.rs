@@ -1,8 +1,8 @@
 //! Accepts client connections and limits their resources.
 //!
 //! Connections that never send a request or stop answering pings are closed. The connection limit leaves file
-//! descriptors for the disk and the peers. A TLS port answers plain-text clients only with an error in their
-//! own protocol.
+//! descriptors for the disk, the peers and the metrics ports. A TLS port answers plain-text clients only with
+//! an error in their own protocol.
 //!
 //! Left out: limits per client address. One client can hold all connections.
 
@@ -17,11 +17,13 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::authority::Legal;
 use super::budget::Share;
 use super::{Api, errors};
+use crate::tls::refusals::{self, Ends};
 use crate::tls::{self, Credentials, Stream};
 
 /// How much a client may send before it is told to go on: of one request, and of all on a connection.
@@ -48,17 +50,69 @@ const HTTP1_BYTES_MAX: usize = 16 << 10;
 /// More connections are closed at once.
 const CONNECTIONS_MAX: u64 = 20_000;
 
-/// Descriptors that are kept for the disk and the other members.
+/// Descriptors that clients cannot use: a quarter for the metrics ports, the rest for the disk and the peers.
 const RESERVED_DESCRIPTORS: u64 = 256;
 
-/// As many connections as there may be, after the system was asked for all the descriptors that it gives.
-pub(super) fn room() -> u32 {
-    let (current, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
-    let raised = setrlimit(Resource::RLIMIT_NOFILE, most, most).is_ok();
-    let descriptors = if raised { most } else { current };
-    // Where there are few, half of them.
-    let room = descriptors.saturating_sub(RESERVED_DESCRIPTORS).max(descriptors / 2);
-    u32::try_from(room.min(CONNECTIONS_MAX)).expect("it is small")
+/// The connection limit of one kind of port.
+struct Limit {
+    /// Each open connection holds a permit.
+    permits: Arc<Semaphore>,
+    max: u32,
+    kind: &'static str,
+    remedy: &'static str,
+}
+
+impl Limit {
+    fn new(max: u64, kind: &'static str, remedy: &'static str) -> Limit {
+        let max = u32::try_from(max).expect("it is small");
+        Limit { permits: Arc::new(Semaphore::new(max as usize)), max, kind, remedy }
+    }
+
+    /// Returns a permit for a new connection, or logs that there is none.
+    fn admit(&self, stream: &TcpStream) -> Option<OwnedSemaphorePermit> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned().ok();
+        if permit.is_none() {
+            let cause = format_args!("the limit of {} {} connections is reached", self.max, self.kind);
+            refusals::log(Ends::of(stream), &cause, self.remedy);
+        }
+        permit
+    }
+}
+
+/// The connection limits of a member. Metrics ports have their own, so that clients cannot lock out probes.
+pub(super) struct Limits {
+    clients: Limit,
+    metrics: Limit,
+}
+
+impl Limits {
+    /// Raises the open-file limit as far as the system allows, and divides it.
+    pub(super) fn of_process() -> Limits {
+        let (current, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
+        let raised = setrlimit(Resource::RLIMIT_NOFILE, most, most).is_ok();
+        let descriptors = if raised { most } else { current };
+        let reserved = RESERVED_DESCRIPTORS.min(descriptors.div_ceil(2));
+        let remedy = if descriptors - reserved < CONNECTIONS_MAX {
+            "Raise the open-file limit (ulimit -n), or look for a client that leaks connections"
+        } else {
+            "Spread the clients over more members, or look for a client that leaks connections"
+        };
+        Limits {
+            clients: Limit::new(CONNECTIONS_MAX.min(descriptors - reserved), "client", remedy),
+            metrics: Limit::new(
+                reserved / 4,
+                "metrics",
+                "Look for a probe or scraper that leaks connections",
+            ),
+        }
+    }
+
+    /// Waits until no connection is open.
+    pub(super) async fn all_closed(&self) {
+        for limit in [&self.clients, &self.metrics] {
+            drop(limit.permits.acquire_many(limit.max).await);
+        }
+    }
 }
 
 /// The settings of a listening port.
@@ -97,6 +151,7 @@ pub async fn serve(listener: TcpListener, port: Port, api: Arc<Api>) {
         .initial_stream_window_size(REQUEST_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let server = Arc::new(server);
+    let limit = if port.is_for_watching { &api.connections.metrics } else { &api.connections.clients };
     let mut closing = api.closing.subscribe();
     loop {
         let accepted = tokio::select! {
@@ -109,7 +164,7 @@ pub async fn serve(listener: TcpListener, port: Port, api: Arc<Api>) {
             continue;
         };
         // A client that is turned away asks another member.
-        let Ok(place) = Arc::clone(&api.room).try_acquire_owned() else { continue };
+        let Some(permit) = limit.admit(&stream) else { continue };
         let (server, api, port) = (Arc::clone(&server), Arc::clone(&api), port.clone());
         tokio::spawn(async move {
             // A connection that does not work is the client's to notice.
@@ -117,7 +172,7 @@ pub async fn serve(listener: TcpListener, port: Port, api: Arc<Api>) {
             if let Ok(Ok((stream, service))) = timeout(BEGINNING_TIMEOUT, open(stream, &port)).await {
                 talk(&server, stream, service, &api).await;
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -131,7 +186,7 @@ async fn open(stream: TcpStream, port: &Port) -> io::Result<(Stream, Service)> {
             Ok((credentials.accept(stream).await?.0, service))
         }
         Some(_) => {
-            tls::refusals::log_plain_text(&stream);
+            refusals::log_plain_text(&stream);
             Ok((Box::new(stream), Service::Nothing))
         }
     }

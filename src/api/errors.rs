@@ -9,6 +9,7 @@ use super::budget::CONNECTION_RESERVED_BYTES;
 use super::estimate::WRITE_REPLY_BYTES_MAX;
 use super::reads::LISTED_KEY_BYTES;
 use super::reply::REPLY_BYTES_MAX;
+use super::visits::{EXTRA_VISITS_MAX, FREE_VISITS};
 use super::{http, is_grpc};
 use crate::kv::{EngineError, Refusal};
 use crate::node::membership::Denial;
@@ -86,6 +87,20 @@ pub(super) fn write_reply_too_large() -> Status {
         "the reply to this write could exceed {} MiB, so nothing was written: ask for fewer keys, or omit prev_kv",
         WRITE_REPLY_BYTES_MAX >> 20
     ))
+}
+
+/// A transaction would take too long to apply. It was not proposed.
+pub(super) fn too_many_visits() -> Status {
+    Status::resource_exhausted(format!(
+        "the ranges of this transaction overlap too much, so nothing was written: a transaction that writes may \
+         visit each key {FREE_VISITS} times and make {EXTRA_VISITS_MAX} further visits. Use fewer or narrower \
+         ranges; limit and count_only do not shorten a range"
+    ))
+}
+
+/// A request is not a valid gRPC message.
+pub(super) fn malformed(reason: &str) -> Status {
+    Status::internal(format!("malformed unary call: {reason}"))
 }
 
 /// A read needs a list of more keys than a connection has memory for.

@@ -121,7 +121,10 @@ impl Footprint {
     async fn reserve(self, view: SharedEngine, share: &Share) -> Result<Option<Permit>, Status> {
         let too_large = if self.is_read { errors::too_many_keys } else { errors::write_reply_too_large };
         let bytes_max = self.bytes_max();
-        let bytes = match self.size(&view, SHORT_KEYS)? {
+        // Each range is matched against every put, and each key against every delete.
+        let is_short = self.returned.len() + self.puts.len() + self.deletes.len() <= SHORT_KEYS;
+        let quick = if is_short { self.size(&view, SHORT_KEYS)? } else { None };
+        let bytes = match quick {
             Some(bytes) => Some(bytes),
             None => share.compute(false, move || self.size(&view, usize::MAX)).await?,
         };

@@ -24,6 +24,7 @@ use super::budget::{Budget, Share};
 use super::call::Call;
 use super::errors;
 use super::metrics::Calls;
+use super::repeated::Bounded;
 use super::reply::{PREFIX_BYTES, Reply};
 use super::sender::{self, Sender};
 
@@ -71,7 +72,7 @@ impl Intake {
         handle: impl FnOnce(I) -> F,
     ) -> Response<Body>
     where
-        I: Message + Default,
+        I: Bounded,
         O: Message,
         F: Future<Output = Result<O, Status>>,
     {
@@ -85,7 +86,7 @@ impl Intake {
         handle: impl FnOnce(I, Arc<Share>) -> F,
     ) -> Response<Body>
     where
-        I: Message + Default,
+        I: Bounded,
         F: Future<Output = Result<Reply, Status>>,
     {
         let (call, share) = (Call::begin(&self.calls, &request), share(&request));
@@ -107,7 +108,7 @@ impl Intake {
         begin: impl FnOnce(I) -> Result<A, Status>,
     ) -> Response<Body>
     where
-        I: Message + Default,
+        I: Bounded,
         O: Message,
         A: FnOnce(Deliver<'_, O>) -> Result<(), Status> + Send + 'static,
     {
@@ -128,19 +129,13 @@ impl Intake {
         answered(body)
     }
 
-    async fn read_in_time<I: Message + Default>(
-        &self,
-        body: Incoming,
-    ) -> Result<(I, OwnedSemaphorePermit), Status> {
+    async fn read_in_time<I: Bounded>(&self, body: Incoming) -> Result<(I, OwnedSemaphorePermit), Status> {
         let late = |_| Err(Status::deadline_exceeded("timed out receiving the request"));
         timeout(REQUEST_TIMEOUT, self.read(body)).await.unwrap_or_else(late)
     }
 
     /// The message of a request, and what it holds until that is dropped.
-    async fn read<I: Message + Default>(
-        &self,
-        mut body: Incoming,
-    ) -> Result<(I, OwnedSemaphorePermit), Status> {
+    async fn read<I: Bounded>(&self, mut body: Incoming) -> Result<(I, OwnedSemaphorePermit), Status> {
         let mut bytes = Vec::new();
         let mut held = self.hold(0, 0)?;
         while let Some(frame) = body.frame().await {
@@ -178,17 +173,18 @@ fn refused(call: Call, status: Status) -> Response<Body> {
     status.into_http()
 }
 
-fn message<I: Message + Default>(bytes: &[u8]) -> Result<I, Status> {
-    let wrong = |reason: &str| Status::internal(format!("malformed unary call: {reason}"));
-    let (prefix, message) = bytes.split_first_chunk().ok_or_else(|| wrong("the request has no message"))?;
+fn message<I: Bounded>(bytes: &[u8]) -> Result<I, Status> {
+    let (prefix, message) =
+        bytes.split_first_chunk().ok_or_else(|| errors::malformed("the request has no message"))?;
     let [is_compressed, length @ ..]: [u8; PREFIX_BYTES] = *prefix;
     if is_compressed != 0 {
         return Err(Status::unimplemented("messages must not be compressed"));
     }
     if u32::from_be_bytes(length) as usize != message.len() {
-        return Err(wrong("the message length does not match its prefix"));
+        return Err(errors::malformed("the message length does not match its prefix"));
     }
-    I::decode(message).map_err(|error| wrong(&error.to_string()))
+    I::check(message)?;
+    I::decode(message).map_err(|error| errors::malformed(&error.to_string()))
 }
 
 fn answered(body: Body) -> Response<Body> {

@@ -10,6 +10,7 @@
 //! | `connections`, `authority` | accept connections; repair the headers of old clients |
 //! | `grpc`, `call`, [`messages`], `errors` | decode requests, enforce deadlines, map errors |
 //! | `kv`, `txn`, `reads` | key-value requests, transactions and read consistency |
+//! | `repeated`, `visits` | refuse requests that cost too much to decode or to apply |
 //! | `cluster`, `maintenance`, `health` | membership, operator calls and health checks |
 //! | `reply`, `sender`, `budget`, `estimate` | encode and send replies within a memory budget |
 //! | `http`, `metrics`, `log`, [`page`] | probes, Prometheus, the request log and the status page |
@@ -35,19 +36,22 @@ pub mod messages;
 mod metrics;
 pub mod page;
 mod reads;
+mod repeated;
 mod reply;
 mod sender;
 mod txn;
+mod visits;
 
 use std::sync::Arc;
 
 use ::http::{Request, Response, header};
 use hyper::body::Incoming;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
 
 use self::budget::Share;
+use self::connections::Limits;
 pub use self::connections::{Port, serve};
 pub use self::diagnostics::read_refusal;
 use self::estimate::Footprint;
@@ -72,9 +76,7 @@ pub struct Api {
     client: Client,
     cluster: u64,
     intake: Intake,
-    /// Room for connections, and how many there may be.
-    room: Arc<Semaphore>,
-    connections_max: u32,
+    connections: Limits,
     /// Whether nobody is served any more who connects.
     closing: watch::Sender<bool>,
     reporter: Reporter,
@@ -89,8 +91,6 @@ impl Api {
     /// The API of the server that `client` leads to, in the cluster with this id.
     #[must_use]
     pub fn new(client: Client, cluster: u64) -> Api {
-        let connections_max = connections::room();
-        let room = Arc::new(Semaphore::new(connections_max as usize));
         let reporter = Reporter::new(client.clone());
         let (intake, viewers) = (Intake::default(), Viewers::default());
         let closing = watch::Sender::new(false);
@@ -98,8 +98,7 @@ impl Api {
             client,
             cluster,
             intake,
-            room,
-            connections_max,
+            connections: Limits::of_process(),
             closing,
             reporter,
             viewers,
@@ -111,8 +110,7 @@ impl Api {
     /// Stops accepting connections and waits for the requests in progress. Clients then use other members.
     pub async fn close(&self) {
         self.closing.send_replace(true);
-        // Each connection holds a place.
-        drop(self.room.acquire_many(self.connections_max).await);
+        self.connections.all_closed().await;
     }
 
     /// Sets the credentials for querying other members whose client ports use TLS.

@@ -50,6 +50,7 @@ impl Api {
         if !writes {
             return self.read_txn(transaction, self.seen(is_serializable, least?).await?, &share).await;
         }
+        self.check_visits(&transaction.txn, &share).await?;
         let reservation = self.reserve_for_write(Footprint::of_txn(&transaction.txn), &share).await?;
         let reply = if needs_view {
             self.checked_txn(Arc::new(transaction), &share).await?

@@ -5,6 +5,7 @@ mod blocked_io;
 mod etcd_clients;
 mod foreign_files;
 mod handshakes;
+mod limits;
 mod lost_directory;
 mod refused_starts;
 mod replies;

@@ -30,32 +30,33 @@ use crate::server::{free_port, succeed};
 const MIB: usize = 1 << 20;
 
 /// One member, which runs until it is dropped.
-struct Member {
+pub(super) struct Member {
     process: Child,
     directory: PathBuf,
-    address: String,
+    pub(super) address: String,
 }
 
 impl Member {
     /// `others` lists further members of its cluster, which never start.
-    fn start(others: &str) -> Member {
+    pub(super) fn start(others: &str) -> Member {
+        let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
+        dkv.arg("serve").stderr(Stdio::null());
+        Member::spawn(dkv, others)
+    }
+
+    /// Like [`Member::start`], with a command that runs `dkv serve`.
+    pub(super) fn spawn(mut dkv: Command, others: &str) -> Member {
         let (directory, address) = (new_directory("replies"), format!("127.0.0.1:{}", free_port()));
         let cluster = format!("a=127.0.0.1:{}{others}", free_port());
-        let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        dkv.args(["serve", "--name=a", "--initial-cluster", &cluster, "--listen-client-urls", &address]);
-        let mut process = dkv
-            .arg("--data-dir")
-            .arg(&directory)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("dkv starts");
+        dkv.args(["--name=a", "--initial-cluster", &cluster, "--listen-client-urls", &address]);
+        let mut process =
+            dkv.arg("--data-dir").arg(&directory).stdout(Stdio::piped()).spawn().expect("dkv starts");
         wait_for("serves clients on", process.stdout.take().expect("it is piped"));
         Member { process, directory, address }
     }
 
     /// A new connection. A reply that nobody reads stalls after 64 KiB.
-    async fn connect(&self) -> Channel {
+    pub(super) async fn connect(&self) -> Channel {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.address)).expect("the URL is valid");
         let endpoint = endpoint.initial_stream_window_size(64 << 10).initial_connection_window_size(1 << 30);
         endpoint.connect().await.expect("the member listens")
@@ -68,7 +69,7 @@ impl Member {
     }
 
     /// Checks that `work` raises the member's peak memory by at most `mib`.
-    async fn within_mib(&self, mib: usize, work: impl Future<Output = ()>) {
+    pub(super) async fn within_mib(&self, mib: usize, work: impl Future<Output = ()>) {
         // This resets the peak to the current size, where the kernel allows it.
         drop(fs::write(format!("/proc/{}/clear_refs", self.process.id()), "5"));
         let before = self.peak_mib();
@@ -82,7 +83,7 @@ impl Member {
     }
 
     /// The sum of the samples whose line contains all of `parts`, if there are any.
-    fn metric(&self, parts: &[&str]) -> Option<u64> {
+    pub(super) fn metric(&self, parts: &[&str]) -> Option<u64> {
         let (mut stream, mut page) = (TcpStream::connect(&self.address).expect("it listens"), String::new());
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("it reads");
         stream.read_to_string(&mut page).expect("it answers");
@@ -90,7 +91,7 @@ impl Member {
         lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).reduce(|a, b| a + b)
     }
 
-    async fn wait_for_metric(&self, parts: &[&str], is_reached: impl Fn(u64) -> bool) {
+    pub(super) async fn wait_for_metric(&self, parts: &[&str], is_reached: impl Fn(u64) -> bool) {
         let reached = async {
             while !self.metric(parts).is_some_and(&is_reached) {
                 sleep(Duration::from_millis(20)).await;
@@ -109,7 +110,7 @@ impl Drop for Member {
     }
 }
 
-fn http_request(method: &str, message: &impl Message) -> http::Request<Body> {
+pub(super) fn http_request(method: &str, message: &impl Message) -> http::Request<Body> {
     let length = u32::try_from(message.encoded_len()).expect("the request is short").to_be_bytes();
     let body = Full::new(Bytes::from([&[0][..], &length, &message.encode_to_vec()].concat()));
     let request = http::Request::post(format!("/etcdserverpb.{method}"));
@@ -117,13 +118,13 @@ fn http_request(method: &str, message: &impl Message) -> http::Request<Body> {
 }
 
 /// Sends a request and waits for the beginning of its response.
-async fn begin(mut channel: Channel, request: http::Request<Body>) -> http::Response<Body> {
+pub(super) async fn begin(mut channel: Channel, request: http::Request<Body>) -> http::Response<Body> {
     poll_fn(|context| channel.poll_ready(context)).await.expect("the connection is open");
     channel.call(request).await.expect("the connection stays open")
 }
 
 /// Reads a response without keeping it, and returns its length.
-async fn drain(response: http::Response<Body>) -> Result<usize, Status> {
+pub(super) async fn drain(response: http::Response<Body>) -> Result<usize, Status> {
     let (mut status, mut length) = (Status::from_header_map(response.headers()), 0);
     let mut body = response.into_body();
     while let Some(frame) = body.frame().await {
@@ -135,21 +136,21 @@ async fn drain(response: http::Response<Body>) -> Result<usize, Status> {
     if status.code() == Code::Ok { Ok(length) } else { Err(status) }
 }
 
-async fn ask(channel: &Channel, method: &str, message: &impl Message) -> Result<usize, Status> {
+pub(super) async fn ask(channel: &Channel, method: &str, message: &impl Message) -> Result<usize, Status> {
     drain(begin(channel.clone(), http_request(method, message)).await).await
 }
 
 #[track_caller]
-fn assert_refused(outcome: Result<usize, Status>, code: Code, text: &str) {
+pub(super) fn assert_refused(outcome: Result<usize, Status>, code: Code, text: &str) {
     let status = outcome.expect_err("the request is refused");
     assert!(status.code() == code && status.message().contains(text), "{status}");
 }
 
-fn put(key: &str, value_bytes: usize) -> PutRequest {
+pub(super) fn put(key: &str, value_bytes: usize) -> PutRequest {
     PutRequest { key: key.into(), value: vec![b'v'; value_bytes], ..PutRequest::default() }
 }
 
-fn prefix(name: &str) -> RangeRequest {
+pub(super) fn prefix(name: &str) -> RangeRequest {
     RangeRequest {
         key: format!("{name}/").into(),
         range_end: format!("{name}0").into(),
@@ -157,12 +158,12 @@ fn prefix(name: &str) -> RangeRequest {
     }
 }
 
-fn txn(steps: impl IntoIterator<Item = Request>) -> TxnRequest {
+pub(super) fn txn(steps: impl IntoIterator<Item = Request>) -> TxnRequest {
     let success = steps.into_iter().map(|step| RequestOp { request: Some(step) }).collect();
     TxnRequest { success, ..TxnRequest::default() }
 }
 
-async fn fill(channel: &Channel, name: &str, count: usize, value_bytes: usize) {
+pub(super) async fn fill(channel: &Channel, name: &str, count: usize, value_bytes: usize) {
     let puts: Vec<_> =
         (0..count).map(|at| Request::Put(put(&format!("{name}/{at:05}"), value_bytes))).collect();
     for puts in puts.chunks((MIB / value_bytes).min(128)) {

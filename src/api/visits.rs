@@ -1,0 +1,130 @@
+//! Limits the keys that a transaction visits when it is applied, before it is proposed.
+//!
+//! Every member applies the entry on its apply thread, and again after a restart. No member can refuse at that
+//! point. A compare, a read and a delete each walk their whole range, whatever their `limit` or `count_only`.
+//! The limit is on repeated visits, so it does not depend on the size of the store, and a transaction whose
+//! ranges hardly overlap is accepted without a look at the store.
+//!
+//! Left out: keys that other clients write between the check and the entry.
+
+use tonic::Status;
+
+use super::budget::Share;
+use super::{Api, errors};
+use crate::kv::{KeyRange, SimpleOp, Txn, TxnOp, View};
+use crate::raft::Bytes;
+
+/// How many ranges of a transaction may cover any key: enough to compare, read and delete the whole store.
+pub(super) const FREE_VISITS: usize = 3;
+
+/// The limit on all further visits together. The check itself visits no more keys than this.
+pub(super) const EXTRA_VISITS_MAX: usize = 1_000_000;
+
+/// Calls `visit` with every operation in every branch.
+fn for_each_op<'a>(txn: &'a Txn, mut visit: impl FnMut(&'a SimpleOp)) {
+    txn.then.iter().chain(&txn.otherwise).for_each(|op| match op {
+        TxnOp::Simple(op) => visit(op),
+        TxnOp::Txn(nested) => nested.then.iter().chain(&nested.otherwise).for_each(&mut visit),
+    });
+}
+
+/// The disjoint intervals that more than [`FREE_VISITS`] ranges cover, each with the number of extra ranges.
+fn overlaps(txn: &Txn) -> Vec<(KeyRange, usize)> {
+    // Each edge is a key, and whether a range starts or ends there.
+    let mut edges = Vec::new();
+    let mut add = |keys: &KeyRange| match keys {
+        KeyRange::Between(from, until) if from < until => {
+            edges.extend([(from.clone(), true), (until.clone(), false)]);
+        }
+        KeyRange::From(from) => edges.push((from.clone(), true)),
+        KeyRange::One(_) | KeyRange::Between(..) => {}
+    };
+    let nested_compares = txn.then.iter().chain(&txn.otherwise).flat_map(|op| match op {
+        TxnOp::Simple(_) => &[][..],
+        TxnOp::Txn(nested) => &nested.compares[..],
+    });
+    txn.compares.iter().chain(nested_compares).for_each(|compare| add(&compare.keys));
+    for_each_op(txn, |op| match op {
+        SimpleOp::Range(range) => add(&range.keys),
+        SimpleOp::Delete(delete) => add(&delete.keys),
+        SimpleOp::Put(_) => {}
+    });
+    edges.sort_unstable();
+
+    let (mut overlaps, mut depth) = (Vec::new(), 0);
+    for (at, (key, starts)) in edges.iter().enumerate() {
+        depth = if *starts { depth + 1 } else { depth - 1 };
+        let next = edges.get(at + 1).map(|(next, _)| next);
+        if depth > FREE_VISITS && next != Some(key) {
+            let keys = match next {
+                Some(next) => KeyRange::Between(key.clone(), next.clone()),
+                None => KeyRange::From(key.clone()),
+            };
+            overlaps.push((keys, depth - FREE_VISITS));
+        }
+    }
+    overlaps
+}
+
+/// Checks the extra visits to the keys of `view`, and to the keys that the transaction itself puts.
+fn check(overlaps: &[(KeyRange, usize)], mut puts: Vec<Bytes>, view: &impl View) -> Result<(), Status> {
+    puts.sort_unstable();
+    let (mut puts, mut left) = (&puts[..], EXTRA_VISITS_MAX);
+    for (keys, extra) in overlaps {
+        let (KeyRange::One(from) | KeyRange::Between(from, _) | KeyRange::From(from)) = keys;
+        puts = &puts[puts.partition_point(|key| key < from)..];
+        let own = puts.partition_point(|key| keys.contains(key));
+        let stored = view.range(keys).take(left / extra + 1).count();
+        left = left.checked_sub((own + stored) * extra).ok_or_else(errors::too_many_visits)?;
+    }
+    Ok(())
+}
+
+impl Api {
+    /// Refuses a transaction that would keep the apply thread of every member busy.
+    pub(super) async fn check_visits(&self, txn: &Txn, share: &Share) -> Result<(), Status> {
+        let overlaps = overlaps(txn);
+        if overlaps.is_empty() {
+            return Ok(());
+        }
+        let mut puts = Vec::new();
+        for_each_op(txn, |op| {
+            if let SimpleOp::Put(put) = op {
+                puts.push(put.key.clone());
+            }
+        });
+        // The view of a member that is behind would give too low a count.
+        let view = self.client.read().await.map_err(errors::failed)?;
+        share.compute(false, move || check(&overlaps, puts, &view)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::Range;
+    use crate::kv::fixture::{between, one};
+
+    fn reads(ranges: impl IntoIterator<Item = KeyRange>) -> Txn {
+        let then = ranges.into_iter().map(|keys| SimpleOp::Range(Range::new(keys)).into()).collect();
+        Txn { compares: Vec::new(), then, otherwise: Vec::new() }
+    }
+
+    #[test]
+    fn only_keys_under_more_than_three_ranges_are_counted() {
+        let all = || vec![KeyRange::all(); FREE_VISITS];
+        assert_eq!(overlaps(&reads(vec![one("a"); 100])), []);
+        assert_eq!(overlaps(&reads(all().into_iter().chain([between("b", "a"), between("a", "a")]))), []);
+        let adjacent = [between("a", "b"), between("b", "c")].into_iter().cycle();
+        assert_eq!(overlaps(&reads(adjacent.take(2 * FREE_VISITS))), []);
+
+        let more = [between("a", "c"), between("b", "d"), KeyRange::From("x".into())];
+        let expected = [
+            (between("a", "b"), 1),
+            (between("b", "c"), 2),
+            (between("c", "d"), 1),
+            (KeyRange::From("x".into()), 1),
+        ];
+        assert_eq!(overlaps(&reads(all().into_iter().chain(more))), expected);
+    }
+}
