@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// A server allocates for every packet and every request, mostly on one thread and freed on another: docs/performance.md.
+/// A server allocates for every packet and every request, and often frees on another thread (decision 0020).
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -397,7 +397,7 @@ async fn serve<R: Rules, D>(
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
-    // What the allocator has given back and takes again would be zeroed in pieces of 2 MiB: docs/performance.md. Where
+    // With huge pages, memory that the allocator reuses is zeroed 2 MiB at a time (decision 0022). Where
     // the system does not offer this, the server is as correct.
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_thp_disable(true).ok();

@@ -576,7 +576,7 @@ fn recorded(name: &str, port: u16, file: &Path, arguments: &[&str]) -> String {
 fn a_recording_ends_where_it_must_and_the_member_goes_on() {
     let scratch = Scratch::new("short-recording");
     let said = recorded("records-little", 27_810, &scratch.0.join("it"), &["--record-bytes", "1000000"]);
-    assert!(said.contains("reached the size that it was allowed"), "{said}");
+    assert!(said.contains("reached its size limit"), "{said}");
     let length = fs::metadata(scratch.0.join("it")).expect("it is there").len();
     assert!((500_000..1_000_100).contains(&length), "{length}");
 
@@ -584,5 +584,5 @@ fn a_recording_ends_where_it_must_and_the_member_goes_on() {
         return skip("the test of a recording on a full disk needs to mount a small one: run it as root");
     };
     let said = recorded("records-on-a-small-disk", 27_820, &disk.0.0.join("it"), &[]);
-    assert!(said.contains("the disk had no room for more"), "{said}");
+    assert!(said.contains("disk was full or failed"), "{said}");
 }

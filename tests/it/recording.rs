@@ -177,7 +177,7 @@ fn frames_end_and_none_can_be_missing() {
     let length = u32::from_le_bytes(std::array::from_fn(|at| frames[at])) as usize + 12;
     bytes.extend_from_slice(&frames[length..]);
     let refused = read(&bytes).expect_err("a frame is missing");
-    assert_eq!(refused.reason, "steps before these are missing");
+    assert_eq!(refused.reason, "earlier steps are missing");
 }
 
 #[test]
@@ -212,12 +212,12 @@ fn the_command_refuses_what_is_no_recording_and_survives_what_makes_no_sense() {
     let (status, said) = says(&sound);
     assert!(status == Some(0) && said.contains("every output matches the recording"), "{said}");
     let (status, said) = says(b"#!/bin/sh\necho hello\n");
-    assert!(status == Some(1) && said.contains("byte 0: this is no recording"), "{said}");
+    assert!(status == Some(1) && said.contains("byte 0: not a dkv recording"), "{said}");
     let last = sound.len() - 1;
     sound[last] ^= 1;
     let (status, said) = says(&sound);
     assert!(status == Some(1) && said.contains("0 steps match the recording"), "{said}");
-    assert!(said.contains("it is damaged: a record does not have its checksum"), "{said}");
+    assert!(said.contains("the recording is corrupt: record checksum mismatch"), "{said}");
     // As after a panic: the last step has no output.
     let (status, said) = says(&small(&[Input::Persisted(7)]).0);
     assert!(status == Some(1) && said.contains("the replica panicked at step "), "{said}");
@@ -316,7 +316,10 @@ fn members_that_were_killed_under_load_are_replayed_and_other_rules_are_told() {
     let mut twice = Command::new(env!("CARGO_BIN_EXE_dkv"));
     let twice = twice.arg("replay").args([&places[2], &places[3], &places[2]]).output().expect("it starts");
     let said = String::from_utf8_lossy(&twice.stderr);
-    assert!(twice.status.code() == Some(1) && said.contains("it is a copy of another one"), "{said}");
+    assert!(
+        twice.status.code() == Some(1) && said.contains("the recording duplicates another one"),
+        "{said}"
+    );
 
     // The last steps in every order, as `cargo model replay` has them.
     let window = Window::of(&places, None, None).unwrap_or_else(|error| panic!("{error}"));

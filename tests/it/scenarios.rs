@@ -128,10 +128,10 @@ fn a_command_without_anything_to_do_fails() {
         ("submit put a=1\nduplicate 0 1 skip=1", "2 messages from n0 to n1", "1"),
         ("restart 0", "n0 down", "it is up"),
         ("retire 0", "n0 down", "it is up"),
-        ("roll-back-disk 0", "a copy from before n0 last started", "none"),
-        ("back-up 0\nroll-back-disk 0", "a copy from before n0 last started", "none"),
-        ("expect fault 0", "stopped by itself", "no fault"),
-        ("lose-disk 1\nrestart 1\nexpect fault 1 none", "no fault", "stopped by itself"),
+        ("roll-back-disk 0", "a backup from before the latest start of n0", "none"),
+        ("back-up 0\nroll-back-disk 0", "a backup from before the latest start of n0", "none"),
+        ("expect fault 0", "stopped with an error", "no fault"),
+        ("lose-disk 1\nrestart 1\nexpect fault 1 none", "no fault", "stopped with an error"),
         ("crash 1\ncrash 1", "n1 up", "it is down"),
         ("sync 0", "1 unsynced writes at n0", "0"),
         ("timeout 0 election", "the timer Election to be set at n0", "{CheckQuorum, Heartbeat}"),
@@ -153,7 +153,11 @@ fn a_member_that_left_is_known_and_not_there() {
     {
         let report = scenario(&format!("# x\ncluster nodes=3\ncrash 2\nretire 2\n{line}\n")).run(false);
         let failure = report.failure.expect(line);
-        assert_eq!((failure.expected.as_str(), failure.found.as_str()), ("a member n2", "it left"), "{line}");
+        assert_eq!(
+            (failure.expected.as_str(), failure.found.as_str()),
+            ("a member n2", "it was retired"),
+            "{line}"
+        );
         assert_eq!(failure.status.len(), 2, "{line}");
     }
     let text = "# x\ncluster nodes=3\ncrash 2\nretire 2\nsubmit put a=1\ncut 0 2\nrestore 0 2\ntimeout 0 heartbeat\ndeliver 0 2\n";

@@ -193,7 +193,7 @@ fn runs_print_as_scenarios_that_replay_them() {
             calms += 1;
             false
         });
-        if text.starts_with("# Not to be run") {
+        if text.starts_with("# Cannot be run") {
             continue;
         }
         let text = text.replace(" strict=off", "");

@@ -33,11 +33,12 @@ fn a_summary_says_what_was_done() {
     let (status, out, err) = sim(&["--seed", "0x10", "--seeds", "3", "--steps", "100", "--coverage"]);
     assert_eq!(status, Some(0), "{err}");
     let starts = |line: &str| out.lines().any(|found| found.starts_with(line));
-    for line in ["seeds         3 (16 to 18)", "steps ", "speed ", "virtual time", "rounds ", "longest calm"]
+    for line in ["seeds         3 (16 to 18)", "steps ", "speed ", "virtual time", "rounds ", "max recovery"]
     {
         assert!(starts(line), "{line:?} in {out}");
     }
-    for line in ["committed ", "terms ", "operations ", "failures      none", "faults", "shapes", "messages"]
+    for line in
+        ["committed ", "terms ", "operations ", "failures      none", "faults", "coverage points", "messages"]
     {
         assert!(starts(line), "{line:?} in {out}");
     }
@@ -117,7 +118,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         (&["--seed", "seven"], "decimal or 0x"),
         (&["--seed", "0x"], "decimal or 0x"),
         (&["--seed", "18446744073709551616"], "decimal or 0x"),
-        (&["--seed", "18446744073709551615", "--seeds", "2"], "the last is 18446744073709551615"),
+        (&["--seed", "18446744073709551615", "--seeds", "2"], "the largest seed, 18446744073709551615"),
         (&["--seeds", "0"], "0 is not in"),
         (&["--steps", "0"], "0 is not in"),
         (&["--threads", "0"], "0 is not in"),

@@ -1,4 +1,4 @@
-//! The JSON lines of `history.jsonl` (`docs/formats.md`, "History of a tortured cluster").
+//! The JSON lines of `history.jsonl` (`docs/formats.md`, "Torture history").
 
 use std::borrow::Cow;
 

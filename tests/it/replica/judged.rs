@@ -24,13 +24,13 @@ fn a_leader_that_forgets_a_read_and_a_follower_that_forgets_its_leader_are_notic
     leader.step(Input::Request(Request::Read(RequestId(4))));
     silent.step(heartbeat());
     silent.step(Input::Request(Request::Read(RequestId(4))));
-    assert!(judged(&leader, &silent).contains("n0 led, and forgets a read of its client"));
+    assert!(judged(&leader, &silent).contains("leader n0 lost a client's read"));
     let mut forgetful = member();
     forgetful.step(heartbeat());
     forgetful.step(Input::Timeout(Timer::LeaderFresh));
-    assert!(judged(&member(), &forgetful).contains("n0 hears n1 and takes it for gone"));
+    assert!(judged(&member(), &forgetful).contains("n0 heard from leader n1 but does not treat it as fresh"));
     let timeless = told(&member(), &silent, &Effects::default());
-    assert!(timeless.contains("n0 does not say what becomes of its timers {Election"), "{timeless}");
+    assert!(timeless.contains("n0 did not report starting or cancelling its timers {Election"), "{timeless}");
 }
 
 #[test]
@@ -49,10 +49,7 @@ fn a_read_of_another_member_that_is_neither_kept_nor_answered_is_noticed() {
         assert_eq!(before.judge(&after, &effects), Ok(()));
         let silent = before.judge(&replica, &Effects { messages: vec![], ..effects });
         let silent = silent.expect_err("nobody is told anything").to_string();
-        assert!(
-            silent.contains("reads that others asked n0 for: 1, of which 0 are kept or answered"),
-            "{silent}"
-        );
+        assert!(silent.contains("n0 received 1 read index requests, but kept or answered 0"), "{silent}");
     }
 }
 
@@ -70,7 +67,7 @@ fn a_timer_that_is_put_off_is_noticed() {
     assert_eq!(before.judge(&replica, &effects), Ok(()));
     effects.set = replica.clone().step(Input::Timeout(Timer::CheckQuorum)).set;
     let late = before.judge(&replica, &effects).expect_err("it has not fired").to_string();
-    assert!(late.contains("n0 has its timers {CheckQuorum} begin anew without a reason"), "{late}");
+    assert!(late.contains("n0 restarted its timers {CheckQuorum} without cause"), "{late}");
 }
 
 /// A part of a snapshot of four bytes, from the leader n0.
@@ -99,10 +96,10 @@ fn a_snapshot_that_is_mistaken_for_another_is_noticed() {
     let mut follower = Host::new(N1, &[N0, N1], SnapshotPolicy::default());
     follower.step(chunk(5, 0));
     let mixed = mistaking(&follower.replica, &chunk(3, 2), chunk(5, 2));
-    assert!(mixed.contains("n1 stages other bytes as those of snapshot 5@1 at 2"), "{mixed}");
+    assert!(mixed.contains("n1 staged the wrong chunk for snapshot 5@1 at offset 2"), "{mixed}");
     let rejected = |index| Input::SnapshotRejected(EntryId::new(Term(1), Index(index)));
     let dropped = mistaking(&follower.replica, &rejected(3), rejected(5));
-    assert!(dropped.contains("n1 drops what has arrived of snapshot 5@1"), "{dropped}");
+    assert!(dropped.contains("n1 dropped staged chunks of snapshot 5@1"), "{dropped}");
 }
 
 #[test]
@@ -112,7 +109,7 @@ fn a_request_for_a_snapshot_is_kept_while_one_is_written_and_missed_if_it_is_not
     host.step(Input::Request(Request::Propose(vec![(RequestId(1), 1)])));
     assert_eq!((host.replica.snapshot_policy(), host.replica.is_taking_snapshot()), (policy, true));
     let forgotten = mistaking(&host.replica, &Input::Compact, Input::Cancel(RequestId(9)));
-    assert!(forgotten.contains("n0 forgets that it was asked for a snapshot"), "{forgotten}");
+    assert!(forgotten.contains("n0 dropped an operator's snapshot request"), "{forgotten}");
 }
 
 /// A follower that starts with four entries of one byte behind its snapshot, and has applied so many.
@@ -141,8 +138,10 @@ fn a_snapshot_that_is_due_and_not_taken_is_noticed() {
         let started = |applied| with_four_entries(policy, snapshot_bytes, applied);
         let before = Before::of(&started(3), &Input::Applied { last: Index(4), responses: Vec::new() });
         let said = before.judge(&started(4), &Effects::default()).err().map(|broken| broken.to_string());
-        said.inspect(|said| assert!(said.contains("n1 takes no snapshot, 4 entries after"), "{said}"))
-            .is_some()
+        said.inspect(|said| {
+            assert!(said.contains("n1 did not take a due snapshot, 4 entries after"), "{said}")
+        })
+        .is_some()
     };
     let every = |every_entries| SnapshotPolicy { every_entries, ..SnapshotPolicy::default() };
     assert!(is_missed(every(4), 9) && !is_missed(every(5), 0));
@@ -162,7 +161,7 @@ fn a_round_that_nobody_asked_for_is_noticed_whether_the_answer_leaves_or_waits()
     for term in [1, 2] {
         let heartbeat = |round| message(N0, N1, term, Message::Heartbeat { commit: Index(0), round });
         let other = mistaking(&follower.replica, &heartbeat(1), heartbeat(2));
-        assert!(other.contains("n1 confirms a round of reads that nobody asked it for"), "{other}");
+        assert!(other.contains("n1 confirmed a read round that was not requested"), "{other}");
     }
 }
 
@@ -177,5 +176,5 @@ fn a_chunk_that_is_sent_again_for_a_round_of_reads_is_noticed() {
     leader.step(answer(0));
     leader.step(Input::Request(Request::Read(RequestId(2))));
     let again = mistaking(&leader.replica, &answer(1), answer(0));
-    assert!(again.contains("n0 sends n2 the chunk at 0 unasked"), "{again}");
+    assert!(again.contains("n0 sent n2 an unrequested chunk at offset 0"), "{again}");
 }
