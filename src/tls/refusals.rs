@@ -1,4 +1,4 @@
-//! Logs refused TLS connections with the cause and the remedy.
+//! Logs refused connections, such as failed TLS handshakes, with the cause and the remedy.
 //!
 //! Each cause is logged at most once per [`INTERVAL`] and port, so a client that retries cannot flood the log or hide
 //! another cause.
