@@ -320,7 +320,10 @@ impl<S: Source> Recording<S> {
                     return Ok((start, disk, recording));
                 }
                 _ => {
-                    return Err(Unreadable { offset_bytes: at, reason: "the start record is missing".into() });
+                    return Err(Unreadable {
+                        offset_bytes: at,
+                        reason: "the start record is missing".into(),
+                    });
                 }
             }
         }
