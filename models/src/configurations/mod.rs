@@ -9,6 +9,7 @@ mod elections;
 mod joint;
 mod members;
 mod simulation;
+mod snapshot_races;
 mod snapshots;
 mod transfers;
 
@@ -275,6 +276,7 @@ pub fn all() -> Vec<Configuration> {
     all.extend(elections::elections());
     all.extend(clients::clients());
     all.extend(snapshots::snapshots());
+    all.extend(snapshot_races::snapshot_races());
     all.extend(members::members());
     all.extend(joint::joint());
     all.extend(transfers::transfers());
