@@ -115,9 +115,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let ignores_space = self.quorum_is_full();
         let can_append = |peer| {
             let progress = self.node().progress().and_then(|followers| followers.get(&peer));
-            self.is_reachable(peer)
-                && progress.is_some_and(|progress| progress.match_index >= goal)
-                && (ignores_space || !self.has_full_disk(peer))
+            let keeps_up = progress.is_some_and(|progress| progress.match_index >= goal);
+            let has_space = ignores_space || !self.has_full_disk(peer);
+            H::is_reachable(self.is_reachable(peer) && keeps_up && has_space)
         };
         let objection = self.replica.objection(changes, can_append)?;
         self.awaited = Some((goal, until));

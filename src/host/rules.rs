@@ -67,9 +67,9 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         stuck_for >= limit
     }
 
-    /// Whether a peer counts towards a future quorum, given whether it was heard within two election timeouts.
-    fn is_reachable(was_heard: bool) -> bool {
-        was_heard
+    /// Whether a peer counts towards a future quorum, given whether it has recently shown that it works.
+    fn is_reachable(works: bool) -> bool {
+        works
     }
 
     /// Whether older snapshots must wait until the log record that names a new one is durable. A restart needs

@@ -208,7 +208,7 @@ pub static SCENARIOS: [Scenario; 16] = [
     },
     Scenario {
         name: "host-add",
-        pinned: (659, 880),
+        pinned: (683, 909),
         reason: "an added member starts, catches up and promotes itself",
         members: 1,
         sequences: &[
