@@ -23,13 +23,13 @@ pub(super) struct Arguments {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Measure puts of one key
+    /// Measure single-key puts
     Put(LoadArguments),
-    /// Measure linearizable reads of one key
+    /// Measure linearizable single-key reads
     Get(LoadArguments),
-    /// Measure serializable reads of one key
+    /// Measure serializable single-key reads
     Sget(LoadArguments),
-    /// Measure transactions that compare and put one key
+    /// Measure transactions that each compare and put one key
     Txn(LoadArguments),
     /// Measure a mix of 10% puts and 90% linearizable reads
     Mixed(LoadArguments),

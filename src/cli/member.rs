@@ -110,7 +110,7 @@ enum MemberCommandError {
     #[error("{0} has no port: a peer address is HOST:PORT, as in 10.0.0.4:2380")]
     MissingPort(String),
     #[error(
-        "there is no member {0}. A member has no name until it starts: use its id from `dkv member list`"
+        "there is no member {0}: see `dkv member list`. A member that has not started yet has only an id"
     )]
     NotFound(String),
     #[error("there are {count} members named {name}: use the id of one")]

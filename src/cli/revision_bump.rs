@@ -11,8 +11,8 @@ const INDEX_MAX: u64 = 1 << 62;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct RevisionBump {
-    /// Add this to the revision, so that no revision that clients have seen is used again. Pass the same amount for
-    /// every member
+    /// Add this to the revision, so that no revision that clients have seen is used again. When restoring, pass
+    /// the same amount for every member
     #[arg(long, value_name = "AMOUNT", default_value_t = 0)]
     bump_revision: u64,
     /// Accepted for compatibility with etcd; dkv always treats revisions before the bumped one as compacted

@@ -129,8 +129,10 @@ enum ConfigError {
     NothingToJoin,
     #[error("--initial-advertise-peer-urls is {advertised}, but --initial-cluster has {listed} for {name}")]
     PeerUrlMismatch { name: String, advertised: String, listed: Url },
-    #[error("--election-timeout must be at least five times --heartbeat-interval")]
-    ElectionTimeoutTooShort,
+    #[error(
+        "--election-timeout must be at least five times --heartbeat-interval, but they are {0} ms and {1} ms"
+    )]
+    ElectionTimeoutTooShort(u64, u64),
     #[error("{0} needs --cert-file and --key-file")]
     MissingCertificate(Url),
     #[error("{0}: Unix sockets are not supported: use a TCP address such as http://127.0.0.1:2379")]
@@ -259,7 +261,10 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         return Err(ConfigError::PeerUrlMismatch { name, advertised: url, listed: own.clone() });
     }
     if arguments.election_timeout < 5 * arguments.heartbeat_interval {
-        return Err(ConfigError::ElectionTimeoutTooShort);
+        return Err(ConfigError::ElectionTimeoutTooShort(
+            arguments.election_timeout,
+            arguments.heartbeat_interval,
+        ));
     }
     let credentials = arguments.credentials.for_clients()?.map(Arc::new);
     let clients = Url::parse_all(&arguments.listen_client_urls, credentials.is_some())?;

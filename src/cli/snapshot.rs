@@ -287,7 +287,7 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let revision = state.position().revision.0;
     Ok(format!(
         "Restored member {name} of a new cluster into {place}, at revision {revision}.\nRestore the other \
-         members, if any, then start this one with:\n  dkv serve --name {name} --data-dir {place} \
+         members, if any. Then start this one, adding your --listen-client-urls and TLS flags:\n  dkv serve --name {name} --data-dir {place} \
          --initial-cluster {} --initial-cluster-token {token}\n",
         initial_cluster.join(",")
     ))
