@@ -27,7 +27,7 @@
 //! ```text
 //!    refinement::spec    the abstract cluster; no production code; exhausted by itself
 //!           ▲ every step is an abstract step or a stutter            refinement
-//!        actors          production replicas as stateright actors; two terms, a million states
+//!        actors          production replicas as stateright actors; the two headline properties
 //!           ║ the same states                                        tests/it/refinement
 //!     direct::model      the direct model
 //! ```

@@ -97,13 +97,16 @@ enum Command {
     },
     /// Serves stateright's Explorer and prints links to saved counterexamples.
     Explore {
-        /// The configuration to show, or `actors` for the actor model. The default is the configuration of
-        /// the bug's saved trace, or else `replication`.
+        /// The configuration to show. The default is the actor model `actors-conflict-wide`. With --bug it is
+        /// the configuration of the bug's saved trace, and with --budget it is `replication`.
         #[arg(value_name = "CONFIG", value_parser = names::explorable)]
         configuration: Option<&'static str>,
         /// Inject this bug.
         #[arg(long, value_name = "NAME", value_parser = names::bug)]
         bug: Option<Bug>,
+        /// Show the actor model with this property alone, and so with refinement off.
+        #[arg(long, value_name = "NAME", value_parser = names::property)]
+        property: Option<&'static str>,
         #[command(flatten)]
         budgets: Budgets,
         /// Address to listen on. Port 0 picks a free port.
@@ -176,9 +179,9 @@ fn main() -> ExitCode {
         Command::Bugs { bugs, json, save, threads } => {
             ExitCode::from(cli::bugs::search(bugs, json, save.as_deref(), threads.unwrap_or_else(cores)))
         }
-        Command::Explore { configuration, bug, budgets, address } => {
-            ExitCode::from(explore(configuration, bug, &budgets, &address).map_or_else(refuse, |()| 0))
-        }
+        Command::Explore { configuration, bug, property, budgets, address } => ExitCode::from(
+            explore(configuration, bug, property, &budgets, &address).map_or_else(refuse, |()| 0),
+        ),
         Command::Replay { files, window, shipped, states } => {
             ExitCode::from(replay::replay(&files, &window, shipped, states))
         }

@@ -1,19 +1,19 @@
-//! Renders states and actions of the actor model in the direct model's notation, with the abstract cluster
-//! below the replicas.
+//! The text of the actor model's states and actions, in the notation of the direct model.
 //!
-//! Timers are not shown. Those that may fire appear among the next actions.
+//! Timers are not shown. Those that may fire are among the next actions.
 
 use std::fmt;
 
 use dkv::raft::Timer;
-use dkv::replica::Rules;
-use stateright::actor::{ActorModelAction, Network};
+use dkv::replica::{Rules, StateMachine};
+use stateright::actor::ActorModelAction;
 
-use super::{Action, Budgets, Ghost, NO_PANIC, Packet, REFINES, Response, State};
+use super::{Action, Budgets, Ghost, PROPERTIES, Packet, REFINES, Response, State};
 use crate::cluster::diagram::{Drawn, Event, Fate};
 use crate::cluster::shorthand::{self, Flight};
 use crate::inputs::commands;
 use crate::refinement::spec;
+use crate::support::interned::content_hash;
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -27,6 +27,8 @@ impl fmt::Display for Action {
             Action::Move(ActorModelAction::SelectRandom { actor, random, .. }) => {
                 write!(f, "propose {} at n{}", commands::text(*random), usize::from(*actor))
             }
+            Action::Move(ActorModelAction::Crash(id)) => write!(f, "crash n{}", usize::from(*id)),
+            Action::Move(ActorModelAction::Recover(id)) => write!(f, "restart n{}", usize::from(*id)),
             Action::Move(other) => write!(f, "{other:?}"),
             Action::Partition(id) => write!(f, "partition n{id}"),
             Action::Heal => write!(f, "heal"),
@@ -46,27 +48,36 @@ impl fmt::Display for Budgets {
 impl<R: Rules> fmt::Debug for State<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Ghost { cluster, spent, violated } = &self.history;
-        for replica in &self.actor_states {
-            writeln!(f, "{}", replica.node())?;
+        for (server, is_down) in self.actor_states.iter().zip(&self.crashed) {
+            writeln!(f, "{}{}", server.node(), if *is_down { " DOWN" } else { "" })?;
         }
         shorthand::network(f, &self.flights(), cluster.cuts.iter().copied())?;
-        writeln!(f, "committed: {}", shorthand::entries(&cluster.committed))?;
-        writeln!(
-            f,
-            "in the abstract cluster{}:",
-            if violated.is_some() { ", before this step" } else { "" }
-        )?;
-        for (id, spec::Replica { prefix, tail, known }) in &cluster.replicas {
-            writeln!(f, "  n{id} prefix={prefix} known={known} tail={}", shorthand::entries(tail))?;
+        writeln!(f, "committed: {}", shorthand::entries(&*self.committed))?;
+        writeln!(f, "stores:")?;
+        for server in &self.actor_states {
+            let value = server.store.query(&()).ok().and_then(|found| found.kvs.into_iter().next());
+            let value =
+                value.map_or("empty".to_owned(), |pair| format!("k={}", pair.record.value.escape_ascii()));
+            let (id, applied, hash) =
+                (server.node().id(), server.store.applied().index, content_hash(&server.snapshot()) >> 32);
+            writeln!(f, "  {id} {value} applied={applied} snapshot={hash:08x}")?;
         }
-        writeln!(f, "spent: {spent}")?;
-        match violated {
-            None => write!(f, "every property holds:\n  {REFINES}, {NO_PANIC}"),
-            Some((NO_PANIC, detail)) => {
-                write!(f, "VIOLATED {NO_PANIC}: {detail}\nnot checked after the violation:\n  {REFINES}")
+        if self.checks(REFINES) {
+            writeln!(f, "abstract cluster{}:", if self.holds(REFINES) { "" } else { ", before this step" })?;
+            for (id, spec::Replica { prefix, tail, known }) in &cluster.replicas {
+                writeln!(f, "  n{id} prefix={prefix} known={known} tail={}", shorthand::entries(tail))?;
             }
-            Some((broken, detail)) => {
-                write!(f, "VIOLATED {broken}: {detail}\nevery other property holds:\n  {NO_PANIC}")
+        }
+        let crashes = if self.crashes > 0 { format!(", {} crashes", self.crashes) } else { String::new() };
+        writeln!(f, "spent: {spent}{crashes}")?;
+        match violated {
+            Some((property, detail)) => write!(f, "VIOLATED {property}: {detail}"),
+            None => {
+                f.write_str("every property holds:")?;
+                PROPERTIES
+                    .iter()
+                    .filter(|name| self.checks(name))
+                    .try_for_each(|name| write!(f, "\n  {name}"))
             }
         }
     }
@@ -81,8 +92,7 @@ impl<R: Rules> Drawn for State<R> {
     }
 
     fn flights(&self) -> Vec<Flight<Response>> {
-        let Network::Ordered(links) = &self.network else { unreachable!("links are FIFO") };
-        let flights = links.iter().flat_map(|(&(from, to), queue)| {
+        let flights = self.links().iter().flat_map(|(&(from, to), queue)| {
             queue.iter().map(move |packet| Flight {
                 from: from.into(),
                 to: to.into(),
@@ -99,7 +109,10 @@ impl<R: Rules> Drawn for State<R> {
                 Fate::Delivered,
             ),
             Action::Move(
-                ActorModelAction::Timeout(actor, _) | ActorModelAction::SelectRandom { actor, .. },
+                ActorModelAction::Timeout(actor, _)
+                | ActorModelAction::SelectRandom { actor, .. }
+                | ActorModelAction::Crash(actor)
+                | ActorModelAction::Recover(actor),
             ) => Event::At(actor.into()),
             Action::Move(_) | Action::Partition(_) | Action::Heal => Event::Elsewhere,
         }

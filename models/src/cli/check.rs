@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use clap::Args;
 use dkv::cluster::Shipped;
+use dkv_models::actors;
 use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::checker::difference::{Difference, States};
 use dkv_models::checker::report::{Report, Verdict, program};
@@ -44,6 +45,10 @@ impl Budgets {
             .try_fold(configuration, |configuration, (budget, number)| configuration.with(*budget, *number))
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.budgets.is_empty()
+    }
+
     /// That there are none, for a layer has bounds of its own.
     pub(crate) fn refuse_for(&self, layer: &AuxiliaryModel) -> Result<(), String> {
         match self.budgets.is_empty() {
@@ -76,6 +81,10 @@ pub(crate) struct Selection {
     /// Inject this bug.
     #[arg(long, value_name = "NAME", value_parser = names::bug)]
     bug: Option<Bug>,
+    /// Run the actor model with this property alone. Refinement is then off, so it cannot hide what a bug
+    /// does to the property.
+    #[arg(long, value_name = "NAME", value_parser = names::property, conflicts_with = "budgets")]
+    property: Option<&'static str>,
     #[command(flatten)]
     budgets: Budgets,
 }
@@ -97,6 +106,10 @@ impl Selection {
                 return Err(format!("--bug needs production replicas, and {} has none", layer.name));
             }
         }
+        if self.property.is_some() {
+            self.configurations.iter().try_for_each(|name| names::require_actors(name))?;
+            return Ok(Vec::new());
+        }
         // Each once, however often it is named.
         let is_wanted = |configuration: &Configuration| self.configurations.contains(&configuration.name);
         let wanted: Vec<_> = match self.configurations.is_empty() {
@@ -109,10 +122,11 @@ impl Selection {
     /// The models beside the direct one. With a bug or other bounds a set has none of them.
     fn layers(&self) -> Vec<AuxiliaryModel> {
         let is_wanted = |layer: &AuxiliaryModel| match self.configurations.as_slice() {
-            [] => layer.set <= self.set() && self.bug.is_none() && self.budgets.budgets.is_empty(),
+            [] if self.property.is_some() => layer.set <= self.set() && layer.has_replicas(),
+            [] => layer.set <= self.set() && self.bug.is_none() && self.budgets.is_empty(),
             names => names.contains(&layer.name),
         };
-        auxiliary::ALL.into_iter().filter(is_wanted).collect()
+        auxiliary::ALL.into_iter().filter(is_wanted).map(|layer| layer.checking(self.property)).collect()
     }
 
     fn threads(&self) -> NonZeroUsize {
@@ -214,7 +228,10 @@ pub(crate) fn check(
         say(&Report::head());
     }
     let run = run(selection, &wanted, states_max, |report| {
-        if !json {
+        if !json && report.verdict == Verdict::Holds && is_of_actors(report) {
+            let properties = selection.property.map_or(actors::PROPERTIES.join(", "), str::to_owned);
+            say(&format!("{}: {properties}", report.line()));
+        } else if !json {
             say(&report.line());
         }
         if let Verdict::Violated { trace, .. } = &report.verdict
@@ -252,6 +269,10 @@ pub(crate) fn check(
         _ => {}
     }
     Ok(run.status())
+}
+
+fn is_of_actors(report: &Report) -> bool {
+    auxiliary::named(report.name).is_some_and(|model| model.has_replicas())
 }
 
 /// What to do about counts that are not those of the last review.

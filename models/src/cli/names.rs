@@ -4,6 +4,7 @@
 
 use std::num::NonZeroUsize;
 
+use dkv_models::actors::PROPERTIES;
 use dkv_models::bugs::Bug;
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::suite::auxiliary;
@@ -56,6 +57,22 @@ fn configuration(wanted: &str, others: &[&'static str]) -> Result<&'static str, 
     names.iter().find(|name| **name == wanted).copied().ok_or_else(|| {
         format!("unknown configuration{}; `cargo model list` shows all", nearest(wanted, &names))
     })
+}
+
+/// The name of a property of the actor model.
+pub(crate) fn property(wanted: &str) -> Result<&'static str, String> {
+    let found = PROPERTIES.into_iter().find(|name| *name == wanted);
+    found.ok_or_else(|| format!("the actor model's properties are {}", PROPERTIES.join(", ")))
+}
+
+/// Refuses `--property` for a configuration of another model.
+pub(crate) fn require_actors(name: &str) -> Result<(), String> {
+    match auxiliary::named(name).is_some_and(|model| model.has_replicas()) {
+        true => Ok(()),
+        false => Err(format!(
+            "--property applies only to the actor model, and {name} is not one of its configurations"
+        )),
+    }
 }
 
 /// The bug of a name.

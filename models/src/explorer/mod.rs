@@ -121,6 +121,7 @@ fn serve_actors_dyn(
     let name = layer.name;
     let Some(bug) = bug else {
         let address = free(address)?;
+        show_saved_paths(address, say)?;
         say(&format!("{name} at http://{address}"));
         layer.actors::<Raft>().checker().serve(address);
         return Ok(());

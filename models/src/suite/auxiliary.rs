@@ -5,9 +5,10 @@
 
 use std::num::NonZeroUsize;
 
-use dkv::raft::{Limits, Raft, Timer};
+use dkv::raft::Raft;
 use dkv::replica::Rules;
 
+use crate::actors::configurations::{self, unrestricted};
 use crate::actors::{Actors, Budgets};
 use crate::bugs::{self, Injected};
 use crate::checker::exhaust::watched;
@@ -36,16 +37,72 @@ pub struct AuxiliaryModel {
 enum Bound {
     /// So many replicas and values.
     Abstract(usize, u8),
-    /// So many proposals, partitions, elections, heartbeats, of three members.
-    Actors(u8, u8, u8, u8),
+    /// The bounds, and the only property that is checked if the others are off.
+    Actors(configurations::Bounds, Option<&'static str>),
     /// So many commands in a row.
     Sequences(u8),
     /// So many changes in a row.
     Trees(u8),
 }
 
-/// Every layer.
-pub const ALL: [AuxiliaryModel; 7] = [
+/// All auxiliary models.
+pub const ALL: [AuxiliaryModel; 15] = [
+    AuxiliaryModel {
+        name: "actors-conflict",
+        reason: "the actor model: a cut-off leader's entry is overwritten, and a committed one survives",
+        set: Set::Quick,
+        frozen: (120_431, 294_408),
+        bounds: Bound::Actors(configurations::CONFLICT, None),
+    },
+    AuxiliaryModel {
+        name: "actors-conflict-wide",
+        reason: "the actor model: two proposals, two partitions of any members, and a leader change",
+        set: Set::Ci,
+        frozen: (600_619, 1_793_758),
+        bounds: Bound::Actors(configurations::CONFLICT_WIDE, None),
+    },
+    AuxiliaryModel {
+        name: "actors-five",
+        reason: "the actor model: three of five replicas commit, two do not, and all converge",
+        set: Set::Quick,
+        frozen: (1, 1),
+        bounds: Bound::Actors(configurations::FIVE, None),
+    },
+    AuxiliaryModel {
+        name: "actors-five-wide",
+        reason: "the actor model: five replicas, with partitions at any moment",
+        set: Set::Ci,
+        frozen: (510_031, 2_325_537),
+        bounds: Bound::Actors(configurations::FIVE_WIDE, None),
+    },
+    AuxiliaryModel {
+        name: "actors-three-quick",
+        reason: "the actor model: three proposals, with a partition only while no packet is in flight",
+        set: Set::Quick,
+        frozen: (1, 1),
+        bounds: Bound::Actors(configurations::THREE_QUICK, None),
+    },
+    AuxiliaryModel {
+        name: "actors-three-proposals",
+        reason: "the actor model: three proposals, a partition and a leader change",
+        set: Set::Deep,
+        frozen: (1_408_154, 3_700_566),
+        bounds: Bound::Actors(configurations::THREE_PROPOSALS, None),
+    },
+    AuxiliaryModel {
+        name: "actors-crash-quick",
+        reason: "the actor model: one proposal, a crash and a restart",
+        set: Set::Quick,
+        frozen: (30_053, 68_692),
+        bounds: Bound::Actors(configurations::CRASH_QUICK, None),
+    },
+    AuxiliaryModel {
+        name: "actors-crash",
+        reason: "the actor model: two proposals, a partition, a leader change, a crash and a restart",
+        set: Set::Deep,
+        frozen: (1_511_104, 4_293_863),
+        bounds: Bound::Actors(configurations::CRASH, None),
+    },
     AuxiliaryModel {
         name: "abstract-quick",
         reason: "the abstract cluster alone, with two values",
@@ -65,21 +122,21 @@ pub const ALL: [AuxiliaryModel; 7] = [
         reason: "the actor model, with one partition and no heartbeat",
         set: Set::Quick,
         frozen: (31_827, 90_817),
-        bounds: Bound::Actors(1, 1, 1, 0),
+        bounds: Bound::Actors(unrestricted(1, 0), None),
     },
     AuxiliaryModel {
         name: "actors",
         reason: "the actor model: propose, partition and heal over two terms, refining the abstract cluster",
         set: Set::Ci,
         frozen: (1_426_906, 6_711_187),
-        bounds: Bound::Actors(1, 3, 1, 1),
+        bounds: Bound::Actors(unrestricted(3, 1), None),
     },
     AuxiliaryModel {
         name: "actors-long",
         reason: "the actor model, with more heartbeats",
         set: Set::Deep,
         frozen: (5_458_051, 24_471_248),
-        bounds: Bound::Actors(1, 1, 1, 2),
+        bounds: Bound::Actors(unrestricted(1, 2), None),
     },
     AuxiliaryModel {
         name: "store",
@@ -97,20 +154,16 @@ pub const ALL: [AuxiliaryModel; 7] = [
     },
 ];
 
-/// The layer of a name.
+/// The model with this name.
 #[must_use]
 pub fn named(name: &str) -> Option<AuxiliaryModel> {
     ALL.into_iter().find(|layer| layer.name == name)
 }
 
-/// Budgets of the actor model. To be elected takes an election timeout and somebody whose leader is not fresh.
+/// Budgets of the actor model.
 #[must_use]
 pub fn budgets(proposals: u8, partitions: u8, elections: u8, heartbeats: u8) -> Budgets {
-    let mut timers = [0; Timer::ALL.len()];
-    timers[Timer::Election as usize] = elections;
-    timers[Timer::LeaderFresh as usize] = elections;
-    timers[Timer::Heartbeat as usize] = heartbeats;
-    Budgets { proposals, partitions, timers }
+    Budgets::of(proposals, partitions, elections, heartbeats)
 }
 
 impl AuxiliaryModel {
@@ -120,12 +173,21 @@ impl AuxiliaryModel {
         matches!(self.bounds, Bound::Actors(..))
     }
 
+    /// The same model, but the actor model [checks only this property](Actors::checking).
+    #[must_use]
+    pub fn checking(mut self, property: Option<&'static str>) -> AuxiliaryModel {
+        if let Bound::Actors(_, only) = &mut self.bounds {
+            *only = property;
+        }
+        self
+    }
+
     /// The actor model within its bounds, with the bug that is active now if `R` has bugs. It must [have replicas](AuxiliaryModel::has_replicas).
     pub(crate) fn actors<R: Rules>(&self) -> Actors<R> {
-        let Bound::Actors(proposals, partitions, elections, heartbeats) = self.bounds else {
+        let Bound::Actors(bounds, only) = self.bounds else {
             panic!("{} is not a configuration of the actor model", self.name)
         };
-        let actors = Actors::new(3, Limits::default(), budgets(proposals, partitions, elections, heartbeats));
+        let actors = bounds.model().checking(only);
         // The others stay a check on everything that remembers (decision 0016).
         if self.set == Set::Deep { actors.remembering() } else { actors }
     }
@@ -137,7 +199,8 @@ impl AuxiliaryModel {
     pub fn check(&self, states_max: Option<NonZeroUsize>, watch: &Watch) -> Report {
         let mut report = self.exhaust(states_max, watch);
         let counts = (report.distinct_states, report.transitions);
-        if report.verdict == Verdict::Holds && counts != self.frozen {
+        let is_pinned = !matches!(self.bounds, Bound::Actors(_, Some(_)));
+        if report.verdict == Verdict::Holds && is_pinned && counts != self.frozen {
             report.verdict = Verdict::Changed { pinned: self.frozen };
         }
         report

@@ -19,7 +19,7 @@ use crate::suite::auxiliary::AuxiliaryModel;
 /// Which runs begin first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// So that all threads have something to do until the end.
+    /// The actor model runs and is reported first. The largest of the rest follow, which keeps all threads busy.
     LargestFirst,
     /// So that what is broken shows soon, and in a world that is easy to read.
     SmallestFirst,
@@ -48,9 +48,16 @@ pub fn check_all<P: Subject>(
         // With other bounds the order is much the same.
         None => counts::reviewed(configurations[*at].name).map_or(0, |(_, transitions)| transitions),
     });
+    let is_leading = |at: usize| {
+        order == Order::LargestFirst
+            && at.checked_sub(count).is_some_and(|layer| layers[layer].has_replicas())
+    };
     if order == Order::LargestFirst {
         runs.reverse();
+        runs.sort_by_key(|at| !is_leading(*at));
     }
+    // How many leading reports are still to come, and the reports that wait for them.
+    let held = Mutex::new((runs.iter().filter(|at| is_leading(**at)).count(), Vec::new()));
     let (left, reports) = (Mutex::new(runs.into_iter()), Mutex::new(Vec::new()));
     let (bug, threads) = (active(), threads.get().min(all));
     std::thread::scope(|scope| {
@@ -67,7 +74,16 @@ pub fn check_all<P: Subject>(
                     if threads > 1 {
                         report.bytes = None;
                     }
-                    on_report(&report);
+                    let (leading, waiting) = &mut *held.lock().expect("nobody panics with it");
+                    if is_leading(at) {
+                        on_report(&report);
+                        *leading -= 1;
+                    } else {
+                        waiting.push(report.clone());
+                    }
+                    if *leading == 0 {
+                        waiting.drain(..).for_each(|report| on_report(&report));
+                    }
                     reports.lock().expect("nobody panics with it").push((at, report));
                 }
             });

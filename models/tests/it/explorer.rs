@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use dkv_models::actors::REFINES;
+use dkv_models::actors::{CONVERGES, NEVER_LOST, REFINES};
 use dkv_models::bugs::Bug;
 use dkv_models::configurations::named;
 use dkv_models::explorer::{TRACES, guide, saved_paths};
@@ -222,11 +222,35 @@ fn actors_commit_while_one_is_cut_off_and_heal() {
 }
 
 #[test]
+fn the_default_page_lets_a_person_propose_partition_and_heal() {
+    let _alone = alone();
+    let Some(browser) = Browser::start() else { return };
+    let (_guest, port, _) = serve(&[], |line| line.starts_with("actors-conflict-wide at "));
+    browser.open(&format!("http://localhost:{port}/#/steps/0"));
+    browser.await_text(&format!("Always {NEVER_LOST}"));
+    browser.await_text(&format!("Always {CONVERGES}"));
+    let take = |action: &str, expected: &str| {
+        let choices = "//h2[.='Next Action Choices']/following-sibling::ul[1]";
+        let link = format!("({choices}//a[contains(., '{action}')])[1]");
+        browser.await_true(&format!("document.evaluate(\"{link}\", document).iterateNext() !== null"));
+        browser.click(&link);
+        browser.await_text(expected);
+    };
+    take("propose a at n0", "spent: 1 proposals, 0 partitions");
+    take("partition n2", "cut: n0↛n2");
+    take("deliver n0→n1", "n1→n0: Accepted(1)");
+    take("deliver n1→n0", "n0 k=a applied=1");
+    take("heal", "n2 empty applied=0");
+    browser.await_true("!document.body.innerText.includes('cut: n0↛n2')");
+    browser.await_text("every property holds");
+}
+
+#[test]
 fn a_person_sees_actors_take_a_step_that_the_abstract_cluster_does_not_have() {
     let _alone = alone();
     let Some(browser) = Browser::start() else { return };
     let bug = Bug::ConflictKept.name();
-    let (_guest, port, choices) = explore_with(&["actors-quick", "--bug", bug], bug);
+    let (_guest, port, choices) = explore_with(&["actors-quick", "--bug", bug, "--property", REFINES], bug);
     browser.open(&format!("http://localhost:{port}/#/steps/{}", choices.join("/")));
     browser.await_text(&format!("VIOLATED {REFINES}"));
     browser.await_text("commits a value that no majority holds");

@@ -12,6 +12,7 @@ mod difference;
 mod executions;
 mod explorer;
 mod gate;
+mod headline;
 mod histories;
 mod host;
 mod layout;

@@ -35,7 +35,9 @@ fn the_actor_model_is_exhausted_with_frozen_counts() {
     assert_eq!(counts(&first), (31_827, 90_817, 29), "the reachable states changed");
     assert_eq!(counts(&first), counts(&second), "two runs differ");
     assert_eq!(first.actions, second.actions, "two runs differ");
-    assert!(first.actions.iter().all(|(_, count)| *count > 0), "every kind of action is taken: {first:?}");
+    let untaken: Vec<_> =
+        first.actions.iter().filter(|(_, count)| *count == 0).map(|(kind, _)| *kind).collect();
+    assert_eq!(untaken, ["crash", "restart"], "this configuration has every other kind of action");
 }
 
 #[test]
@@ -77,7 +79,9 @@ const FOUND: &[(Bug, &str, &str, usize)] = &[
 #[test]
 fn a_bug_takes_a_step_that_the_abstract_cluster_does_not_have() {
     for (bug, property, detail, actions) in FOUND {
-        let make = || Actors::<Injected>::new(3, Limits::default(), budgets(1, 1, 1, 0));
+        // With every property on, the headline properties would end some of these paths earlier.
+        let make =
+            || Actors::<Injected>::new(3, Limits::default(), budgets(1, 1, 1, 0)).checking(Some(property));
         let report = with_bug(Some(*bug), || exhaust("actors", None, make));
         let Verdict::Violated { broken, path, .. } = &report.verdict else {
             panic!("{bug}: {}", report.line())
