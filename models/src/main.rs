@@ -22,6 +22,7 @@ use crate::cli::check::{self, Budgets, Selection};
 use crate::cli::explore::explore;
 use crate::cli::process::{cores, refuse, say};
 use crate::cli::replay::{self, Window};
+use crate::cli::sharding::Sharding;
 use crate::cli::simulate::Simulation;
 use crate::cli::{figures, names};
 
@@ -56,7 +57,13 @@ enum Command {
         /// Save each counterexample of the direct model as FOLDER/CONFIG.trace, for `replay`.
         #[arg(long, value_name = "FOLDER")]
         save: Option<PathBuf>,
+        #[command(flatten)]
+        sharding: Sharding,
     },
+    /// Checks each small configuration with each budget raised by one, under a cap.
+    ///
+    /// Exit status: 0 no violation, even if some runs were capped; 1 a violation; 2 bad arguments; 3 interrupted.
+    Widen(cli::widen::Arguments),
     /// Finds the nearest state that this code reaches and the code that wrote FILE did not.
     ///
     /// Exit status: 0 no new state; 1 a trace to a new state was printed; 2 bad arguments; 3 interrupted, or
@@ -94,6 +101,20 @@ enum Command {
         /// Number of parallel searches. The default is the number of cores.
         #[arg(long, value_name = "COUNT", value_parser = names::threads)]
         threads: Option<NonZeroUsize>,
+        #[command(flatten)]
+        sharding: Sharding,
+    },
+    /// Merges the reports of the shards of one run of `check`, `bugs`, `simulate` or `dkv sim`.
+    ///
+    /// Exit status: 0 the whole run passed; 1 a shard found a failure; 2 a report is unreadable, missing,
+    /// duplicated, or of other options or source code; 3 a shard was truncated.
+    Merge {
+        /// The file that each shard wrote with --report.
+        #[arg(value_name = "FILE", required = true)]
+        files: Vec<PathBuf>,
+        /// Print the merged report, which equals the report of the unsharded run.
+        #[arg(long)]
+        json: bool,
     },
     /// Serves stateright's Explorer and prints links to saved counterexamples.
     Explore {
@@ -164,8 +185,9 @@ enum Command {
 
 fn main() -> ExitCode {
     match Arguments::parse().command {
-        Command::Check { selection, json, states_max, save } => {
-            ExitCode::from(check::check(&selection, json, states_max, save.as_deref()).unwrap_or_else(refuse))
+        Command::Check { selection, json, states_max, save, sharding } => {
+            let status = check::check(&selection, &sharding, json, states_max, save.as_deref());
+            ExitCode::from(status.unwrap_or_else(refuse))
         }
         Command::Difference { configuration, file, write, budgets } => {
             let configuration = configurations::named(configuration).expect("it is one of them");
@@ -174,10 +196,15 @@ fn main() -> ExitCode {
             let status = compared.and_then(|configuration| run(&configuration, &file));
             ExitCode::from(status.unwrap_or_else(refuse))
         }
+        Command::Widen(arguments) => ExitCode::from(cli::widen::run(&arguments)),
         Command::Simulate(simulation) => ExitCode::from(simulation.run()),
         Command::Host(arguments) => ExitCode::from(cli::host::run(&arguments)),
-        Command::Bugs { bugs, json, save, threads } => {
-            ExitCode::from(cli::bugs::search(bugs, json, save.as_deref(), threads.unwrap_or_else(cores)))
+        Command::Bugs { bugs, json, save, threads, sharding } => {
+            let threads = threads.unwrap_or_else(cores);
+            ExitCode::from(cli::bugs::search(bugs, &sharding, json, save.as_deref(), threads))
+        }
+        Command::Merge { files, json } => {
+            ExitCode::from(cli::merge::run(&files, json).unwrap_or_else(refuse))
         }
         Command::Explore { configuration, bug, property, budgets, address } => ExitCode::from(
             explore(configuration, bug, property, &budgets, &address).map_or_else(refuse, |()| 0),

@@ -50,6 +50,7 @@ pub mod script;
 #[doc(hidden)]
 pub mod servers;
 mod shapes;
+pub mod shard;
 pub mod shrink;
 pub mod world;
 

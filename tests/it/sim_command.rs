@@ -1,9 +1,16 @@
-//! Tests the output and argument checks of `dkv sim`, and that the number of threads does not affect its
+//! Tests the output and argument checks of `dkv sim`, and that the numbers of threads and shards do not affect its
 //! results. The `coverage` module tests what the simulation reaches.
 
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+
+use self::report::{Report, merge};
+use crate::directory::Scratch;
+
+/// The merge of `cargo model merge`, whose binary these tests cannot run.
+#[path = "../../models/src/cli/report.rs"]
+mod report;
 
 /// Exit status, standard output, standard error.
 fn sim(arguments: &[&str]) -> (Option<i32>, String, String) {
@@ -72,6 +79,30 @@ fn neither_time_nor_threads_change_the_object() {
     assert_ne!(one["trace_hash"], object(&["--seed", "4"])["trace_hash"]);
 }
 
+#[test]
+fn four_shards_equal_the_whole() {
+    let scratch = Scratch::new("sim-shards");
+    let run = |seed: &str, shard: &str| {
+        let file = scratch.0.join(shard.replace('/', "-of-")).display().to_string();
+        let options = ["--seed", seed, "--seeds", "22", "--steps", "100", "--coverage"];
+        let (status, _, err) = sim(&[&options[..], &["--shard", shard, "--report", &file]].concat());
+        assert_eq!(status, Some(0), "{err}");
+        let text = std::fs::read_to_string(&file).expect("the report was written");
+        (text.clone(), Report::parse(text.as_bytes()).expect("it is a report"))
+    };
+    let (text, whole) = run("7", "1/1");
+    let mut shards = ["3/4", "1/4", "4/4", "2/4"].map(|shard| (shard.to_owned(), run("7", shard).1));
+    let merged = merge(&shards).expect("the shards are of one run");
+    assert_eq!(format!("{}\n", merged.line()), text);
+    assert_eq!((merged.status(), merged.sums["seeds"], merged.sums["servers.seeds"]), (0, 22, 3));
+    assert!(merged.sums["coverage.taken.AppendEntries.follower"] > 0, "{text}");
+    let misses_more = |(_, shard): &(String, Report)| shard.never_seen.len() > whole.never_seen.len();
+    assert!(shards.iter().any(misses_more), "coverage is that of all shards together");
+
+    shards[3].1 = run("8", "2/4").1;
+    assert!(merge(&shards).is_err_and(|error| error.contains("seed is 7 and 8")));
+}
+
 /// The numbers of the steps that a replay printed.
 fn numbers(out: &str) -> Vec<u64> {
     let numbers = out.lines().filter_map(|line| line.strip_prefix('#')?.split(' ').next()?.parse().ok());
@@ -127,6 +158,10 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         (&["--trace"], "--replay"),
         (&["--replay", "1", "--seeds", "3"], "cannot be used with"),
         (&["--out", "there-is-no-such-directory"], "is not a directory"),
+        (&["--shard", "5/4"], "expected I/N"),
+        (&["--shard", "1/4", "--seeds", "3"], "needs at least 4 seeds"),
+        (&["--replay", "1", "--shard", "1/2"], "cannot be used with"),
+        (&["--report", "there-is-no-such-directory/report"], "cannot write the report"),
         (&["bench", "--repetitions", "0"], "0 is not in"),
         (&["--seed", "1", "bench"], "cannot be used with"),
         (&["brench"], "brench"),

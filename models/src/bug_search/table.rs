@@ -68,6 +68,12 @@ pub fn json(verdicts: &[(Bug, Verdict)], seconds: f64) -> Value {
         .expect("every key is a string")
 }
 
+/// The object of one bug in [`json`].
+#[must_use]
+pub fn object(bug: Bug, verdict: &Verdict) -> Value {
+    serde_json::to_value(json_of(bug, verdict)).expect("every key is a string")
+}
+
 /// The schema of [`json`].
 #[derive(Serialize)]
 struct SearchJson<'a> {

@@ -9,16 +9,24 @@ use std::time::Instant;
 use dkv_models::bug_search::{self, Verdict, table};
 use dkv_models::bugs::Bug;
 use dkv_models::search::progress::Watch;
+use serde_json::json;
 
 use super::process::{prepare, refuse, say, stop_when_interrupted};
+use super::sharding::{Outcome, Plan, Sharding};
 
 /// Looks for bugs, and returns the exit status.
-pub(crate) fn search(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: NonZeroUsize) -> u8 {
+pub(crate) fn search(
+    bugs: Vec<Bug>,
+    sharding: &Sharding,
+    json: bool,
+    save: Option<&Path>,
+    threads: NonZeroUsize,
+) -> u8 {
     if let Some(harmless) = bugs.iter().find(|bug| bug.killed_by().is_empty()) {
         tell!("{harmless} violates no property, so no search can find it: {}", harmless.summary());
         return 2;
     }
-    if let Err(error) = prepare(save) {
+    if let Err(error) = prepare(save).and_then(|()| sharding.prepare()) {
         return refuse(error);
     }
     let watch = Arc::new(Watch::default());
@@ -29,6 +37,9 @@ pub(crate) fn search(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: N
     } else {
         Bug::ALL.iter().copied().filter(is_wanted).collect()
     };
+    let names: Vec<&str> = bugs.iter().map(|bug| bug.name()).collect();
+    // No cost is pinned for a search, so the bugs are dealt in turn.
+    let bugs = sharding.shard.select(bugs, |_| 1);
     if !json {
         say(&table::head());
     }
@@ -54,6 +65,15 @@ pub(crate) fn search(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: N
     );
     let seconds = start.elapsed().as_secs_f64();
     say(&if json { table::json(&verdicts, seconds).to_string() } else { table::summary(&verdicts, seconds) });
+    let plan = Plan {
+        command: "bugs",
+        options: json!({ "bugs": names }),
+        planned: names.len(),
+        assigned: bugs.len(),
+    };
+    if let Err(error) = sharding.finish(plan, verdicts.iter().map(outcome)) {
+        return refuse(error);
+    }
     let is_any = |is: fn(&Verdict) -> bool| verdicts.iter().any(|(_, verdict)| is(verdict));
     if unsaved.into_inner() > 0 || is_any(|verdict| matches!(verdict, Verdict::NotFound)) {
         1
@@ -61,5 +81,14 @@ pub(crate) fn search(bugs: Vec<Bug>, json: bool, save: Option<&Path>, threads: N
         3
     } else {
         0
+    }
+}
+
+fn outcome((bug, verdict): &(Bug, Verdict)) -> Outcome {
+    Outcome {
+        name: bug.name(),
+        json: table::object(*bug, verdict),
+        failure: matches!(verdict, Verdict::NotFound).then(|| "no search found this bug".to_owned()),
+        is_finished: !matches!(verdict, Verdict::Unknown),
     }
 }

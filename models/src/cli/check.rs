@@ -1,5 +1,6 @@
 //! `cargo model check`, `difference` and `bench`: exhausts configurations and prints the results.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -8,6 +9,7 @@ use std::time::Instant;
 
 use clap::Args;
 use dkv::cluster::Shipped;
+use dkv::sim::shard::Shard;
 use dkv_models::actors;
 use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::checker::difference::{Difference, States};
@@ -23,10 +25,14 @@ use dkv_models::search::progress::{Watch, peak_bytes, per_second, process_second
 use dkv_models::suite::auxiliary::{self, AuxiliaryModel};
 use dkv_models::suite::{Order, check_all_under_active_bug};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::names;
 use super::process::{cores, prepare, say, stop_when_interrupted};
+use super::sharding::{Outcome, Plan, Sharding};
+
+/// A transition of an auxiliary model takes about as long as this many of the direct model.
+const AUXILIARY_COST: u64 = 20;
 
 /// Bounds that are not those of the configurations.
 #[derive(Args)]
@@ -132,6 +138,35 @@ impl Selection {
     fn threads(&self) -> NonZeroUsize {
         self.threads.unwrap_or_else(cores)
     }
+
+    /// The options that determine the results of these configurations. `--states-max` and `--fail-fast` can
+    /// only truncate a run, which its report says.
+    fn options(&self, names: &[&str]) -> Value {
+        let budgets = self.budgets.budgets.iter().map(|(budget, count)| (budget.name(), *count));
+        json!({
+            "configurations": names,
+            "bug": self.bug.map(Bug::name),
+            "property": self.property,
+            "budgets": budgets.collect::<BTreeMap<_, _>>(),
+        })
+    }
+}
+
+/// The relative cost of a configuration, from its pinned transitions. Other budgets keep much the same ratios.
+fn pinned_cost(name: &str) -> u64 {
+    match auxiliary::named(name) {
+        Some(model) => model.frozen.1 as u64 * AUXILIARY_COST,
+        None => configurations::named(name).and_then(|it| it.pinned).map_or(0, |(_, steps)| steps as u64),
+    }
+}
+
+fn outcome(report: &Report) -> Outcome {
+    let failure = match &report.verdict {
+        Verdict::Holds | Verdict::Truncated => None,
+        Verdict::Vacuous(_) | Verdict::Changed { .. } => Some(report.verdict_text()),
+        Verdict::Violated { broken, .. } => Some(broken.to_string()),
+    };
+    Outcome { name: report.name, json: report.json(), failure, is_finished: report.status() != 3 }
 }
 
 /// What a whole run came to.
@@ -218,16 +253,23 @@ impl Run {
 /// Exhausts what is selected, and returns the exit status.
 pub(crate) fn check(
     selection: &Selection,
+    sharding: &Sharding,
     json: bool,
     states_max: Option<NonZeroUsize>,
     save: Option<&Path>,
 ) -> Result<u8, String> {
-    let wanted = selection.configurations()?;
+    let (mut wanted, mut layers) = (selection.configurations()?, selection.layers());
     prepare(save)?;
+    sharding.prepare()?;
+    let names: Vec<&str> = wanted.iter().map(|it| it.name).chain(layers.iter().map(|it| it.name)).collect();
+    let (options, planned) = (selection.options(&names), names.len());
+    let assigned = sharding.shard.select(names, |name| pinned_cost(name));
+    wanted.retain(|configuration| assigned.contains(&configuration.name));
+    layers.retain(|layer| assigned.contains(&layer.name));
     if !json {
         say(&Report::head());
     }
-    let run = run(selection, &wanted, states_max, |report| {
+    let run = run(selection, &wanted, &layers, states_max, |report| {
         if !json && report.verdict == Verdict::Holds && is_of_actors(report) {
             let properties = selection.property.map_or(actors::PROPERTIES.join(", "), str::to_owned);
             say(&format!("{}: {properties}", report.line()));
@@ -248,6 +290,8 @@ pub(crate) fn check(
         }
     });
     say(&if json { run.json().to_string() } else { run.summary() });
+    let plan = Plan { command: "check", options, planned, assigned: assigned.len() };
+    sharding.finish(plan, run.reports.iter().map(outcome))?;
     let has_path = |report: &Report| matches!(report.verdict, Verdict::Violated { trace: Some(_), .. });
     if save.is_none() && run.reports.iter().any(has_path) {
         tell!("add `--save FOLDER` to save the counterexample for `replay`");
@@ -260,7 +304,8 @@ pub(crate) fn check(
         // Whatever breaks a property changes counts elsewhere; and a program reads in the report which.
         (None, _) if is_violated || json => {}
         (None, Some(smallest)) => tell!("{}", on_changed_counts(smallest.name)),
-        (Some(bug), _) if run.status() == 0 => {
+        // Another shard may detect the bug, so `merge` says this for a sharded run.
+        (Some(bug), _) if run.status() == 0 && sharding.shard == Shard::WHOLE => {
             tell!("{bug} was injected, but the selected configurations did not detect it")
         }
         (Some(bug), Some(_)) => {
@@ -381,7 +426,7 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
     }
     let baseline = baseline::of_the_search(states);
     say(&baseline.to_string());
-    let run = run(selection, &wanted, None, |report| {
+    let run = run(selection, &wanted, &selection.layers(), None, |report| {
         if report.status() != 0 {
             say(&report.line());
         }
@@ -406,13 +451,14 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
 fn run(
     selection: &Selection,
     wanted: &[Configuration],
+    layers: &[AuxiliaryModel],
     states_max: Option<NonZeroUsize>,
     on_report: impl Fn(&Report) + Sync,
 ) -> Run {
     let watch = Arc::new(Watch::default());
     stop_when_interrupted(&watch);
     let (start, start_core) = (Instant::now(), process_seconds());
-    let (layers, threads) = (selection.layers(), selection.threads());
+    let threads = selection.threads();
     let mut not_begun: Vec<&str> = wanted.iter().map(|configuration| configuration.name).collect();
     not_begun.extend(layers.iter().map(|layer| layer.name));
     let order = if selection.fail_fast { Order::SmallestFirst } else { Order::LargestFirst };
@@ -427,7 +473,7 @@ fn run(
     };
     let reports = watch.narrating(|| {
         let check =
-            || check_all_under_active_bug(wanted, &layers, order, states_max, threads, &watch, &on_report);
+            || check_all_under_active_bug(wanted, layers, order, states_max, threads, &watch, &on_report);
         with_bug(selection.bug, check)
     });
     let seconds = start.elapsed().as_secs_f64();

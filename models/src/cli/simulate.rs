@@ -11,9 +11,11 @@ use dkv_models::checker::report::program;
 use dkv_models::checker::simulate::{self, Bound, simulate_under_active_bug};
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::search::progress::Watch;
+use serde_json::json;
 
 use super::names;
 use super::process::{cores, prepare, refuse, say, stop_when_interrupted};
+use super::sharding::{Outcome, Plan, Sharding};
 
 /// Random walks.
 #[derive(Args)]
@@ -43,6 +45,8 @@ pub(crate) struct Simulation {
     /// Save counterexamples in this folder, for `replay`.
     #[arg(long, value_name = "FOLDER")]
     save: Option<PathBuf>,
+    #[command(flatten)]
+    sharding: Sharding,
 }
 
 impl Simulation {
@@ -54,9 +58,21 @@ impl Simulation {
         configurations::all().into_iter().filter(is_wanted).collect()
     }
 
+    fn plan(&self, assigned: usize) -> Plan {
+        let names: Vec<&str> = self.configurations().iter().map(|configuration| configuration.name).collect();
+        let options = json!({
+            "configurations": names,
+            "seed": self.seed,
+            "steps": self.seconds.is_none().then_some(self.steps),
+            "seconds": self.seconds,
+            "bug": self.bug.map(Bug::name),
+        });
+        Plan { command: "simulate", options, planned: names.len(), assigned }
+    }
+
     /// Walks through one configuration after the other, and returns the exit status.
     pub(crate) fn run(&self) -> u8 {
-        if let Err(error) = prepare(self.save.as_deref()) {
+        if let Err(error) = prepare(self.save.as_deref()).and_then(|()| self.sharding.prepare()) {
             return refuse(error);
         }
         let watch = Arc::new(Watch::default());
@@ -69,11 +85,14 @@ impl Simulation {
             say(&simulate::Report::head());
         }
         let mut reports = Vec::new();
-        for configuration in self.configurations() {
+        // A configuration stays in one shard, because its last walk depends on the steps and witnesses of all
+        // earlier walks. All configurations have the same bound, and so about the same cost.
+        let configurations = self.sharding.shard.select(self.configurations(), |_| 1);
+        for configuration in &configurations {
             if watch.is_stopped() {
                 break;
             }
-            let walks = || simulate_under_active_bug(&configuration, self.seed, bound, threads, &watch);
+            let walks = || simulate_under_active_bug(configuration, self.seed, bound, threads, &watch);
             let report = with_bug(self.bug, walks);
             if !self.json {
                 say(&report.line());
@@ -95,6 +114,10 @@ impl Simulation {
         } else if reports.len() > 1 {
             say(&simulate::summary(&reports));
         }
+        if let Err(error) = self.sharding.finish(self.plan(configurations.len()), reports.iter().map(outcome))
+        {
+            return refuse(error);
+        }
         let worst = |status| reports.iter().any(|report| report.status() == status);
         if worst(1) {
             1
@@ -104,4 +127,12 @@ impl Simulation {
             0
         }
     }
+}
+
+fn outcome(report: &simulate::Report) -> Outcome {
+    let failure = (report.status() == 1).then(|| match &report.violation {
+        Some(violation) => violation.broken.to_string(),
+        None => format!("witnesses not reached: {}", report.unseen.join(", ")),
+    });
+    Outcome { name: report.name, json: report.json(), failure, is_finished: !report.is_interrupted }
 }

@@ -20,6 +20,7 @@ mod memo;
 mod old_paths;
 mod paths;
 mod refinement;
+mod shards;
 mod simulation;
 mod symmetry;
 mod trace_format;

@@ -5,17 +5,18 @@ mod logs;
 mod replay;
 mod servers;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::thread;
+use std::{fs, thread};
 
 use self::replay::Replay;
 use super::{FAILED, USAGE, fail, print};
 use crate::cluster::Shipped;
 use crate::sim::BriefSessions;
+use crate::sim::shard::Shard;
 use crate::tools::campaign::scenario_file::{NoScenario, write_scenario};
 use crate::tools::campaign::summary::{self, Finding};
-use crate::tools::campaign::{self, Campaign, interrupt};
+use crate::tools::campaign::{self, Campaign, interrupt, report};
 
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -44,9 +45,15 @@ pub(super) struct Arguments {
     /// Directory for the minimised scenario of each failure
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
+    /// Run only part I of N of the seeds; every part needs the same other options
+    #[arg(long, value_name = "I/N", default_value_t = Shard::WHOLE)]
+    shard: Shard,
+    /// Write a report for `cargo model merge` to this file
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
     /// Replay one seed and print the final state of its members
     #[arg(long, value_name = "SEED", value_parser = seed,
-        conflicts_with_all = ["seed", "seeds", "threads", "json", "out"])]
+        conflicts_with_all = ["seed", "seeds", "threads", "json", "out", "shard", "report"])]
     replay: Option<u64>,
     /// Stop the replay at this step, or just after it if several steps form one event
     #[arg(long, value_name = "STEP", requires = "replay")]
@@ -104,12 +111,15 @@ fn cores() -> u64 {
     thread::available_parallelism().map_or(1, |cores| cores.get() as u64)
 }
 
-/// One seed in this many also runs the simulation of whole servers, whose steps cost more.
-const SEEDS_PER_SERVER_SEED: u64 = 10;
+/// Writes the file of `--report`, if one is wanted.
+fn write_report(path: Option<&Path>, text: &str) -> Result<(), String> {
+    let Some(path) = path else { return Ok(()) };
+    fs::write(path, text).map_err(|error| format!("cannot write the report {}: {error}", path.display()))
+}
 
 /// Runs the seeds and prints the summary.
 fn search(arguments: &Arguments) -> ExitCode {
-    let Arguments { seed, seeds, steps, threads, json, coverage, ref out, .. } = *arguments;
+    let Arguments { seed, seeds, steps, threads, json, coverage, shard, ref out, .. } = *arguments;
     if seed.checked_add(seeds - 1).is_none() {
         return fail(
             USAGE,
@@ -120,8 +130,18 @@ fn search(arguments: &Arguments) -> ExitCode {
     if !out.is_dir() {
         return fail(USAGE, &format_args!("--out {} is not a directory", out.display()));
     }
-    let threads = threads.unwrap_or_else(cores).min(seeds);
-    let campaign = Campaign { first_seed: seed, seeds, steps, threads };
+    if seeds < shard.count().into() {
+        return fail(
+            USAGE,
+            &format_args!("--shard {shard} needs at least {} seeds, but --seeds is {seeds}", shard.count()),
+        );
+    }
+    // A bad path fails before the work, and a killed run leaves no older report.
+    if let Err(error) = write_report(arguments.report.as_deref(), "") {
+        return fail(USAGE, &error);
+    }
+    let whole = Campaign { first_seed: seed, seeds, steps, threads: threads.unwrap_or_else(cores) };
+    let campaign = whole.part(shard);
     let run =
         if coverage { campaign.run_observed(!json) } else { campaign.run::<Shipped, BriefSessions>(!json) };
     let total = match run {
@@ -139,8 +159,7 @@ fn search(arguments: &Arguments) -> ExitCode {
             Finding { seed: *seed, steps, failure: failure.clone(), scenario }
         })
         .collect();
-    let servers =
-        campaign::servers::run(Campaign { seeds: seeds.div_ceil(SEEDS_PER_SERVER_SEED), ..campaign }, !json);
+    let servers = campaign::servers::run(whole.of_servers().part(shard), !json);
     let is_interrupted = interrupt::is_requested();
     let mut output = if json {
         summary::json(&campaign, &total, (&findings, &servers), is_interrupted)
@@ -150,7 +169,9 @@ fn search(arguments: &Arguments) -> ExitCode {
     if coverage && !json {
         output.push_str(&total.seen().tables());
     }
-    let printed = print(&output);
+    let report = report::line((&whole, shard), &total, (&findings, &servers), is_interrupted);
+    let written = write_report(arguments.report.as_deref(), &report).map_err(|error| fail(FAILED, &error));
+    let printed = print(&output).and(written);
     match (printed, findings.len(), &servers.failure) {
         _ if is_interrupted => ExitCode::from(interrupt::STATUS),
         (_, failures @ 1.., _) => fail(FAILED, &format_args!("failed seeds: {failures}")),

@@ -9,6 +9,7 @@ pub(crate) mod format;
 pub(crate) mod interrupt;
 pub(crate) mod observed;
 pub(crate) mod progress;
+pub(crate) mod report;
 pub(crate) mod scenario_file;
 pub(crate) mod servers;
 mod stopwatch;
@@ -32,10 +33,14 @@ use crate::cluster::Policies;
 use crate::kv;
 use crate::sim::Report;
 use crate::sim::coverage::Coverage;
+use crate::sim::shard::Shard;
 use crate::sim::world::{Failure, StoreOf, Work};
 
 /// After so many failures the rest would say the same again.
 pub(crate) const FAILURES_MAX: usize = 10;
+
+/// One seed in this many also runs the simulation of whole servers, whose steps cost more.
+const SEEDS_PER_SERVER_SEED: u64 = 10;
 
 /// How often progress is looked at while no seed is done.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -70,6 +75,8 @@ pub(crate) struct Total {
     pub(crate) rules: Option<Outcomes>,
     /// The trace hashes of all seeds, in their order, as one.
     pub(crate) trace_hash: u64,
+    /// The wrapping sum of the trace hashes. Unlike `trace_hash`, it can be added across shards.
+    pub(crate) trace_hash_sum: u64,
     /// With their seeds, which ascend.
     pub(crate) failures: Vec<(u64, Failure)>,
     /// Whether failures ended it before the last seed.
@@ -122,6 +129,7 @@ impl Total {
         self.coverage += &report.coverage;
         // Any mixing that depends on the order will do.
         self.trace_hash = self.trace_hash.rotate_left(5).wrapping_mul(0x0100_0000_01B3) ^ report.trace_hash;
+        self.trace_hash_sum = self.trace_hash_sum.wrapping_add(report.trace_hash);
     }
 
     /// What was counted.
@@ -151,6 +159,18 @@ impl Shared {
 }
 
 impl Campaign {
+    /// The consecutive seeds that one shard runs. There may be none.
+    pub(crate) fn part(self, shard: Shard) -> Campaign {
+        let range = shard.range(self.seeds);
+        let seeds = range.end - range.start;
+        Campaign { first_seed: self.seed(range.start), seeds, threads: self.threads.min(seeds), ..self }
+    }
+
+    /// The seeds that also run the simulation of whole servers.
+    pub(crate) fn of_servers(self) -> Campaign {
+        Campaign { seeds: self.seeds.div_ceil(SEEDS_PER_SERVER_SEED), ..self }
+    }
+
     /// Runs it, to its end, to too many failures or to an interrupt.
     ///
     /// # Errors

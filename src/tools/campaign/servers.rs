@@ -19,7 +19,7 @@ use crate::sim::servers::{Action, Report, Run};
 /// The totals over all seeds.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Totals {
-    seeds: u64,
+    pub(super) seeds: u64,
     steps: u64,
     rounds: u64,
     requests_succeeded: u64,
@@ -30,7 +30,7 @@ pub(crate) struct Totals {
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Failure {
-    seed: u64,
+    pub(super) seed: u64,
     name: &'static str,
     detail: String,
     /// The command that prints the failing run.

@@ -1,0 +1,70 @@
+//! Sets `DKV_SOURCE_DIGEST` to a digest of a package's source. The reports of shards carry it, so that a merge
+//! can refuse shards of different code. Unlike a commit id, it covers uncommitted changes and needs no git.
+//!
+//! `dkv` and `dkv-models` share this script. Cargo rebuilds a package when a file in its digest changes, so
+//! each digest leaves out the files that the package's library does not compile.
+
+use std::hash::{DefaultHasher, Hasher};
+use std::path::Path;
+use std::{env, fs, io};
+
+/// What the models' library does not compile: the server, and the binary, which adds its own files to the digest.
+const OUTSIDE_THE_MODELS: &[&str] = &[
+    "src/api",
+    "src/cli",
+    "src/client",
+    "src/handoff",
+    "src/main.rs",
+    "src/node",
+    "src/tls",
+    "src/tools",
+    "models/src/cli",
+    "models/src/main.rs",
+];
+
+fn main() -> io::Result<()> {
+    let mut inputs = ["Cargo.toml", "Cargo.lock"].map(str::to_owned).to_vec();
+    if env::var("CARGO_PKG_NAME").is_ok_and(|name| name == "dkv-models") {
+        env::set_current_dir("..")?;
+        inputs.extend(["models/Cargo.toml", "models/counts.txt"].map(str::to_owned));
+        inputs.extend(entries("src")?.into_iter().chain(entries("models/src")?));
+        inputs.retain(|input| !OUTSIDE_THE_MODELS.contains(&input.as_str()));
+    } else if env::var_os("CARGO_FEATURE_STD").is_some() {
+        inputs.push("src".to_owned());
+    } else {
+        // The core alone writes no reports. Without this line, cargo would watch the whole repository.
+        println!("cargo::rerun-if-changed=build.rs");
+        return Ok(());
+    }
+    let (root, mut hasher) = (env::current_dir()?, DefaultHasher::new());
+    // A vendored copy may have no lock file.
+    for input in inputs.iter().filter(|input| Path::new(input).exists()) {
+        println!("cargo::rerun-if-changed={}", root.join(input).display());
+        add(input, &mut hasher)?;
+    }
+    println!("cargo::rustc-env=DKV_SOURCE_DIGEST={:016x}", hasher.finish());
+    Ok(())
+}
+
+/// The sorted paths in a folder, without hidden files and editors' backups.
+fn entries(folder: &str) -> io::Result<Vec<String>> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if !name.starts_with(['.', '#']) && !name.ends_with('~') {
+            paths.push(format!("{folder}/{name}"));
+        }
+    }
+    paths.sort();
+    Ok(paths)
+}
+
+fn add(path: &str, hasher: &mut DefaultHasher) -> io::Result<()> {
+    if Path::new(path).is_dir() {
+        return entries(path)?.iter().try_for_each(|entry| add(entry, hasher));
+    }
+    let bytes = fs::read(path)?;
+    hasher.write(format!("{path} {}\n", bytes.len()).as_bytes());
+    hasher.write(&bytes);
+    Ok(())
+}
