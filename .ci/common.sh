@@ -64,13 +64,6 @@ trap on_exit EXIT
 
 step_install() { .ci/install; }
 
-# simulate SHORT LONG SERVERS: the numbers of short cluster runs, long cluster runs and server runs.
-simulate() {
-    dkv sim --seed "$seed" --seeds "$1" --steps 2000
-    dkv sim --seed "$seed" --seeds "$2" --steps 1000000
-    dkv sim servers --seed "$seed" --seeds "$3"
-}
-
 # conform_simulation SHORT LONG MEMBERS: checks simulated runs against the proved protocol. The arguments are
 # the numbers of short runs, long runs and runs with membership changes.
 conform_simulation() {

@@ -6,13 +6,63 @@ on:
 permissions:
   contents: read
 jobs:
-  nightly:
+  # One job chooses the seed, so that jobs which start after midnight use the same one.
+  seed:
+    runs-on: ubuntu-latest
+    outputs:
+      seed: ${{ steps.choose.outputs.seed }}
+    steps:
+      - id: choose
+        run: echo "seed=$(date -u +%Y%m%d)000000" >>"$GITHUB_OUTPUT"
+
+  sharded:
+    needs: seed
     runs-on: ubuntu-latest
     timeout-minutes: 360
     strategy:
       fail-fast: false
       matrix:
-        step: [deep, bugs, simulation, simulation-conformance, torture, planted, mutants]
+        step: [deep, bugs, simulation]
+        shard: [1, 2, 3, 4]
+    env:
+      DKV_SEED: ${{ needs.seed.outputs.seed }}
+      DKV_SHARD: ${{ matrix.shard }}/4
+    steps:
+      - uses: actions/checkout@v4
+      - run: sudo .ci/install
+      - run: .ci/nightly ${{ matrix.step }}
+      - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() }}
+        with:
+          name: reports-${{ matrix.step }}-${{ matrix.shard }}
+          path: target/reports
+          overwrite: true
+
+  merge:
+    needs: sharded
+    if: ${{ !cancelled() }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: reports-*
+          path: target/reports
+          merge-multiple: true
+      - run: sudo .ci/install
+      - run: .ci/nightly merge
+
+  unsharded:
+    needs: seed
+    runs-on: ubuntu-latest
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        step: [widen, simulation-conformance, torture, planted, mutants]
+    env:
+      DKV_SEED: ${{ needs.seed.outputs.seed }}
     steps:
       - uses: actions/checkout@v4
         with:
