@@ -48,19 +48,31 @@ pub fn check_by<P: Subject>(
     run::<P>(configuration, states_max, stepping, &Watch::default())
 }
 
-#[inline(never)]
 pub(crate) fn run<P: Subject>(
     configuration: &Configuration,
     states_max: Option<NonZeroUsize>,
     stepping: Stepping,
     watch: &Watch,
 ) -> Report {
+    run_noting_limits::<P>(configuration, states_max, stepping, watch).0
+}
+
+/// Like [`run`], and also returns the changed budgets that no visited state had spent in full.
+#[inline(never)]
+pub(crate) fn run_noting_limits<P: Subject>(
+    configuration: &Configuration,
+    states_max: Option<NonZeroUsize>,
+    stepping: Stepping,
+    watch: &Watch,
+) -> (Report, Vec<Budget>) {
     let (resident_before, start) = (resident_bytes(), Instant::now());
     let core_start = thread_seconds();
     let pace = Arc::<Progress>::default();
     let expected = configuration.pinned.map(|(states, _)| states);
     let watched = watch.begin(configuration.name, expected, &pace);
     let mut clusters = Clusters::<P>::new(configuration, stepping, states_max, &pace);
+    let waived = configuration.waived_witnesses();
+    clusters.unseen.extend(waived);
     let founded = clusters.found();
     let mut visited = Visited::with_room_for(expected.unwrap_or(0).min(clusters.steps_max));
     let (extent, end) = depth_first(&mut clusters, founded, &mut visited);
@@ -68,7 +80,11 @@ pub(crate) fn run<P: Subject>(
     let seconds = start.elapsed().as_secs_f64();
     let core_seconds = thread_seconds().zip(core_start).map_or(seconds, |(end, start)| end - start);
     let bytes = resident_bytes().zip(resident_before).map(|(after, before)| after.saturating_sub(before));
-    let unseen = clusters.unseen();
+    let mut unseen = clusters.unseen();
+    let mut unspent: Vec<String> = clusters.unspent.iter().map(|budget| budget.name()).collect();
+    if end.is_none() && !waived.is_empty() {
+        unspent.extend(unseen.drain(..).map(str::to_owned));
+    }
     let verdict = match end {
         Some((state, actions)) if let Some(last) = clusters.closes => {
             endless(configuration, &state, actions, last)
@@ -83,7 +99,7 @@ pub(crate) fn run<P: Subject>(
             _ => Verdict::Holds,
         },
     };
-    Report {
+    let report = Report {
         name: configuration.name,
         distinct_states: extent.distinct_states,
         represented_states: match configuration.symmetry {
@@ -98,9 +114,10 @@ pub(crate) fn run<P: Subject>(
         convergence: clusters.convergence,
         memo: clusters.memo.sizes(),
         bytes,
-        unspent: clusters.unspent.iter().map(|budget| budget.name()).collect(),
+        unspent,
         verdict,
-    }
+    };
+    (report, clusters.unreached)
 }
 
 /// A search ended before it had seen everything.
@@ -146,6 +163,8 @@ pub(crate) struct Clusters<'a, P: Subject> {
     unseen: Vec<Witness>,
     /// Bounds that somebody changed, and of which nothing was used yet.
     unspent: Vec<Budget>,
+    /// Changed budgets that no state has spent in full yet.
+    unreached: Vec<Budget>,
     /// What was spent when the run began.
     spent_before: Counts,
     /// The state that the search ended at breaks something.
@@ -161,6 +180,7 @@ impl<'a, P: Subject> Clusters<'a, P> {
         states_max: Option<NonZeroUsize>,
         pace: &'a Progress,
     ) -> Clusters<'a, P> {
+        let raised = configuration.raised();
         Clusters {
             configuration: configuration.kept(),
             memo: Memo::new(stepping),
@@ -170,7 +190,8 @@ impl<'a, P: Subject> Clusters<'a, P> {
             represented: 0,
             convergence: (0, 0),
             unseen: configuration.shows.to_vec(),
-            unspent: configuration.raised(),
+            unspent: raised.clone(),
+            unreached: raised,
             spent_before: Counts::default(),
             is_broken: false,
             closes: None,
@@ -231,7 +252,9 @@ impl<P: Subject> Space for Clusters<'_, P> {
         if !self.unseen.is_empty() {
             self.look_at(state);
         }
-        if !self.unspent.is_empty() {
+        if !self.unreached.is_empty() {
+            let limits = &self.configuration.budgets;
+            self.unreached.retain(|budget| state.spent.get(*budget) < limits.get(*budget));
             self.unspent.retain(|budget| state.spent.get(*budget) == self.spent_before.get(*budget));
         }
         if self.configuration.symmetry {

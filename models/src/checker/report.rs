@@ -7,7 +7,9 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::checker::trace::Trace;
+use crate::configurations::counts;
 use crate::direct::memo::Sizes;
+use crate::inputs::budgets::Budget;
 use crate::properties::Broken;
 use crate::search::progress::{per_second, speed_text};
 
@@ -71,7 +73,8 @@ pub struct Report {
     /// first says something, since others are given the memory of those before it, and only if none is
     /// made beside it.
     pub bytes: Option<u64>,
-    /// Bounds that somebody changed, and that changed nothing: none of it was ever possible.
+    /// What never happened under changed budgets, by name: the changed budgets that were never used, then the
+    /// [lost witnesses](Report::lost_witnesses).
     pub unspent: Vec<String>,
     /// What became of it.
     pub verdict: Verdict,
@@ -101,15 +104,29 @@ impl Report {
         per_second(self.distinct_states as f64, self.core_seconds)
     }
 
-    /// One line, and the path of a violation below it.
+    /// The witnesses that the configuration requires and that this exhausted run, with lowered budgets, did not
+    /// meet. They do not fail the run, but its properties may hold vacuously.
     #[must_use]
-    pub fn line(&self) -> String {
-        let verdict = match &self.verdict {
+    pub fn lost_witnesses(&self) -> &[String] {
+        &self.unspent[self.unused_budgets().len()..]
+    }
+
+    fn unused_budgets(&self) -> &[String] {
+        &self.unspent[..self.unspent.partition_point(|name| name.parse::<Budget>().is_ok())]
+    }
+
+    /// The verdict in words, and the path of a violation below it.
+    #[must_use]
+    pub fn verdict_text(&self) -> String {
+        match &self.verdict {
             Verdict::Holds if self.represented_states > self.distinct_states as u64 => {
                 format!("exhausted up to symmetry, all hold in {} states", self.represented_states)
             }
             Verdict::Holds => "exhausted, all hold".to_owned(),
             Verdict::Vacuous(unseen) => format!("exhausted, NEVER SEEN: {}", unseen.join(", ")),
+            Verdict::Changed { pinned: counts::MISSING } => {
+                format!("exhausted, MISSING FROM counts.txt: run `{} accept {}`", program(), self.name)
+            }
             Verdict::Changed { pinned: (states, transitions) } => {
                 format!("exhausted, COUNTS CHANGED from {states} states and {transitions} transitions")
             }
@@ -126,13 +143,23 @@ impl Report {
                 }
                 text
             }
-        };
-        let unspent = match &self.unspent[..] {
-            [_, ..] if self.is_exhausted() => format!("; budgets never used: {}", self.unspent.join(", ")),
-            _ => String::new(),
-        };
+        }
+    }
+
+    /// One line, and the path of a violation below it.
+    #[must_use]
+    pub fn line(&self) -> String {
+        let mut verdict = self.verdict_text();
+        for (label, names) in [
+            ("budgets never used", self.unused_budgets()),
+            ("witnesses no longer met", self.lost_witnesses()),
+        ] {
+            if self.is_exhausted() && !names.is_empty() {
+                let _ = write!(verdict, "; {label}: {}", names.join(", "));
+            }
+        }
         format!(
-            "{:<24} {:>10} {:>11} {:>6} {:>8.2} {:>8.2} {:>9}  {verdict}{unspent}",
+            "{:<24} {:>10} {:>11} {:>6} {:>8.2} {:>8.2} {:>9}  {verdict}",
             self.name,
             self.distinct_states,
             self.transitions,
@@ -181,7 +208,8 @@ impl Report {
             convergence_runs: self.convergence.0,
             convergence_rounds_max: self.convergence.1,
             bytes: self.bytes,
-            never_possible: &self.unspent,
+            never_possible: self.unused_budgets(),
+            lost_witnesses: self.lost_witnesses(),
             memo: self.memo,
             verdict,
         };
@@ -207,6 +235,7 @@ struct ReportJson<'a> {
     convergence_rounds_max: u64,
     bytes: Option<u64>,
     never_possible: &'a [String],
+    lost_witnesses: &'a [String],
     memo: Sizes,
     #[serde(flatten)]
     verdict: VerdictJson<'a>,

@@ -15,6 +15,7 @@ use dkv_models::suite::auxiliary;
 use serde_json::Value;
 
 use super::process::say;
+use super::widen;
 
 /// With fewer states a run is over before its speed can be told.
 const MEASURED_STATES_MIN: u64 = 100_000;
@@ -70,7 +71,7 @@ pub(crate) fn print(names: Vec<&'static str>) -> u8 {
 }
 
 /// Runs these configurations and writes the counts of those that have others than before, to the reviewed ones and to the tables.
-/// Nothing is written unless everything holds in all of them.
+/// Nothing is written unless everything holds in all of them, and [widening](widen) the changed ones finds no violation.
 pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
     let mut new: BTreeMap<&str, Pinned> = BTreeMap::new();
     let read = |path| fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"));
@@ -103,6 +104,17 @@ pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
     if new.is_empty() {
         say("all counts match the pinned ones");
         return Ok(0);
+    }
+    say("Searching for a violation with each budget raised by one:");
+    // A new configuration alone does not mean that the code has changed.
+    let was_pinned = |name: &&str| configurations::named(name).is_some_and(|known| known.pinned.is_some());
+    match widen::run(&widen::Arguments::before_pinning(
+        new.keys().copied().collect(),
+        new.keys().any(was_pinned),
+    )) {
+        0 => {}
+        1 => return Err("a property is violated with a raised budget; no file was changed".to_owned()),
+        _ => return Err("interrupted; no file was changed".to_owned()),
     }
     for (path, text) in [(counts::PATH, counts::file_with(&new)), (RESULTS, with_totals(results, &new))] {
         fs::write(path, text).map_err(|error| format!("cannot write {path}: {error}"))?;

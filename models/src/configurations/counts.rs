@@ -12,6 +12,9 @@ use super::all;
 /// The distinct states and the transitions of an exhausted run.
 pub type Pinned = (usize, usize);
 
+/// The counts that a set pins for a configuration without a row. No run has them, so the set fails.
+pub const MISSING: Pinned = (0, 0);
+
 /// The file, for whoever writes it.
 pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/counts.txt");
 

@@ -405,8 +405,32 @@ pub fn named(name: &str) -> Option<Configuration> {
     all().into_iter().find(|configuration| configuration.name == name)
 }
 
-/// The configurations of a set.
+/// The configurations of a set. One that can be exhausted and has no row in `counts.txt` is pinned to
+/// [`counts::MISSING`], so that checking the set fails.
 #[must_use]
 pub fn of_set(set: Set) -> Vec<Configuration> {
-    all().into_iter().filter(|configuration| configuration.set <= set).collect()
+    select(all(), set)
+}
+
+fn select(mut configurations: Vec<Configuration>, set: Set) -> Vec<Configuration> {
+    configurations.retain(|configuration| configuration.set <= set);
+    for configuration in configurations.iter_mut().filter(|it| it.set != Set::Simulation) {
+        configuration.pinned.get_or_insert(counts::MISSING);
+    }
+    configurations
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_set_pins_impossible_counts_for_a_missing_row() {
+        let new = Configuration::base("new", "has no row");
+        let known = Configuration { pinned: Some((2, 1)), ..new.clone() };
+        let sampled = Configuration { set: Set::Simulation, ..new.clone() };
+        let selected = select(vec![new, known, sampled], Set::Simulation);
+        let pinned: Vec<_> = selected.iter().map(|configuration| configuration.pinned).collect();
+        assert_eq!(pinned, [Some(counts::MISSING), Some((2, 1)), None]);
+    }
 }

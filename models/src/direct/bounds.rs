@@ -8,6 +8,7 @@ use crate::configurations::{Configuration, LAST_PROPOSAL, READS_MAX, named};
 use crate::direct::environment;
 use crate::direct::memo::{Memo, Stepping};
 use crate::inputs::budgets::{Budget, Counts};
+use crate::properties::witnesses::Witness;
 
 /// The most that a budget may be; the runs that judge convergence go on from there, and count what they do.
 const SPENT_MAX: u8 = 100;
@@ -17,6 +18,23 @@ impl Configuration {
     #[must_use]
     fn spent_before(&self) -> Counts {
         environment::found(&mut Memo::<Shipped>::new(Stepping::Memoised), self.kept()).spent
+    }
+
+    /// What the setup steps leave of each budget, as [`with`](Configuration::with) takes it.
+    pub(crate) fn budgets_after_setup(&self) -> Counts {
+        let before = self.spent_before();
+        Counts::of(&Budget::ALL.map(|it| (it, self.budgets.get(it).saturating_sub(before.get(it)))))
+    }
+
+    /// The witnesses that the configuration of this name requires, if a lowered budget has waived them.
+    pub(crate) fn waived_witnesses(&self) -> &'static [Witness] {
+        if self.pinned.is_some() || !self.shows.is_empty() {
+            return &[];
+        }
+        let is_lowered = |original: &Configuration| {
+            Budget::ALL.into_iter().any(|budget| self.budgets.get(budget) < original.budgets.get(budget))
+        };
+        named(self.name).filter(is_lowered).map_or(&[], |original| original.shows)
     }
 
     /// The same world, in which something may happen so often once the run has begun. Nobody has counted its states, and with

@@ -1,6 +1,7 @@
 //! Runs a set of configurations and auxiliary models in parallel.
 
 pub mod auxiliary;
+pub mod widen;
 
 use std::num::NonZeroUsize;
 use std::sync::Mutex;

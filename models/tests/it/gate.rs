@@ -12,10 +12,11 @@ use dkv_models::checker::check::check;
 use dkv_models::checker::report::{Report, Verdict};
 use dkv_models::cluster::member::{Node, Subject};
 use dkv_models::cluster::state::State;
-use dkv_models::configurations::{Set, all, named, of_set};
+use dkv_models::configurations::{self, Set, all, named, of_set};
 use dkv_models::direct::memo::Stepping;
 use dkv_models::direct::model::Replication;
 use dkv_models::inputs::actions::{Action, Asked, Kind, Way};
+use dkv_models::inputs::budgets::Budget;
 use dkv_models::properties::witnesses::Witness;
 use dkv_models::properties::{BEGINS, CONVERGENCE, STEPWISE, TWINS};
 use dkv_models::search::progress::Watch;
@@ -38,7 +39,6 @@ fn quick_configurations_are_exhausted_with_their_pinned_counts() {
         let name = configuration.name;
         let (first, second) = (run::<Shipped>(name), run::<Shipped>(name));
         assert_eq!(first.verdict, Verdict::Holds, "{}", first.line());
-        assert!(configuration.pinned.is_some(), "{name}: {:?} is not pinned", counts(&first));
         assert_eq!(counts(&first), counts(&second), "{name}: two runs differ");
         assert_eq!(first.actions, second.actions, "{name}: two runs differ");
         assert_eq!(first.convergence, second.convergence, "{name}: two runs differ");
@@ -80,6 +80,15 @@ fn counts_that_are_not_the_pinned_ones_are_no_pass() {
     let report = check::<Shipped>(&configuration, None);
     assert_eq!(report.verdict, Verdict::Changed { pinned: (5_553, 18_716) });
     assert_eq!(report.status(), 1);
+}
+
+#[test]
+fn a_configuration_without_a_row_in_the_counts_fails_its_set() {
+    let mut configuration = named("quick-swap").expect("it exists");
+    configuration.pinned = Some(configurations::counts::MISSING);
+    let report = check::<Shipped>(&configuration, None);
+    assert_eq!(report.status(), 1);
+    assert!(report.line().contains("MISSING FROM counts.txt"), "{}", report.line());
 }
 
 /// Under other code a leader may not send what its configuration begins with.
@@ -285,6 +294,8 @@ fn mistakes_in_arguments_are_answered_in_a_few_words() {
             "--budget applies only to the direct model",
         ),
         (&["check", "--config", "abstract", "--bug", "votes-twice"], "abstract has none"),
+        (&["widen", "actors"], "only configurations of the direct model"),
+        (&["widen", "five-cuts"], "use `simulate`"),
         (&["bugs", "votes-twise"], "did you mean votes-twice"),
         (&["bugs", "0"], "unknown bug; `cargo model list --bugs` shows all"),
         (&["check", "--threads", "0"], "from 1 to 1024"),
@@ -352,6 +363,33 @@ fn the_exit_status_says_what_happened() {
     assert_eq!(status(&["check", "--config", "no-such-configuration"]), Some(2));
     assert_eq!(status(&["explore", "--address", "nowhere"]), Some(2));
     assert_eq!(status(&[]), Some(2));
+}
+
+#[test]
+fn widening_finds_a_bug_that_the_configuration_misses() {
+    let (name, bug) = ("quick-late-append", "transfer-refused");
+    assert_eq!(command(&["check", "--config", name, "--bug", bug]).0, Some(0));
+    let (status, output, error) = command(&["widen", name, "--bug", bug, "--states-max", "2000"]);
+    assert_eq!(status, Some(1), "{output}{error}");
+    assert!(output.contains("VIOLATED leader_stability") && output.contains("1  transfer n0→n1"), "{output}");
+    let repeat = output.lines().find_map(|line| line.strip_prefix("to repeat: cargo model "));
+    let repeat: Vec<&str> = repeat.expect("it prints a command").split(' ').collect();
+    assert_eq!(repeat, ["check", "--config", name, "--budget", "transfers=1", "--bug", bug]);
+    assert_eq!(command(&repeat).0, Some(1));
+}
+
+#[test]
+fn widening_reports_every_budget_and_passes_with_capped_runs() {
+    let (status, output, error) = command(&["widen", "quick-late-append", "--json", "--states-max", "500"]);
+    assert_eq!(status, Some(0), "{output}{error}");
+    let all: Value = serde_json::from_str(&output).expect("one JSON object");
+    let runs = all["runs"].as_array().expect("a list of runs");
+    let budgets: Vec<_> = runs.iter().filter_map(|run| run["budget"].as_str()).collect();
+    assert_eq!(budgets, Budget::ALL.map(Budget::name));
+    for outcome in ["exhausted", "capped", "no_effect"] {
+        let count = runs.iter().filter(|run| run["outcome"] == outcome).count();
+        assert!(count > 0 && all["outcomes"][outcome] == count, "{outcome}: {}", all["outcomes"]);
+    }
 }
 
 // --- the gate can fail: one mistake at a time --------------------------------------------------------
