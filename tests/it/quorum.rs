@@ -1,14 +1,28 @@
 //! Checks the quorum arithmetic against a brute-force definition.
 //!
 //! A majority is more than half, and a joint quorum is a majority of both sets. The quorum index is the
-//! highest index that a quorum has reached. Configurations of one to nine voters, and joint ones over four
-//! ids, are checked exhaustively. Larger joint configurations are sampled with a fixed seed.
+//! highest index that a quorum has reached. Elections count votes with `is_quorum`, and leaders commit by
+//! `quorum_index`. Every subset of 1 to 15 voters is checked. Joint configurations are checked for every
+//! subset of four ids, and for every pair of sizes up to 15 with every overlap. More are sampled with a fixed
+//! seed.
 
 use dkv::raft::quorum::{is_quorum, quorum_index};
 use dkv::raft::{Configuration, Index, NodeId, Raft};
 
 /// A set of ids as bits.
 type Set = u32;
+
+const VOTERS_MAX: u32 = 15;
+
+/// The ids below `count`.
+fn first(count: u32) -> Set {
+    (1 << count) - 1
+}
+
+/// The indexes of `count` nodes, of which `members` are one entry ahead.
+fn ahead(members: Set, count: u32) -> Vec<u64> {
+    (0..count).map(|id| 1 + u64::from(members >> id & 1)).collect()
+}
 
 fn ids(set: Set) -> impl Iterator<Item = NodeId> {
     (0..32).filter(move |id| set >> id & 1 == 1).map(NodeId)
@@ -58,11 +72,46 @@ fn assignments(count: u32, values: u64) -> impl Iterator<Item = Vec<u64>> {
 }
 
 #[test]
-fn a_majority_of_one_to_nine_voters_is_more_than_half() {
-    for count in 1..=9 {
-        let voters = (1 << count) - 1;
+fn a_majority_of_1_to_15_voters_is_more_than_half() {
+    for count in 1..=VOTERS_MAX {
+        let voters = first(count);
         for members in 0..=voters {
             check_members(voters, None, members);
+            check_reached(voters, None, &ahead(members, count));
+        }
+    }
+}
+
+#[test]
+fn the_index_of_1_to_15_voters_with_distinct_indexes_is_the_lower_median() {
+    for count in 1..=VOTERS_MAX {
+        let mut reached: Vec<u64> = (1..=u64::from(count)).collect();
+        for _ in 0..2 {
+            for _ in 0..count {
+                reached.rotate_left(1);
+                check_reached(first(count), None, &reached);
+            }
+            reached.reverse();
+        }
+    }
+}
+
+/// Up to renaming, a subset is how many it has of those who leave, who stay and who join.
+#[test]
+fn joint_configurations_of_up_to_15_voters_a_side_agree_with_the_definition() {
+    for (old, new) in (1..=VOTERS_MAX).flat_map(|old| (1..=VOTERS_MAX).map(move |new| (old, new))) {
+        for staying in 0..=old.min(new) {
+            let (leaving, joining) = (old - staying, new - staying);
+            let (voters, outgoing) = (first(new) << leaving, Some(first(old)));
+            for (some_leaving, some_staying) in (0..=leaving).flat_map(|a| (0..=staying).map(move |b| (a, b)))
+            {
+                for some_joining in 0..=joining {
+                    let members =
+                        first(some_leaving) | first(some_staying) << leaving | first(some_joining) << old;
+                    check_members(voters, outgoing, members);
+                    check_reached(voters, outgoing, &ahead(members, old + joining));
+                }
+            }
         }
     }
 }
@@ -93,7 +142,7 @@ fn a_joint_quorum_is_a_majority_of_both_sets() {
 
 #[test]
 fn larger_joint_configurations_agree_with_the_definition() {
-    const PLACES: u32 = 14;
+    const PLACES: u32 = VOTERS_MAX;
     let mut state: u64 = 0x9e37_79b9_7f4a_7c15;
     let mut random = || {
         // xorshift64*: any generator will do, as long as every run draws the same.
