@@ -47,6 +47,7 @@ const SHELL: &[&str] = &[
     "src/node/",
     "src/api/",
     "src/tls/",
+    "src/build.rs",
     "src/main.rs",
     "src/lib.rs",
 ];

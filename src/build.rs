@@ -33,7 +33,7 @@ fn main() -> io::Result<()> {
         inputs.push("src".to_owned());
     } else {
         // The core alone writes no reports. Without this line, cargo would watch the whole repository.
-        println!("cargo::rerun-if-changed=build.rs");
+        println!("cargo::rerun-if-changed=src/build.rs");
         return Ok(());
     }
     let (root, mut hasher) = (env::current_dir()?, DefaultHasher::new());
