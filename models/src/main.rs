@@ -62,7 +62,8 @@ enum Command {
     },
     /// Checks each small configuration with each budget raised by one, under a cap.
     ///
-    /// Exit status: 0 no violation, even if some runs were capped; 1 a violation; 2 bad arguments; 3 interrupted.
+    /// Exit status: 0 no violation, even if some runs were capped; 1 a violation; 2 bad arguments; 3 a run
+    /// did not finish.
     Widen(cli::widen::Arguments),
     /// Finds the nearest state that this code reaches and the code that wrote FILE did not.
     ///

@@ -31,9 +31,6 @@ use super::names;
 use super::process::{cores, prepare, say, stop_when_interrupted};
 use super::sharding::{Outcome, Plan, Sharding};
 
-/// A transition of an auxiliary model takes about as long as this many of the direct model.
-const AUXILIARY_COST: u64 = 20;
-
 /// Bounds that are not those of the configurations.
 #[derive(Args)]
 pub(crate) struct Budgets {
@@ -155,7 +152,7 @@ impl Selection {
 /// The relative cost of a configuration, from its pinned transitions. Other budgets keep much the same ratios.
 fn pinned_cost(name: &str) -> u64 {
     match auxiliary::named(name) {
-        Some(model) => model.frozen.1 as u64 * AUXILIARY_COST,
+        Some(model) => model.cost() as u64,
         None => configurations::named(name).and_then(|it| it.pinned).map_or(0, |(_, steps)| steps as u64),
     }
 }

@@ -65,7 +65,7 @@ pub const ALL: [AuxiliaryModel; 15] = [
         name: "actors-five",
         reason: "the actor model: three of five replicas commit, two do not, and all converge",
         set: Set::Quick,
-        frozen: (1, 1),
+        frozen: (283_856, 1_232_578),
         bounds: Bound::Actors(configurations::FIVE, None),
     },
     AuxiliaryModel {
@@ -79,7 +79,7 @@ pub const ALL: [AuxiliaryModel; 15] = [
         name: "actors-three-quick",
         reason: "the actor model: three proposals, with a partition only while no packet is in flight",
         set: Set::Quick,
-        frozen: (1, 1),
+        frozen: (572_283, 1_693_114),
         bounds: Bound::Actors(configurations::THREE_QUICK, None),
     },
     AuxiliaryModel {
@@ -171,6 +171,12 @@ impl AuxiliaryModel {
     #[must_use]
     pub fn has_replicas(&self) -> bool {
         matches!(self.bounds, Bound::Actors(..))
+    }
+
+    /// How many transitions of the direct model take about as long as exhausting this one.
+    #[must_use]
+    pub fn cost(&self) -> usize {
+        20 * self.frozen.1
     }
 
     /// The same model, but the actor model [checks only this property](Actors::checking).

@@ -26,9 +26,6 @@ pub enum Order {
     SmallestFirst,
 }
 
-/// A transition of a layer takes about as long as so many of a configuration.
-const LAYER_COST: usize = 20;
-
 /// Checks configurations and layers side by side, so many at a time. Each report is handed on
 /// as soon as it is there; they are returned in the order of the configurations, then of the layers. Of those that had not
 /// begun when somebody ended the runs there is none.
@@ -45,7 +42,7 @@ pub fn check_all<P: Subject>(
     let (count, all) = (configurations.len(), configurations.len() + layers.len());
     let mut runs: Vec<usize> = (0..all).collect();
     runs.sort_by_key(|at| match at.checked_sub(count) {
-        Some(layer) => layers[layer].frozen.1 * LAYER_COST,
+        Some(layer) => layers[layer].cost(),
         // With other bounds the order is much the same.
         None => counts::reviewed(configurations[*at].name).map_or(0, |(_, transitions)| transitions),
     });
