@@ -22,7 +22,7 @@
 //!
 //! **One deaf member.** If the configuration asks for it, the others must also converge while one member can
 //! send but not receive. If that member leads, it must step down. Its own clients are not checked, because it
-//! cannot learn the outcome of their requests.
+//! cannot learn the outcome of their requests. The others may stay without a leader only if they are no quorum.
 //!
 //! When steps are cached, so are the states from which a fair run succeeded. Runs from nearby states merge
 //! after a message or two, and the rest is followed once.
@@ -145,6 +145,32 @@ fn fingerprint<P: Subject>(state: &State<P>, deaf: Option<usize>) -> u64 {
 }
 
 fn go_on<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>, deaf: Option<usize>) -> Result<u32, Broken> {
+    match make_progress(memo, state, deaf) {
+        Err(broken) if broken.property == CONVERGENCE && deaf.is_some_and(|deaf| waits_for(state, deaf)) => {
+            Ok(0)
+        }
+        outcome => outcome,
+    }
+}
+
+/// Whether there is rightly no leader: the most up-to-date of the other members has a configuration in which
+/// every quorum includes the deaf member.
+fn waits_for<P: Subject>(state: &State<P>, deaf: usize) -> bool {
+    let deaf = id_of(deaf);
+    let others = state.nodes().filter(|node| node.id() != deaf);
+    let best = others.max_by_key(|node| (node.log().last().term, node.log().last().index));
+    leader(state).is_none()
+        && best.map(Node::<P>::configuration).is_some_and(|configuration| {
+            let mut sets = std::iter::once(&configuration.voters).chain(&configuration.outgoing);
+            sets.any(|voters| voters.contains(&deaf) && 2 * (voters.len() - 1) <= voters.len())
+        })
+}
+
+fn make_progress<P: Subject>(
+    memo: &mut Memo<P>,
+    state: &mut State<P>,
+    deaf: Option<usize>,
+) -> Result<u32, Broken> {
     let rounds = until_equal(memo, state, deaf)?;
     let Some(leader) = leader(state) else { return Err(stuck("no leader is elected")) };
     fire_if_set(memo, state, leader, Timer::Transfer)?;

@@ -83,3 +83,20 @@ fn widening_adds_one_to_what_the_setup_steps_leave() {
     let full = reads.with(Budget::Reads, 3).expect("there is room");
     assert!(matches!(run(&full, Budget::Reads, 1), (4, Outcome::CannotRaise(_))));
 }
+
+/// The second change leaves two voters, so no leader can be elected while one of them receives nothing.
+#[test]
+fn no_leader_is_expected_while_every_quorum_needs_the_deaf_member() {
+    let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_dkv-models"));
+    check.args([
+        "check",
+        "--config",
+        "quick-joint-and-deaf",
+        "--budget",
+        "changes=2",
+        "--states-max",
+        "200000",
+    ]);
+    let output = check.output().expect("the binary runs");
+    assert!(matches!(output.status.code(), Some(0 | 3)), "{}", String::from_utf8_lossy(&output.stdout));
+}
