@@ -7,7 +7,7 @@ use super::witnesses::Witness;
 use super::{Actors, Budgets, State};
 
 /// Limits on where and when partitions and timeouts happen. Proposals, deliveries, heals, crashes and
-/// restarts happen at any member and at any moment.
+/// restarts happen at any moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Restrictions {
     /// If this is not empty, the nth partition cuts off the nth of these members.
@@ -132,6 +132,7 @@ pub(crate) const FIVE_WIDE: Bounds = Bounds {
         Witness::ThreeOfFiveCommit,
         Witness::TwoOfFiveDoNotCommit,
         Witness::CutOffFollowersStayAtZero,
+        Witness::FollowersBehindAtHeal,
         Witness::AllConvergeAfterHeal,
     ],
 };

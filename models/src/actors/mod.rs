@@ -28,7 +28,7 @@ use stateright::{Model, Path, Property};
 
 use self::configurations::Restrictions;
 pub use self::member::{Member, Server};
-use self::properties::{Links, Verdict, committed_never_lost, healed_replicas_converge};
+use self::properties::{Converged, Links, committed_never_lost, healed_replicas_converge};
 use self::witnesses::Witness;
 use crate::bugs::{self, Bug, with_bug};
 use crate::checker::exhaust::{Counters, Explored};
@@ -197,8 +197,8 @@ pub struct Actors<R: Rules = Raft> {
     observed: Remembered<Result<Option<Abstract>, Arc<str>>>,
     /// The abstract cluster after a partition or a heal.
     relinked: Remembered<Abstract>,
-    /// The verdicts of fair runs.
-    converged: Remembered<Verdict>,
+    /// The outcomes of fair runs.
+    converged: Remembered<Converged>,
     counters: Counters,
     bug: Option<Bug>,
 }
@@ -259,8 +259,9 @@ impl<R: Rules> Actors<R> {
         }
         if next.history.violated.is_none() && next.checks(CONVERGES) {
             // A panic in the fair run is not on the path. The search reports it if it is within the budgets.
-            let verdict =
-                guarded(|| healed_replicas_converge(&next.actor_states, next.links(), &self.converged));
+            let verdict = guarded(|| {
+                healed_replicas_converge(&next.actor_states, next.links(), &next.committed, &self.converged)
+            });
             let verdict =
                 verdict.unwrap_or_else(|panic| Err(format!("after a heal, a member panics: {panic}").into()));
             next.history.violated = verdict.err().map(|detail| (CONVERGES, detail));

@@ -19,6 +19,9 @@ pub(super) type Links = BTreeMap<(Id, Id), VecDeque<Hashed<Packet>>>;
 /// Why a property does not hold.
 pub(super) type Verdict = Result<(), Arc<str>>;
 
+/// The log on which a fair run converged, or why it did not.
+pub(super) type Converged = Result<Arc<[Entry<Command>]>, Arc<str>>;
+
 /// Committed entries are never lost. `committed` holds every entry that any replica has ever committed.
 ///
 /// - Each of them is on the disks of a majority.
@@ -50,17 +53,23 @@ pub(super) fn committed_never_lost<R: Rules>(servers: &Servers<R>, committed: &[
 }
 
 /// Healed replicas converge: with all links restored, all members up and no further fault, the replicas reach
-/// byte-identical snapshots that include every entry of every log.
+/// byte-identical snapshots that include every committed entry.
 ///
 /// A checker cannot decide "eventually" on a graph whose paths join, so this follows one fair run. It
 /// delivers the packets in flight, and then fires the timers in rounds. Runs from nearby states merge after a
-/// packet or two, and `known` has the verdicts of the rest.
+/// packet or two, and `known` has the outcomes of the rest.
 pub(super) fn healed_replicas_converge<R: Rules>(
     servers: &Servers<R>,
     links: &Links,
-    known: &Remembered<Verdict>,
+    committed: &[Entry<Command>],
+    known: &Remembered<Converged>,
 ) -> Verdict {
-    converge_within(DELIVERIES_MAX, servers, links, known)
+    let log = converge_within(DELIVERIES_MAX, servers, links, known)?;
+    if log.starts_with(committed) {
+        return Ok(());
+    }
+    let (log, committed) = (shorthand::entries(&*log), shorthand::entries(committed));
+    Err(format!("after a heal, the replicas converge on {log}, but {committed} was committed").into())
 }
 
 /// More deliveries than this without a timeout mean that the members answer each other forever.
@@ -74,12 +83,12 @@ fn converge_within<R: Rules>(
     deliveries: usize,
     servers: &Servers<R>,
     links: &Links,
-    known: &Remembered<Verdict>,
-) -> Verdict {
+    known: &Remembered<Converged>,
+) -> Converged {
     known.of(&(servers, links), || {
         let mut run = FairRun { servers: servers.to_vec(), links: links.clone() };
         match run.deliver() {
-            false => run.pass_time(),
+            false => run.pass_time().map(|()| run.servers[0].node().log().entries().cloned().collect()),
             true if deliveries == 0 => Err(endless()),
             true => converge_within(deliveries - 1, &run.servers, &run.links, known),
         }

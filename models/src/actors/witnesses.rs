@@ -22,6 +22,7 @@ pub(crate) enum Witness {
     ThreeOfFiveCommit,
     TwoOfFiveDoNotCommit,
     CutOffFollowersStayAtZero,
+    FollowersBehindAtHeal,
     AllConvergeAfterHeal,
     CommitSurvivesLeaderCrash,
     RestartedMemberCatchesUp,
@@ -84,6 +85,14 @@ impl Witness {
                 state.links().is_empty()
                     && state.cut_off().count() == 2
                     && (0..state.actor_states.len()).all(|id| is_at_zero(id) == state.is_cut_off(id))
+            }),
+            // `healed_replicas_converge` then shows that these followers catch up.
+            Witness::FollowersBehindAtHeal => ("healed_while_two_followers_lack_the_commit", |_, state| {
+                let empty = state.actor_states.iter().filter(|server| server.disk.entries.is_empty());
+                is_healed(state)
+                    && state.links().is_empty()
+                    && !state.committed.is_empty()
+                    && empty.count() == 2
             }),
             Witness::AllConvergeAfterHeal => ("all_converge_after_heal", |model, state| {
                 state.history.spent.partitions == model.budgets.partitions

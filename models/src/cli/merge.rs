@@ -35,7 +35,7 @@ fn summary(merged: &Report, shards: usize) -> String {
     let Report { command, source, finished, planned, failures, .. } = merged;
     let units = match command.as_str() {
         "bugs" => "bug searches",
-        "sim" => "seeds",
+        "sim" => "runs of clusters and whole servers",
         _ => "configurations",
     };
     let mut text = format!("{command}: {finished} of {planned} {units} finished, {} failed", failures.len());
@@ -45,6 +45,13 @@ fn summary(merged: &Report, shards: usize) -> String {
     for (title, names) in coverage.into_iter().filter(|(_, names)| !names.is_empty()) {
         let _ =
             write!(text, "\n{title}: {}", names.iter().map(String::as_str).collect::<Vec<_>>().join(", "));
+    }
+    for (name, result) in &merged.results {
+        let lost = result["lost_witnesses"].as_array().into_iter().flatten();
+        let lost: Vec<_> = lost.filter_map(|witness| witness.as_str()).collect();
+        if !lost.is_empty() {
+            let _ = write!(text, "\n{name}: witnesses no longer met: {}", lost.join(", "));
+        }
     }
     for (name, failure) in failures {
         let _ = write!(text, "\nFAILED {name}: {failure}");

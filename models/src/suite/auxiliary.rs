@@ -9,7 +9,7 @@ use dkv::raft::Raft;
 use dkv::replica::Rules;
 
 use crate::actors::configurations::{self, unrestricted};
-use crate::actors::{Actors, Budgets};
+use crate::actors::{Actors, Budgets, NO_PANIC};
 use crate::bugs::{self, Injected};
 use crate::checker::exhaust::watched;
 use crate::checker::report::{Report, Verdict};
@@ -205,9 +205,15 @@ impl AuxiliaryModel {
     pub fn check(&self, states_max: Option<NonZeroUsize>, watch: &Watch) -> Report {
         let mut report = self.exhaust(states_max, watch);
         let counts = (report.distinct_states, report.transitions);
-        let is_pinned = !matches!(self.bounds, Bound::Actors(_, Some(_)));
-        if report.verdict == Verdict::Holds && is_pinned && counts != self.frozen {
-            report.verdict = Verdict::Changed { pinned: self.frozen };
+        match self.bounds {
+            _ if report.verdict != Verdict::Holds => {}
+            // A panic ends a path without violating the chosen property, so that pass may be vacuous.
+            Bound::Actors(_, Some(only)) if only != NO_PANIC => {
+                report = self.checking(Some(NO_PANIC)).exhaust(states_max, watch);
+            }
+            Bound::Actors(_, Some(_)) => {}
+            _ if counts != self.frozen => report.verdict = Verdict::Changed { pinned: self.frozen },
+            _ => {}
         }
         report
     }

@@ -66,6 +66,13 @@ fn injected_bugs_keep_healed_replicas_apart() {
 }
 
 #[test]
+fn a_property_does_not_pass_because_panics_end_the_paths() {
+    let (status, output) =
+        run(&format!("check --config actors-crash-quick --bug applies-uncommitted --property {NEVER_LOST}"));
+    assert!(status == Some(1) && output.contains("VIOLATED no_panic"), "{output}");
+}
+
+#[test]
 fn one_property_is_chosen_by_name() {
     let (status, output) =
         run(&format!("check --config actors-five --bug minority-is-enough --property {NEVER_LOST}"));
