@@ -102,10 +102,8 @@ impl<R: Rules> Server<R> {
     {
         let (identity, directory) = (settings.identity, Arc::new(disk));
         bootstrap::finish(&directory)?;
-        // An idle member writes only to admit a peer. The watchdog counts that write as the log thread's, so
-        // that it notices a hung disk then too.
-        let log_pulse = Arc::<Pulse>::default();
-        let watched = Pulsing(Arc::clone(&directory), Arc::clone(&log_pulse));
+        let admission_pulse = Arc::<Pulse>::default();
+        let watched = Pulsing(Arc::clone(&directory), Arc::clone(&admission_pulse));
         let found = member_file::open(&watched)?;
         found.as_ref().map_or(Ok(()), |(_, record)| identity.owns(record))?;
         let (wal, durable) = group::open_log(&directory, settings, found.is_none())?;
@@ -119,7 +117,7 @@ impl<R: Rules> Server<R> {
         let (admission, commands) = queue(usize::MAX);
         let (publish_refusals, refusals) = watch(0, BTreeMap::new());
         let (standby, client, queues, guard) =
-            restored.spawn(settings, &process, (admission.clone(), refusals), log_pulse)?;
+            restored.spawn(settings, &process, (admission.clone(), refusals), admission_pulse)?;
         let (roster, reporter) = (client.roster.clone(), process.clone());
         process
             .spawn("admission", move || Ok(files.run(commands, &roster, &reporter, publish_refusals)?))?;

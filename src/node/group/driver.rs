@@ -53,6 +53,8 @@ pub(super) struct Channels {
     pub(super) packets: Receiver<Packet>,
     pub(super) has_space: Watch<u64, bool>,
     pub(super) pulses: [Arc<Pulse>; Thread::ALL.len()],
+    /// The admission thread's writes. It has a pulse of its own, so that its progress hides no stall of the log.
+    pub(super) admission_pulse: Arc<Pulse>,
     pub(super) stalls: Publisher<u64, Vec<Stall>>,
     pub(super) log: Sender<Write<Bytes>>,
     pub(super) apply: Sender<ApplyWork>,
@@ -84,6 +86,7 @@ pub(crate) struct Driver<R> {
     swept_at: Instant,
     sample_at: Instant,
     samples: [Option<u64>; Thread::ALL.len()],
+    admission_sample: Option<u64>,
     stalls: (u64, Vec<Stall>),
     is_disk_full: bool,
     status: RaftStatus,
@@ -115,6 +118,7 @@ impl<R: Rules> Driver<R> {
             swept_at: epoch,
             sample_at: epoch,
             samples: [None; Thread::ALL.len()],
+            admission_sample: None,
             stalls: (0, Vec::new()),
             is_disk_full: false,
         };
@@ -185,8 +189,11 @@ impl<R: Rules> Driver<R> {
         let now = Instant::now();
         if self.sample_at <= now {
             self.sample_at = now + SAMPLE_INTERVAL;
-            let are_stuck =
+            let mut are_stuck: [bool; Thread::ALL.len()] =
                 std::array::from_fn(|at| self.channels.pulses[at].is_stuck(&mut self.samples[at]));
+            // An idle member writes only to admit a peer. If that write hangs, so would the log's.
+            are_stuck[Thread::Log as usize] |=
+                self.channels.admission_pulse.is_stuck(&mut self.admission_sample);
             self.step(Input::Stuck(are_stuck));
         }
     }

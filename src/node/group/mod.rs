@@ -143,7 +143,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         settings: &Settings,
         process: &Process,
         (admission, refusals): (Sender<admission::Command>, Watch<u64, Refusals>),
-        log_pulse: Arc<Pulse>,
+        admission_pulse: Arc<Pulse>,
     ) -> io::Result<(Standby<R>, Client, GroupQueues, Guard)> {
         let Restored { directory, wal, durable, hint, store, roster, replica } = self;
         let (node, applied) = (replica.0.node(), store.applied().index);
@@ -162,7 +162,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         };
         let (report, reports) = queue(UNBOUNDED);
         let guard = Guard::spawn(directory.tracker(), report.clone(), process)?;
-        let pulses: [Arc<Pulse>; Thread::ALL.len()] = [log_pulse, Arc::default(), Arc::default()];
+        let pulses: [Arc<Pulse>; Thread::ALL.len()] = Default::default();
         let [log_pulse, apply_pulse, snapshot_pulse] = pulses.clone();
         let files =
             |pulse: &Arc<Pulse>| Snapshots::new(Arc::new(Pulsing(Arc::clone(&directory), Arc::clone(pulse))));
@@ -235,6 +235,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             packets,
             has_space,
             pulses,
+            admission_pulse,
             stalls,
             log,
             apply,

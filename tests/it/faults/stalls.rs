@@ -27,6 +27,8 @@ use crate::network::settings;
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
     Hang(&'static str),
+    /// Writes to all other files hang.
+    HangExcept(&'static str),
     Full(&'static str),
 }
 
@@ -81,7 +83,11 @@ impl<F: DiskFile> DiskFile for Faulty<F> {
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let hangs = |fault: &mut _| matches!(*fault, Some(Fault::Hang(prefix)) if self.2.starts_with(prefix));
+        let hangs = |fault: &mut _| match *fault {
+            Some(Fault::Hang(prefix)) => self.2.starts_with(prefix),
+            Some(Fault::HangExcept(prefix)) => !self.2.starts_with(prefix),
+            _ => false,
+        };
         let fault = self.1.0.lock().expect("it is not poisoned");
         let fault = *self.1.1.wait_while(fault, hangs).expect("it is not poisoned");
         match fault {
@@ -189,15 +195,48 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
     }
 }
 
-/// An idle member writes only when it admits a peer.
-#[tokio::test]
-async fn an_idle_member_notices_a_hung_disk_when_a_peer_starts() {
+/// The addresses and transports of three members. Only TCP admits peers and saves their log positions.
+async fn tcp() -> (Vec<String>, Vec<Tcp>) {
     let (mut addresses, mut transports) = (Vec::new(), Vec::new());
     for _ in 0..3 {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         addresses.push(listener.local_addr().expect("it is bound").to_string());
         transports.push(Tcp::new(listener, Links::default()));
     }
+    (addresses, transports)
+}
+
+/// The member keeps saving its peers' log positions, which needs no sync.
+#[tokio::test]
+async fn writes_to_other_files_do_not_hide_a_hung_log() {
+    let (addresses, mut transports) = tcp().await;
+    let mut start = |id| Member::start_at(id, &addresses, transports.remove(0));
+    let mut members: [Member; 3] = tokio::join!(start(0), start(1), start(2)).into();
+    eventually("a first write", async || members[0].put().await.is_ok()).await;
+    members.sort_by_key(|member| !member.leads());
+    let [hung, other, _] = &members;
+    hung.switch.set(Some(Fault::HangExcept("told")));
+    let is_reported = async || {
+        other.put().await.ok();
+        let log = hung.log.lock().expect("it is not poisoned");
+        log.rfind("the log thread has made no progress")
+            > log.rfind("the log thread is making progress again")
+    };
+    eventually("a reported stall", is_reported).await;
+    // A stall from before the fault may have ended meanwhile.
+    sleep(Duration::from_secs(2)).await;
+    eventually("a lasting stall", is_reported).await;
+    for _ in 0..30 {
+        sleep(Duration::from_millis(100)).await;
+        assert!(is_reported().await, "the log still hangs");
+    }
+    hung.switch.set(None);
+}
+
+/// An idle member writes only when it admits a peer.
+#[tokio::test]
+async fn an_idle_member_notices_a_hung_disk_when_a_peer_starts() {
+    let (addresses, mut transports) = tcp().await;
     let mut start = |id| Member::start_at(id, &addresses, transports.remove(0));
     let (hung, other) = tokio::join!(start(0), start(1));
     eventually("a first write", async || other.put().await.is_ok()).await;
