@@ -312,9 +312,14 @@ fn mistakes_in_arguments_are_answered_in_a_few_words() {
 
 #[test]
 fn a_bug_is_planted_in_the_actor_model_by_its_name() {
-    let (status, output, error) = command(&["check", "--config", "actors-quick", "--bug", "conflict-kept"]);
-    assert_eq!(status, Some(1), "{error}");
-    assert!(output.contains("VIOLATED refines_the_abstract_cluster"), "{output}");
+    let arguments = ["check", "--config", "actors-quick", "--bug", "conflict-kept"];
+    // Convergence looks ahead, so it fails earlier on the path than refinement does.
+    let refinement = ["--property", "refines_the_abstract_cluster"];
+    for (options, property) in [(&[][..], "healed_replicas_converge"), (&refinement, refinement[1])] {
+        let (status, output, error) = command(&[&arguments, options].concat());
+        assert_eq!(status, Some(1), "{error}");
+        assert!(output.contains(&format!("VIOLATED {property}")), "{output}");
+    }
 }
 
 #[test]
