@@ -1,6 +1,7 @@
 //! The protobuf messages of etcd's v3 API that dkv serves, and those of gRPC's health service.
 //!
-//! They are declared in Rust with etcd's names and field numbers, so the build needs no code generator.
+//! They are declared in Rust with etcd's names and field numbers, and their Rust names are public API.
+//! Newer messages are generated: see [`proto`](super::proto).
 //! Protobuf skips the fields that are not declared here.
 #![allow(missing_docs, reason = "etcd's documentation says what each field means")]
 

@@ -29,6 +29,7 @@ mod page;
 mod paper;
 mod ports;
 mod power;
+mod proto;
 mod quorum;
 mod recipes;
 mod recording;
