@@ -6,6 +6,7 @@
 //! | pieces of large replies | until they are written to the socket | each connection continues with one piece of its own |
 //! | reservations, for what must be built whole | until the reply is encoded | unread replies are cancelled |
 //! | turns on other threads | while keys are counted or sorted | the request waits |
+//! | slots for [streams](super::stream), which have buffers of their own | until the stream ends | the stream is refused |
 //!
 //! A client that stops reading therefore blocks no other connection.
 
@@ -35,11 +36,14 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMBER_TURNS: usize = 8;
 const CONNECTION_TURNS: usize = 2;
 
+const MEMBER_STREAMS: usize = 32_768;
+pub(super) const CONNECTION_STREAMS: usize = 2048;
+
 fn semaphore(permits: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(permits))
 }
 
-async fn acquire(semaphore: &Arc<Semaphore>, permits: u32) -> OwnedSemaphorePermit {
+pub(super) async fn acquire(semaphore: &Arc<Semaphore>, permits: u32) -> OwnedSemaphorePermit {
     Arc::clone(semaphore).acquire_many_owned(permits).await.expect("the semaphore is never closed")
 }
 
@@ -49,6 +53,7 @@ pub(super) struct Budget {
     pieces: Arc<Semaphore>,
     reserved_bytes: Arc<Semaphore>,
     turns: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
     /// How many requests wait for `reserved_bytes`.
     waiting: AtomicUsize,
 }
@@ -60,6 +65,7 @@ impl Default for Budget {
             pieces: semaphore(MEMBER_PIECES),
             reserved_bytes: semaphore(MEMBER_RESERVED_BYTES),
             turns: semaphore(MEMBER_TURNS),
+            streams: semaphore(MEMBER_STREAMS),
             waiting: AtomicUsize::new(0),
         }
     }
@@ -73,6 +79,7 @@ pub(super) struct Share {
     pieces: Arc<Semaphore>,
     reserved_bytes: Arc<Semaphore>,
     turns: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
 }
 
 /// A part of a share or of the budget. Dropping it gives it back.
@@ -107,6 +114,7 @@ impl Share {
             pieces: semaphore(CONNECTION_PIECES),
             reserved_bytes: semaphore(CONNECTION_RESERVED_BYTES),
             turns: semaphore(CONNECTION_TURNS),
+            streams: semaphore(CONNECTION_STREAMS),
         })
     }
 
@@ -115,6 +123,18 @@ impl Share {
         let bytes = (bytes <= PIECE_BYTES).then_some(bytes as u32)?;
         let member = Arc::clone(&self.member.small_bytes).try_acquire_many_owned(bytes).ok()?;
         Some(Permit { _connection: None, _member: Some(member) })
+    }
+
+    /// A slot for a long-lived stream, if one is free now.
+    pub(super) fn stream(&self) -> Option<Permit> {
+        let take = |slots: &Arc<Semaphore>| Arc::clone(slots).try_acquire_owned().ok();
+        Some(Permit { _connection: Some(take(&self.streams)?), _member: Some(take(&self.member.streams)?) })
+    }
+
+    /// Whether the connection only waits for its client to read the end of a stream. A call holds the share
+    /// while its handler runs, and a stream holds its slot until its status is sent.
+    pub(super) fn has_only_ended_streams(self: &Arc<Share>) -> bool {
+        Arc::strong_count(self) == 1 && self.streams.available_permits() < CONNECTION_STREAMS
     }
 
     /// Waits for memory for one piece.

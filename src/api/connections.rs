@@ -21,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::authority::Legal;
-use super::budget::Share;
+use super::budget::{CONNECTION_STREAMS, Share};
 use super::{Api, errors};
 use crate::tls::refusals::{self, Ends};
 use crate::tls::{self, Credentials, Stream};
@@ -30,8 +30,8 @@ use crate::tls::{self, Credentials, Stream};
 const REQUEST_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// How many requests of one connection are under way.
-const REQUESTS_MAX: u32 = 256;
+/// The concurrent calls of one connection. Long-lived streams leave at least 256 of them to other calls.
+const REQUESTS_MAX: u32 = CONNECTION_STREAMS as u32 + 256;
 
 /// How many calls a client may cancel before the server has started them. Past that, the connection is closed as a
 /// rapid-reset attack. The limit is far above [`REQUESTS_MAX`], because cancelled calls pile up while a member is paused.
@@ -43,6 +43,9 @@ const BEGINNING_TIMEOUT: Duration = Duration::from_secs(10);
 /// After so much silence the other end is asked whether it is there, and how long it may take to say so.
 const SILENCE: Duration = Duration::from_secs(60);
 const SIGN_OF_LIFE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a stopping member waits for a client to read the end of its streams.
+const STREAM_END_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What HTTP/1 is for has short headers.
 const HTTP1_BYTES_MAX: usize = 16 << 10;
@@ -213,5 +216,6 @@ async fn talk(server: &auto::Builder<TokioExecutor>, stream: Stream, service: Se
     }
     // What is under way is answered, and the client is told to ask somebody else from now on.
     connection.as_mut().graceful_shutdown();
-    drop(connection.await);
+    while timeout(STREAM_END_TIMEOUT, connection.as_mut()).await.is_err() && !share.has_only_ended_streams() {
+    }
 }

@@ -54,6 +54,21 @@ pub(super) fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
 }
 
+/// The member is stopping.
+pub(super) fn stopped() -> Status {
+    Status::unavailable("etcdserver: server stopped")
+}
+
+/// A request began to arrive and did not end in time.
+pub(super) fn request_late() -> Status {
+    Status::deadline_exceeded("timed out receiving the request")
+}
+
+/// The client has cancelled the call or disconnected.
+pub(super) fn request_cancelled() -> Status {
+    Status::cancelled("the client has cancelled the call")
+}
+
 /// There are no users. After this error, a client that was given a password continues without it.
 pub(super) fn auth_not_enabled() -> Status {
     Status::failed_precondition("etcdserver: authentication is not enabled")
@@ -100,7 +115,7 @@ pub(super) fn too_many_visits() -> Status {
 
 /// A request is not a valid gRPC message.
 pub(super) fn malformed(reason: &str) -> Status {
-    Status::internal(format!("malformed unary call: {reason}"))
+    Status::internal(format!("malformed call: {reason}"))
 }
 
 /// A read needs a list of more keys than a connection has memory for.

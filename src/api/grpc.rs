@@ -2,6 +2,7 @@
 //!
 //! Requests are limited in size, in the time they take to arrive, and in the memory they hold together until they are
 //! answered. [`budget`](super::budget) limits the replies, and [`sender`](super::sender) sends them.
+//! Long-lived calls are in [`stream`](super::stream).
 //!
 //! Left out: compressed messages, which etcd's clients do not send.
 
@@ -39,7 +40,10 @@ const RESERVED_BYTES: usize = REQUESTS_BYTES_MAX / 4;
 const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
 /// In so much time the whole of a request must have arrived.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a refusal waits for the rest of its request.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The memory that a stream reserves for its thread and its buffers.
 const STREAM_BYTES: usize = 16 << 20;
@@ -129,9 +133,12 @@ impl Intake {
         answered(body)
     }
 
-    async fn read_in_time<I: Bounded>(&self, body: Incoming) -> Result<(I, OwnedSemaphorePermit), Status> {
-        let late = |_| Err(Status::deadline_exceeded("timed out receiving the request"));
-        timeout(REQUEST_TIMEOUT, self.read(body)).await.unwrap_or_else(late)
+    /// Reads the only message of a call.
+    pub(super) async fn read_in_time<I: Bounded>(
+        &self,
+        body: Incoming,
+    ) -> Result<(I, OwnedSemaphorePermit), Status> {
+        timeout(REQUEST_TIMEOUT, self.read(body)).await.map_err(|_| errors::request_late())?
     }
 
     /// The message of a request, and what it holds until that is dropped.
@@ -139,7 +146,7 @@ impl Intake {
         let mut bytes = Vec::new();
         let mut held = self.hold(0, 0)?;
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|_| Status::cancelled("the request ended early"))?;
+            let frame = frame.map_err(|_| errors::request_cancelled())?;
             // Of what follows a message nothing matters.
             let Ok(data) = frame.into_data() else { continue };
             held.merge(self.hold(data.len(), bytes.len())?);
@@ -153,7 +160,7 @@ impl Intake {
     }
 
     /// Room for `count` bytes more of a request that holds `before`.
-    fn hold(&self, count: usize, before: usize) -> Result<OwnedSemaphorePermit, Status> {
+    pub(super) fn hold(&self, count: usize, before: usize) -> Result<OwnedSemaphorePermit, Status> {
         let is_small = before + count <= SMALL_REQUEST_BYTES;
         if !is_small && self.room.available_permits() < RESERVED_BYTES {
             return Err(errors::too_many());
@@ -164,16 +171,24 @@ impl Intake {
 }
 
 /// The share of the connection on which a request came.
-fn share(request: &Request<Incoming>) -> Arc<Share> {
+pub(super) fn share(request: &Request<Incoming>) -> Arc<Share> {
     Arc::clone(request.extensions().get().expect("every connection adds its share to its requests"))
 }
 
-fn refused(call: Call, status: Status) -> Response<Body> {
+/// Reads the rest of a request that is about to be refused. A response before the end of the request resets the
+/// stream, and many resets close the connection.
+pub(super) async fn drain(mut request: Incoming) {
+    let drain = async { while let Some(Ok(_)) = request.frame().await {} };
+    _ = timeout(DRAIN_TIMEOUT, drain).await;
+}
+
+pub(super) fn refused(call: Call, status: Status) -> Response<Body> {
     call.end(status.code());
     status.into_http()
 }
 
-fn message<I: Bounded>(bytes: &[u8]) -> Result<I, Status> {
+/// Decodes a message that has its prefix.
+pub(super) fn message<I: Bounded>(bytes: &[u8]) -> Result<I, Status> {
     let (prefix, message) =
         bytes.split_first_chunk().ok_or_else(|| errors::malformed("the request has no message"))?;
     let [is_compressed, length @ ..]: [u8; PREFIX_BYTES] = *prefix;
@@ -183,12 +198,19 @@ fn message<I: Bounded>(bytes: &[u8]) -> Result<I, Status> {
     if u32::from_be_bytes(length) as usize != message.len() {
         return Err(errors::malformed("the message length does not match its prefix"));
     }
-    I::check(message)?;
-    I::decode(message).map_err(|error| errors::malformed(&error.to_string()))
+    I::decode_bounded(message)
 }
 
-fn answered(body: Body) -> Response<Body> {
+pub(super) fn answered(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(http::header::CONTENT_TYPE, CONTENT_TYPE);
     response
+}
+
+#[cfg(test)]
+impl Intake {
+    /// The memory that no request holds.
+    pub(super) fn free_bytes(&self) -> usize {
+        self.room.available_permits()
+    }
 }

@@ -128,7 +128,11 @@ fn member_label(name: &'static str, member: NodeId) -> Labels {
 
 fn method_labels(path: &str) -> Labels {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
-    let kind = if matches!(method, "Snapshot" | "Watch") { "server_stream" } else { "unary" };
+    let kind = match (service, method) {
+        ("etcdserverpb.Watch", _) | (_, "LeaseKeepAlive") => "bidi_stream",
+        (_, "Snapshot" | "Watch" | "RangeStream" | "Observe") => "server_stream",
+        _ => "unary",
+    };
     vec![("grpc_type", kind.into()), ("grpc_service", service.into()), ("grpc_method", method.into())]
 }
 

@@ -8,7 +8,8 @@
 //! | modules | job |
 //! |---|---|
 //! | `connections`, `authority` | accept connections; repair the headers of old clients |
-//! | `grpc`, `call`, [`messages`], `errors` | decode requests, enforce deadlines, map errors |
+//! | `grpc`, `call`, [`messages`], [`proto`], `errors` | decode requests, enforce deadlines, map errors |
+//! | `stream` | run long-lived calls |
 //! | `kv`, `txn`, `reads` | key-value requests, transactions and read consistency |
 //! | `repeated`, `visits` | refuse requests that cost too much to decode or to apply |
 //! | `cluster`, `maintenance`, `health` | membership, operator calls and health checks |
@@ -35,10 +36,12 @@ mod maintenance;
 pub mod messages;
 mod metrics;
 pub mod page;
+pub mod proto;
 mod reads;
 mod repeated;
 mod reply;
 mod sender;
+mod stream;
 mod txn;
 mod visits;
 
@@ -124,11 +127,11 @@ impl Api {
         Api { links: Some(links), ..self }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn answer(self: &Arc<Api>, request: Request<Incoming>) -> Response<Body> {
         log::told(request, |request| self.call(request)).await
     }
 
-    async fn call(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn call(self: &Arc<Api>, request: Request<Incoming>) -> Response<Body> {
         let (uri, intake) = (request.uri().clone(), &self.intake);
         match uri.path() {
             // Pages of others can have a browser send anything else here.
@@ -179,7 +182,9 @@ impl Api {
                 intake.stream(request, |request| self.snapshot(request)).await
             }
             "/grpc.health.v1.Health/Check" => intake.unary(request, health::check).await,
-            "/grpc.health.v1.Health/Watch" => self.watch_health(request).await,
+            "/grpc.health.v1.Health/Watch" => {
+                self.server_stream(request, |_, request, writer| health::watch(request, writer)).await
+            }
             "/etcdserverpb.Auth/Authenticate" => {
                 intake.unary(request, |()| async { Err::<(), _>(errors::auth_not_enabled()) }).await
             }

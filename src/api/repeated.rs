@@ -1,33 +1,38 @@
-//! Counts the repeated fields of a request before it is decoded.
+//! Decodes requests within bounds on memory and stack.
 //!
 //! An empty element takes two bytes on the wire and over a hundred in memory, so the limit on the size of a
-//! request does not bound the memory for decoding it. The count allocates nothing.
+//! request does not bound the memory for decoding it. The elements of repeated fields are therefore counted.
+//!
+//! prost stops at 100 nested messages, and each level of a transaction takes two. So this module follows the
+//! nesting of transactions itself, and prost decodes the rest with its limit in place.
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message};
 use tonic::Status;
 
-use super::{errors, messages};
+use super::messages::{Request, RequestOp, TxnRequest};
+use super::{errors, messages, proto};
 use crate::kv::{Refusal, TXN_OPS_MAX};
 
-/// The compares and operations of the largest valid transaction. Each of its three lists has half of
-/// [`TXN_OPS_MAX`] elements, and each operation is a transaction with three such lists.
+/// The compares and operations of a transaction, over all levels. This admits the largest valid transaction of
+/// two levels: each of its three lists has half of [`TXN_OPS_MAX`] elements, and each operation is a transaction
+/// with three such lists.
 const TXN_ELEMENTS_MAX: usize = {
     let half = TXN_OPS_MAX / 2;
     3 * half + 2 * half * 3 * half
 };
 
-/// Bounds the recursion of the count. The limits on each list and on nesting are checked after decoding, so
-/// that a request with several errors gets the same one as from etcd.
-const TXN_DEPTH_MAX: usize = 32;
+/// How many transactions may enclose another. Each uses at least one operation of the budget. The budget itself
+/// is checked after decoding, so that a request with several errors gets the same one as from etcd.
+const TXN_DEPTH_MAX: usize = TXN_OPS_MAX;
 
 const PEER_URLS_MAX: usize = 128;
 
 /// A request message.
 pub(super) trait Bounded: Message + Default {
-    /// Refuses an encoded message with too many elements. A message with repeated fields must override this.
-    fn check(_encoded: &[u8]) -> Result<(), Status> {
-        Ok(())
+    /// Decodes the message. A message with repeated fields must override this and limit their elements.
+    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+        Self::decode(encoded).map_err(malformed)
     }
 }
 
@@ -44,69 +49,175 @@ impl Bounded for messages::PutRequest {}
 impl Bounded for messages::RangeRequest {}
 impl Bounded for messages::SnapshotRequest {}
 impl Bounded for messages::StatusRequest {}
+impl Bounded for proto::CampaignRequest {}
+impl Bounded for proto::CompactionRequest {}
+impl Bounded for proto::LeaderRequest {}
+impl Bounded for proto::LeaseGrantRequest {}
+impl Bounded for proto::LeaseKeepAliveRequest {}
+impl Bounded for proto::LeaseLeasesRequest {}
+impl Bounded for proto::LeaseRevokeRequest {}
+impl Bounded for proto::LeaseTimeToLiveRequest {}
+impl Bounded for proto::LockRequest {}
+impl Bounded for proto::ProclaimRequest {}
+impl Bounded for proto::ResignRequest {}
+impl Bounded for proto::UnlockRequest {}
+// Its only repeated field holds filters, which take four bytes each in memory.
+impl Bounded for proto::WatchRequest {}
 
 impl Bounded for messages::MemberAddRequest {
-    fn check(encoded: &[u8]) -> Result<(), Status> {
-        count_urls(encoded, 1)
+    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+        decode_with_urls(encoded, 1)
     }
 }
 
 impl Bounded for messages::MemberUpdateRequest {
-    fn check(encoded: &[u8]) -> Result<(), Status> {
-        count_urls(encoded, 2)
+    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+        decode_with_urls(encoded, 2)
     }
 }
 
-impl Bounded for messages::TxnRequest {
-    fn check(encoded: &[u8]) -> Result<(), Status> {
-        count_txn(encoded, 0, &mut 0)
+impl Bounded for TxnRequest {
+    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+        let mut txn = TxnRequest::default();
+        merge_txn(&mut txn, encoded, 0, &mut 0)?;
+        Ok(txn)
     }
 }
 
-fn count_urls(encoded: &[u8], urls_field: u32) -> Result<(), Status> {
-    let mut count = 0;
-    for_each_field(encoded, |field, _| {
-        count += usize::from(field == urls_field);
-        if count > PEER_URLS_MAX { Err(errors::bad_urls()) } else { Ok(()) }
-    })
+fn malformed(error: DecodeError) -> Status {
+    errors::malformed(&error.to_string())
 }
 
-fn count_txn(encoded: &[u8], depth: usize, count: &mut usize) -> Result<(), Status> {
+fn decode_with_urls<M: Message + Default>(encoded: &[u8], urls_field: u32) -> Result<M, Status> {
+    let (mut rest, mut count) = (encoded, 0);
+    while let Some(field) = next_field(&mut rest)? {
+        count += usize::from(field.number == urls_field);
+        if count > PEER_URLS_MAX {
+            return Err(errors::bad_urls());
+        }
+    }
+    M::decode(encoded).map_err(malformed)
+}
+
+/// Decodes into `txn`, which `depth` transactions enclose. `count` is the number of elements so far.
+fn merge_txn(
+    txn: &mut TxnRequest,
+    mut encoded: &[u8],
+    depth: usize,
+    count: &mut usize,
+) -> Result<(), Status> {
     const COMPARE: u32 = 1;
     const SUCCESS: u32 = 2;
     const FAILURE: u32 = 3;
-    const REQUEST_TXN: u32 = 4;
     if depth > TXN_DEPTH_MAX {
-        return Err(errors::nested_too_deep());
+        return Err(errors::refused(Refusal::TooManyOperations));
     }
-    for_each_field(encoded, |field, element| {
-        *count += usize::from(matches!(field, COMPARE | SUCCESS | FAILURE));
-        match field {
-            _ if *count > TXN_ELEMENTS_MAX => Err(errors::refused(Refusal::TooManyOperations)),
-            SUCCESS | FAILURE => for_each_field(element, |field, nested| {
-                if field == REQUEST_TXN { count_txn(nested, depth + 1, count) } else { Ok(()) }
-            }),
-            _ => Ok(()),
-        }
-    })
-}
-
-/// Calls `visit` with the number and the content of each length-delimited field.
-///
-/// A malformed message is refused here. The decoder would decode a field that overruns its parent first.
-fn for_each_field(
-    mut encoded: &[u8],
-    mut visit: impl FnMut(u32, &[u8]) -> Result<(), Status>,
-) -> Result<(), Status> {
-    let malformed = |error: DecodeError| errors::malformed(&error.to_string());
-    while !encoded.is_empty() {
-        let (field, wire_type) = decode_key(&mut encoded).map_err(malformed)?;
-        let mut value = encoded;
-        skip_field(wire_type, field, &mut encoded, DecodeContext::default()).map_err(malformed)?;
-        if wire_type == WireType::LengthDelimited {
-            let length = decode_varint(&mut value).map_err(malformed)?;
-            visit(field, &value[..length as usize])?;
+    while let Some(field) = next_field(&mut encoded)? {
+        *count += usize::from(matches!(field.number, COMPARE | SUCCESS | FAILURE));
+        match (field.number, field.content) {
+            _ if *count > TXN_ELEMENTS_MAX => return Err(errors::refused(Refusal::TooManyOperations)),
+            (SUCCESS, Some(op)) => txn.success.push(decode_op(op, depth, count)?),
+            (FAILURE, Some(op)) => txn.failure.push(decode_op(op, depth, count)?),
+            _ => txn.merge(field.encoded).map_err(malformed)?,
         }
     }
     Ok(())
+}
+
+fn decode_op(mut encoded: &[u8], depth: usize, count: &mut usize) -> Result<RequestOp, Status> {
+    const REQUEST_TXN: u32 = 4;
+    let mut op = RequestOp::default();
+    while let Some(field) = next_field(&mut encoded)? {
+        if let (REQUEST_TXN, Some(nested)) = (field.number, field.content) {
+            // Protobuf merges a message field that occurs twice.
+            let mut txn = if let Some(Request::Txn(txn)) = op.request { txn } else { TxnRequest::default() };
+            merge_txn(&mut txn, nested, depth + 1, count)?;
+            op.request = Some(Request::Txn(txn));
+        } else {
+            op.merge(field.encoded).map_err(malformed)?;
+        }
+    }
+    Ok(op)
+}
+
+/// One field of an encoded message.
+struct Field<'a> {
+    number: u32,
+    /// The whole field, with its tag.
+    encoded: &'a [u8],
+    /// The content, if the field is length-delimited.
+    content: Option<&'a [u8]>,
+}
+
+/// Splits off the first field.
+///
+/// A field that overruns its parent is refused here. prost would decode it first.
+fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<Field<'a>>, Status> {
+    let start = *rest;
+    if start.is_empty() {
+        return Ok(None);
+    }
+    let (number, wire_type) = decode_key(rest).map_err(malformed)?;
+    let mut value = *rest;
+    skip_field(wire_type, number, rest, DecodeContext::default()).map_err(malformed)?;
+    let mut content = None;
+    if wire_type == WireType::LengthDelimited {
+        let length = decode_varint(&mut value).map_err(malformed)?;
+        content = Some(&value[..length as usize]);
+    }
+    Ok(Some(Field { number, encoded: &start[..start.len() - rest.len()], content }))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use tonic::Code;
+
+    use super::*;
+
+    fn field(number: u8, content: &[u8]) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        prost::encoding::bytes::encode(number.into(), &content.to_vec(), &mut encoded);
+        encoded
+    }
+
+    fn nested(depth: usize, innermost: Vec<u8>) -> Vec<u8> {
+        (0..depth).fold(innermost, |txn, level| field(2 + level as u8 % 2, &field(4, &txn)))
+    }
+
+    #[test]
+    fn transactions_nest_as_deep_as_the_budget_of_operations() {
+        let deepest = nested(TXN_OPS_MAX, Vec::new());
+        assert_eq!(TxnRequest::decode_bounded(&deepest).expect("etcd accepts it").encode_to_vec(), deepest);
+        for depth in [TXN_OPS_MAX + 1, 5000] {
+            let refusal = TxnRequest::decode_bounded(&nested(depth, Vec::new())).expect_err("it is too deep");
+            assert_eq!(refusal.message(), "etcdserver: too many operations in txn request");
+        }
+    }
+
+    #[test]
+    fn nested_groups_do_not_overflow_the_stack() {
+        const START_OF_GROUP_15: u8 = 15 << 3 | 3;
+        let refusal = TxnRequest::decode_bounded(&nested(TXN_OPS_MAX, vec![START_OF_GROUP_15; 100_000]));
+        assert_eq!(refusal.err().map(|status| status.code()), Some(Code::Internal));
+    }
+
+    /// Trees of fields, including repeated, unknown and mistyped ones.
+    fn fields() -> impl Strategy<Value = Vec<u8>> {
+        let leaf = prop_oneof![9 => Just(Vec::new()), 1 => (1..6_u8).prop_map(|number| vec![number << 3, 1])];
+        leaf.prop_recursive(5, 40, 3, |inner| {
+            let one = (1..6_u8, inner).prop_map(|(number, content)| field(number, &content));
+            prop::collection::vec(one, 1..4).prop_map(|fields| fields.concat())
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn shallow_transactions_decode_as_with_prost(first in fields(), second in fields()) {
+            let twice = field(2, &[field(4, &first), field(4, &second)].concat());
+            for encoded in [first, twice] {
+                prop_assert_eq!(TxnRequest::decode_bounded(&encoded).ok(), TxnRequest::decode(&encoded[..]).ok());
+            }
+        }
+    }
 }

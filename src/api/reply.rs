@@ -60,7 +60,11 @@ pub(super) struct Field {
 
 impl Reply {
     pub(super) fn of(message: &impl Message) -> Reply {
-        let bytes = Bytes::from(message.encode_to_vec());
+        Reply::encoded(message.encode_to_vec().into())
+    }
+
+    /// A message that is already encoded.
+    pub(super) fn encoded(bytes: Bytes) -> Reply {
         Reply { length: bytes.len(), parts: VecDeque::from([Part::Encoded(bytes)]), reservation: None }
     }
 

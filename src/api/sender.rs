@@ -16,6 +16,7 @@ use tonic::body::Body;
 
 use super::budget::{Permit, Share};
 use super::call::Call;
+use super::errors;
 use super::reply::Reply;
 
 /// A reply ends when its client has read nothing of it for this long.
@@ -85,7 +86,7 @@ impl Sender {
         }
         self.call.count_sent(piece.len());
         let sent = wait(self.channel.send_data(piece), &self.share, &self.call, self.reservation.is_some());
-        sent.await?.map_err(|_| Status::cancelled("the client has cancelled the call"))
+        sent.await?.map_err(|_| errors::request_cancelled())
     }
 
     /// Frees the reservation and sends the outcome, which waits until the client reads again or disconnects.
@@ -94,11 +95,16 @@ impl Sender {
         let status = outcome.err().unwrap_or_else(|| Status::ok(""));
         call.end(status.code());
         drop(reservation);
-        let mut trailers = HeaderMap::new();
-        // The messages of this server are valid header values.
-        drop(status.add_header(&mut trailers));
-        drop(channel.send_trailers(trailers).await);
+        drop(channel.send_trailers(trailers(&status)).await);
     }
+}
+
+/// The trailers that end a call with `status`.
+pub(super) fn trailers(status: &Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    // The messages of this server are valid header values.
+    drop(status.add_header(&mut trailers));
+    trailers
 }
 
 /// Waits for something that happens when the client reads.

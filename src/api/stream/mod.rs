@@ -1,0 +1,127 @@
+//! Long-lived gRPC streams, such as watches.
+//!
+//! A stream answers its headers at once and runs its handler in a task. The handler is dropped, wherever it
+//! waits, when one of these happens:
+//!
+//! | event | status |
+//! |---|---|
+//! | the client cancels or disconnects | none |
+//! | the client's `grpc-timeout` passes | `DeadlineExceeded` |
+//! | the member stops | `etcdserver: server stopped` |
+//! | the client sent `hasleader`, and the member has had no leader for three election timeouts | `etcdserver: no leader` |
+//! | a request is malformed, too large or late | the error that a unary call gets |
+//!
+//! A stream has buffers of its own, so it may be idle or stalled for any time without delaying other calls.
+//! The [budget](super::budget) limits the number of streams.
+
+mod reader;
+mod writer;
+
+use std::sync::Arc;
+
+use http::{Request, Response};
+use hyper::body::Incoming;
+use tokio::time::sleep;
+use tonic::Status;
+use tonic::body::Body;
+
+pub(super) use self::reader::Reader;
+pub(super) use self::writer::Writer;
+use super::call::Call;
+use super::repeated::Bounded;
+use super::{Api, errors, grpc, health};
+
+/// A stream that requires a leader ends after this many election timeouts without one, as in etcd.
+const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
+
+impl Api {
+    /// Serves a call with any number of requests and replies. The handler's result is the call's status.
+    pub(super) async fn bidi_stream<I, F>(
+        self: &Arc<Api>,
+        request: Request<Incoming>,
+        handle: impl FnOnce(Arc<Api>, Reader<I>, Writer) -> F + Send + 'static,
+    ) -> Response<Body>
+    where
+        I: Bounded,
+        F: Future<Output = Result<(), Status>> + Send + 'static,
+    {
+        let run = |api: Arc<Api>, body, writer| async move {
+            let (feeder, reader) = reader::new(&api.intake);
+            tokio::select! {
+                biased;
+                Err(status) = feeder.run(body) => Err(status),
+                outcome = handle(Arc::clone(&api), reader, writer) => outcome,
+            }
+        };
+        self.open_stream(request, run).await
+    }
+
+    /// Serves a call with one request and any number of replies. The handler's result is the call's status.
+    pub(super) async fn server_stream<I, F>(
+        self: &Arc<Api>,
+        request: Request<Incoming>,
+        handle: impl FnOnce(Arc<Api>, I, Writer) -> F + Send + 'static,
+    ) -> Response<Body>
+    where
+        I: Bounded,
+        F: Future<Output = Result<(), Status>> + Send + 'static,
+    {
+        let run = |api: Arc<Api>, body, writer| async move {
+            let (message, _held) = api.intake.read_in_time(body).await?;
+            handle(api, message, writer).await
+        };
+        self.open_stream(request, run).await
+    }
+
+    async fn open_stream<F>(
+        self: &Arc<Api>,
+        request: Request<Incoming>,
+        run: impl FnOnce(Arc<Api>, Incoming, Writer) -> F,
+    ) -> Response<Body>
+    where
+        F: Future<Output = Result<(), Status>> + Send + 'static,
+    {
+        let (call, share) = (Call::begin(&self.intake.calls, &request), grpc::share(&request));
+        let Some(slot) = share.stream() else {
+            grpc::drain(request.into_body()).await;
+            return grpc::refused(call, errors::too_many());
+        };
+        let requires_leader = health::requires_leader(request.headers());
+        let (writer, ending, body) = writer::new(share, slot, Arc::clone(&self.intake.calls));
+        let handler = run(Arc::clone(self), request.into_body(), writer);
+        let api = Arc::clone(self);
+        tokio::spawn(async move {
+            let mut closing = api.closing.subscribe();
+            let outcome = tokio::select! {
+                biased;
+                () = ending.cancelled() => return,
+                _ = closing.wait_for(|closes| *closes) => Err(errors::stopped()),
+                () = api.leader_lost(), if requires_leader => Err(errors::no_leader()),
+                outcome = call.run(handler) => outcome,
+            };
+            let status = outcome.err().unwrap_or_else(|| Status::ok(""));
+            call.end(status.code());
+            ending.send(status);
+        });
+        grpc::answered(Body::new(body))
+    }
+
+    /// Returns when the member has had no leader for [`LEADERLESS_TIMEOUTS_MAX`] election timeouts.
+    async fn leader_lost(&self) {
+        const SAMPLES_PER_TIMEOUT: u32 = 2;
+        let mut leaderless = 0;
+        while leaderless <= LEADERLESS_TIMEOUTS_MAX * SAMPLES_PER_TIMEOUT {
+            sleep(self.client.election_timeout() / SAMPLES_PER_TIMEOUT).await;
+            leaderless = if self.client.standing().leader.is_some() { 0 } else { leaderless + 1 };
+        }
+    }
+}
+
+/// Supplies the default election timeout. An inherent `Client::election_timeout` takes precedence over it.
+trait DefaultElectionTimeout {
+    fn election_timeout(&self) -> std::time::Duration {
+        crate::node::Pace::default().election
+    }
+}
+
+impl DefaultElectionTimeout for crate::node::client::Client {}
