@@ -46,6 +46,8 @@ pub mod handoff;
 #[doc(hidden)]
 pub mod host;
 pub mod kv;
+#[doc(hidden)]
+pub mod machine;
 #[cfg(feature = "std")]
 pub mod node;
 pub mod raft;

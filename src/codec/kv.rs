@@ -42,7 +42,7 @@ use crate::kv::{
 use crate::raft::types::{Bytes, EntryId, Index, NodeId};
 
 const COMMAND_VERSION: u8 = 1;
-const RESPONSE_VERSION: u8 = 1;
+pub(crate) const RESPONSE_VERSION: u8 = 1;
 const SNAPSHOT_VERSION: u8 = 1;
 /// Of a snapshot in which something is noted of members.
 const SNAPSHOT_WITH_NOTES_VERSION: u8 = 2;
@@ -223,6 +223,8 @@ macro_rules! wire_variants {
     )*};
 }
 
+pub(crate) use wire_variants;
+
 wire_variants! {
     Op, 1, {
         0 => NoOp {};
@@ -383,20 +385,28 @@ fn put_snapshot_head(
 ) {
     out.put_u8(if members.is_empty() { SNAPSHOT_VERSION } else { SNAPSHOT_WITH_NOTES_VERSION });
     position.encode(out);
+    put_sessions(sessions, out);
+    if !members.is_empty() {
+        put_notes(members, out);
+    }
+    out.put_count(key_count);
+}
+
+pub(crate) fn put_sessions(sessions: &Sessions, out: &mut Vec<u8>) {
     out.put_u64(sessions.ttl_entries());
     out.put_count(sessions.len());
     for (client, session) in sessions.iter() {
         client.encode(out);
         session.encode(out);
     }
-    if !members.is_empty() {
-        out.put_count(members.iter().count());
-        for (member, note) in members.iter() {
-            member.encode(out);
-            note.encode(out);
-        }
+}
+
+pub(crate) fn put_notes(members: &Members, out: &mut Vec<u8>) {
+    out.put_count(members.iter().count());
+    for (member, note) in members.iter() {
+        member.encode(out);
+        note.encode(out);
     }
-    out.put_count(key_count);
 }
 
 /// Streams the encoding of [`Snapshot::of`] `view` to `take`, so that it is never all in memory. Every chunk
@@ -453,13 +463,17 @@ fn snapshot_head(reader: &mut Reader<'_>) -> Result<(Snapshot, usize), DecodeErr
         return Err(DecodeError::new(offset, "the revision is impossible at the applied index"));
     }
     let sessions = sessions(reader, position)?;
+    let offset = reader.offset();
     let members = if has_notes { notes(reader)? } else { Members::default() };
+    if has_notes && members.is_empty() {
+        return Err(DecodeError::new(offset, "empty member metadata list"));
+    }
     let count = reader.counted(KeyValue::MIN_BYTES)?;
     Ok((Snapshot { position, sessions, members, keys: Vec::with_capacity(count) }, count))
 }
 
 /// The key that comes after those that a snapshot has so far.
-fn snapshot_key(reader: &mut Reader<'_>, so_far: &Snapshot) -> Result<KeyValue, DecodeError> {
+pub(crate) fn snapshot_key(reader: &mut Reader<'_>, so_far: &Snapshot) -> Result<KeyValue, DecodeError> {
     let offset = reader.offset();
     let kv = KeyValue::decode(reader)?;
     if so_far.keys.last().is_some_and(|last| last.key >= kv.key) {
@@ -486,20 +500,11 @@ fn snapshot_key(reader: &mut Reader<'_>, so_far: &Snapshot) -> Result<KeyValue, 
 pub fn read_snapshot<E: From<DecodeError>>(
     more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
 ) -> Result<Snapshot, E> {
-    let mut pieces = Pieces { more, bytes: Vec::new(), start: 0, passed: 0, is_over: false };
-    let (mut snapshot, count) = pieces.next(snapshot_head)?;
-    for _ in 0..count {
-        let kv = pieces.next(|reader| snapshot_key(reader, &snapshot))?;
-        snapshot.keys.push(kv);
-    }
-    pieces.next(|reader| {
-        if reader.remaining() == 0 { Ok(()) } else { Err(reader.error("bytes follow the end of the value")) }
-    })?;
-    Ok(snapshot)
+    Pieces::new(more).snapshot()
 }
 
 /// Bytes that come in pieces.
-struct Pieces<M> {
+pub(crate) struct Pieces<M> {
     more: M,
     bytes: Vec<u8>,
     /// Where the next item starts in `bytes`, and how many bytes were dropped before these.
@@ -509,8 +514,33 @@ struct Pieces<M> {
 }
 
 impl<M> Pieces<M> {
+    pub(crate) fn new(more: M) -> Pieces<M> {
+        Pieces { more, bytes: Vec::new(), start: 0, passed: 0, is_over: false }
+    }
+
+    /// Decodes a whole snapshot of version 1 or 2.
+    pub(crate) fn snapshot<E: From<DecodeError>>(mut self) -> Result<Snapshot, E>
+    where
+        M: FnMut(&mut Vec<u8>) -> Result<bool, E>,
+    {
+        let (mut snapshot, count) = self.next(snapshot_head)?;
+        for _ in 0..count {
+            let kv = self.next(|reader| snapshot_key(reader, &snapshot))?;
+            snapshot.keys.push(kv);
+        }
+        self.finish().map(|()| snapshot)
+    }
+
+    /// Fails if unread bytes remain in the current piece.
+    pub(crate) fn finish<E: From<DecodeError>>(mut self) -> Result<(), E>
+    where
+        M: FnMut(&mut Vec<u8>) -> Result<bool, E>,
+    {
+        self.next(|reader| reader.clone().finish())
+    }
+
     /// Decodes the next item.
-    fn next<T, E: From<DecodeError>>(
+    pub(crate) fn next<T, E: From<DecodeError>>(
         &mut self,
         decode: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
     ) -> Result<T, E>
@@ -540,9 +570,9 @@ impl<M> Pieces<M> {
     }
 }
 
-/// What is noted of members, where anything is.
-fn notes(reader: &mut Reader<'_>) -> Result<Members, DecodeError> {
-    let (offset, mut members, mut last) = (reader.offset(), Members::default(), None);
+/// The member metadata.
+pub(crate) fn notes(reader: &mut Reader<'_>) -> Result<Members, DecodeError> {
+    let (mut members, mut last) = (Members::default(), None);
     for _ in 0..reader.counted(NodeId::MIN_BYTES + Bytes::MIN_BYTES)? {
         let offset = reader.offset();
         let (member, note) = (NodeId::decode(reader)?, Bytes::decode(reader)?);
@@ -552,10 +582,10 @@ fn notes(reader: &mut Reader<'_>) -> Result<Members, DecodeError> {
         last = Some(member);
         members.set(member, note);
     }
-    if members.is_empty() { Err(DecodeError::new(offset, "empty member metadata list")) } else { Ok(members) }
+    Ok(members)
 }
 
-fn sessions(reader: &mut Reader<'_>, position: Position) -> Result<Sessions, DecodeError> {
+pub(crate) fn sessions(reader: &mut Reader<'_>, position: Position) -> Result<Sessions, DecodeError> {
     let offset = reader.offset();
     let ttl_entries = reader.u64()?;
     if ttl_entries == 0 {

@@ -10,7 +10,7 @@ use super::response::Refusal;
 pub const TXN_OPS_MAX: usize = 128;
 
 /// Refuses a put that contradicts itself.
-pub(super) fn check_put<B: Blob>(put: &Put<B>) -> Result<(), Refusal> {
+pub(crate) fn check_put<B: Blob>(put: &Put<B>) -> Result<(), Refusal> {
     if put.ignore_value && !put.value.as_slice().is_empty() {
         return Err(Refusal::ValueProvided);
     }
@@ -44,7 +44,7 @@ impl Txn {
 
 impl<O> Txn<O> {
     /// What is left of `budget`.
-    fn check_size(&self, budget: usize) -> Result<usize, Refusal> {
+    pub(crate) fn check_size(&self, budget: usize) -> Result<usize, Refusal> {
         let longest = self.compares.len().max(self.then.len()).max(self.otherwise.len());
         budget.checked_sub(longest).ok_or(Refusal::TooManyOperations)
     }
@@ -73,19 +73,14 @@ fn check_overlap(ops: &[TxnOp]) -> Result<(), Refusal> {
     own().for_each(|op| written.delete(op));
     for op in ops {
         let TxnOp::Txn(inner) = op else { continue };
-        let then = Written::of_list(&inner.then)?;
-        let otherwise = Written::of_list(&inner.otherwise)?;
-        for key in then.puts.union(&otherwise.puts) {
-            written.put(key)?;
-        }
-        inner.then.iter().chain(&inner.otherwise).for_each(|op| written.delete(op));
+        written.add_either(Written::of_list(&inner.then)?, Written::of_list(&inner.otherwise)?)?;
     }
     own().try_for_each(|op| written.put_of(op))
 }
 
 /// What a list may write so far.
 #[derive(Default)]
-struct Written<'a> {
+pub(crate) struct Written<'a> {
     puts: BTreeSet<&'a [u8]>,
     /// The deleted ranges, merged until they neither overlap nor touch: start to end.
     deletes: BTreeMap<&'a [u8], End<'a>>,
@@ -103,14 +98,30 @@ impl<'a> Written<'a> {
         Ok(written)
     }
 
+    /// Adds the two branches of a nested transaction, which may write the same keys.
+    pub(crate) fn add_either(&mut self, then: Written<'a>, otherwise: Written<'a>) -> Result<(), Refusal> {
+        then.puts.union(&otherwise.puts).try_for_each(|key| self.put(key))?;
+        then.deletes.into_iter().chain(otherwise.deletes).for_each(|(start, end)| self.merge(start, end));
+        Ok(())
+    }
+
     fn delete(&mut self, op: &'a SimpleOp) {
-        let SimpleOp::Delete(delete) = op else { return };
-        let (mut start, mut end) = match &delete.keys {
+        if let SimpleOp::Delete(delete) = op {
+            self.delete_range(&delete.keys);
+        }
+    }
+
+    pub(crate) fn delete_range(&mut self, keys: &'a KeyRange) {
+        let (start, end) = match keys {
             KeyRange::One(key) => (key.as_slice(), End(key, true)),
             KeyRange::Between(from, until) if from < until => (from.as_slice(), End(until, false)),
             // What has no end overlaps with nothing, as in etcd: so a transaction can replace all keys.
             KeyRange::Between(..) | KeyRange::From(_) => return,
         };
+        self.merge(start, end);
+    }
+
+    fn merge(&mut self, mut start: &'a [u8], mut end: End<'a>) {
         if let Some((before, before_end)) = self.deletes.range(..=start).next_back()
             && *before_end >= End(start, false)
         {
@@ -130,7 +141,7 @@ impl<'a> Written<'a> {
         if let SimpleOp::Put(put) = op { self.put(&put.key) } else { Ok(()) }
     }
 
-    fn put(&mut self, key: &'a [u8]) -> Result<(), Refusal> {
+    pub(crate) fn put(&mut self, key: &'a [u8]) -> Result<(), Refusal> {
         let deleted = self.deletes.range(..=key).next_back();
         if deleted.is_some_and(|(_, end)| End(key, false) < *end) || !self.puts.insert(key) {
             return Err(Refusal::DuplicateKey);

@@ -67,16 +67,15 @@
 //!
 //! # Limitations
 //!
-//! * Only the latest record of each key is kept: there are no historical reads, history compaction or
-//!   watches.
-//! * A lease is only a number attached to a key. Leases are not granted, renewed or expired.
+//! * Only the latest record of each key is kept, and a lease is only a number attached to a key. Servers
+//!   wrap the store in a state machine that adds history, watches and leases.
 //! * The layer that accepts requests must enforce size limits and etcd's rule that keys are not empty. It
 //!   must also do any sorting, and any filtering by revision.
 //! * A read counts its whole range, regardless of its limit.
 //! * [`Store::snapshot`] builds the whole snapshot in memory.
 //! * The number of sessions is bounded only by their time to live.
 
-mod check;
+pub(crate) mod check;
 mod command;
 mod engine;
 #[cfg(test)]
@@ -88,7 +87,7 @@ mod rules;
 mod session;
 mod store;
 mod tree;
-mod txn;
+pub(crate) mod txn;
 
 pub use check::TXN_OPS_MAX;
 pub use command::{

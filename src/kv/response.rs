@@ -65,6 +65,12 @@ impl Response {
     /// The total size of the keys and values in the response, in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
+        self.outcome.size_bytes()
+    }
+}
+
+impl Outcome {
+    pub(crate) fn size_bytes(&self) -> u64 {
         let of = |found: &[KeyValue]| -> u64 {
             found.iter().map(|found| (found.key.len() + found.record.value.len()) as u64).sum()
         };
@@ -73,7 +79,7 @@ impl Response {
             SimpleOutcome::Put(outcome) => of(outcome.prev_kv.as_slice()),
             SimpleOutcome::Deleted(outcome) => of(&outcome.prev_kvs),
         };
-        match &self.outcome {
+        match self {
             Outcome::Put(outcome) => of(outcome.prev_kv.as_slice()),
             Outcome::Deleted(outcome) => of(&outcome.prev_kvs),
             Outcome::Txn(outcome) => {

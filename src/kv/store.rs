@@ -232,7 +232,7 @@ impl<E: Engine, R: Rules> Store<E, R> {
 
     /// The sessions that end at entry `id` because they were not used. The least recently used come
     /// first, so this looks at one more session than it ends.
-    fn expirations(&self, id: EntryId) -> Vec<SessionChange> {
+    pub(crate) fn expirations(&self, id: EntryId) -> Vec<SessionChange> {
         let applied = self.applied();
         assert_eq!(id.index, applied.index.next(), "entry {id} does not follow {applied}");
         assert!(id.term >= applied.term, "entry {id} has an older term than {applied}");

@@ -48,25 +48,35 @@ pub(super) fn put<B: Blob>(
     revision: Revision,
 ) -> Result<(KeyValue, PutOutcome), Halt> {
     check_put(put)?;
-    let Some(previous) = view.get(put.key.as_slice())? else {
+    let (kv, previous) = put_over(view.get(put.key.as_slice())?, put, revision)?;
+    Ok((kv, PutOutcome { prev_kv: previous.filter(|_| put.prev_kv) }))
+}
+
+/// What a valid put makes of its key, which is `found` now. Hands `found` back.
+pub(crate) fn put_over<B: Blob>(
+    found: Option<KeyValue>,
+    put: &Put<B>,
+    revision: Revision,
+) -> Result<(KeyValue, Option<KeyValue>), Refusal> {
+    let Some(previous) = found else {
         if put.ignore_value || put.ignore_lease {
-            return Err(Refusal::KeyNotFound.into());
+            return Err(Refusal::KeyNotFound);
         }
         let record = Record::created(put.value.to_value(), put.lease, revision);
-        return Ok((KeyValue { key: put.key.to_key(), record }, PutOutcome::default()));
+        return Ok((KeyValue { key: put.key.to_key(), record }, None));
     };
     let KeyValue { key, mut record } = previous.clone();
     let value = if put.ignore_value { record.value.clone() } else { put.value.to_value() };
     let lease = if put.ignore_lease { record.lease } else { put.lease };
     record.put(value, lease, revision);
-    Ok((KeyValue { key, record }, PutOutcome { prev_kv: put.prev_kv.then_some(previous) }))
+    Ok((KeyValue { key, record }, Some(previous)))
 }
 
 /// A state with changes on top.
-struct Overlay<'a, V> {
-    base: &'a V,
+pub(crate) struct Overlay<'a, V> {
+    pub(crate) base: &'a V,
     /// The record of each changed key; none for a deleted one.
-    changes: BTreeMap<Key, Option<Record>>,
+    pub(crate) changes: BTreeMap<Key, Option<Record>>,
 }
 
 impl<V: View> View for Overlay<'_, V> {
@@ -195,7 +205,7 @@ impl<'a, V: View, R: Rules> Evaluation<'a, V, R> {
 }
 
 /// The changes of an evaluated command, each key once.
-pub(super) struct Changes(BTreeMap<Key, Option<Record>>);
+pub(crate) struct Changes(pub(crate) BTreeMap<Key, Option<Record>>);
 
 impl IntoIterator for Changes {
     type Item = Change;

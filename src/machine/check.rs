@@ -1,0 +1,43 @@
+//! Validates a transaction without reading the store, by etcd's rules and in etcd's order.
+
+use super::command::{Op, Txn};
+use crate::kv::check::{Written, check_put};
+use crate::kv::{Refusal, TXN_OPS_MAX};
+
+/// Checks the size of each list, then each put, then that no key is put twice or both put and deleted.
+pub fn check_txn(txn: &Txn) -> Result<(), Refusal> {
+    check_ops(txn, TXN_OPS_MAX)?;
+    writes(&txn.then)?;
+    writes(&txn.otherwise).map(drop)
+}
+
+fn check_ops(txn: &Txn, budget: usize) -> Result<(), Refusal> {
+    let left = txn.check_size(budget)?;
+    txn.then.iter().chain(&txn.otherwise).try_for_each(|op| match op {
+        Op::Put(put) => check_put(put),
+        Op::Txn(nested) => check_ops(nested, left),
+        Op::Range(..) | Op::Delete(_) => Ok(()),
+    })
+}
+
+/// What a list may write. Its deletes conflict with all its puts. The deletes of a nested transaction conflict with the
+/// list's own puts and with those of later nested transactions. The two branches of one transaction never conflict.
+fn writes(ops: &[Op]) -> Result<Written<'_>, Refusal> {
+    let mut written = Written::default();
+    for op in ops {
+        if let Op::Delete(delete) = op {
+            written.delete_range(&delete.keys);
+        }
+    }
+    for op in ops {
+        if let Op::Txn(nested) = op {
+            written.add_either(writes(&nested.then)?, writes(&nested.otherwise)?)?;
+        }
+    }
+    for op in ops {
+        if let Op::Put(put) = op {
+            written.put(&put.key)?;
+        }
+    }
+    Ok(written)
+}

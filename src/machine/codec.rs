@@ -1,0 +1,202 @@
+//! The encoding of commands and responses. Those of level 1 keep version 1, which [`codec::kv`](crate::codec::kv) defines.
+//!
+//! ```text
+//! command   version:1=2  0 raise level:1 digest:4 | 1 put | 2 txn | 3 compact revision:8 | 4 grant id:8 ttl:8
+//!           | 5 revoke id:8 | 6 renew list(id:8) | 7 expire term:8 list(id:8 renewed:8) | 8 tick count:8
+//! txn       compares:list  then:list(op)  otherwise:list(op)
+//! op        0 range revision:option(8) | 1 put | 2 delete | 3 txn
+//! response  version:1=2  revision:8  0 txn succeeded:flag list(result) | 1 renewed list(ttl:8) | 2 refusal
+//! result    0 range | 1 put | 2 deleted | 3 succeeded:flag list(result)
+//! refusal   0 refusal of version 1 | 1 level | 2 compacted | 3 future | 4 no lease | 5 lease exists | 6 invalid ttl
+//! ```
+//!
+//! Transactions contain themselves, so their decoders limit the depth.
+
+use alloc::vec::Vec;
+
+use super::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome};
+use super::meta::Level;
+use crate::codec::kv::{RESPONSE_VERSION, wire_variants};
+use crate::codec::{DecodeError, Reader, Wire, Writer};
+use crate::kv::{self, LeaseId, TXN_OPS_MAX};
+use crate::raft::Index;
+
+const VERSION: u8 = 2;
+
+/// Whether these bytes are a command or response of level 1, or at least none of a later level.
+pub(super) fn is_level_1(bytes: &[u8]) -> bool {
+    bytes.first() != Some(&VERSION)
+}
+
+/// Consumes the version if it is 2.
+fn take_version(reader: &mut Reader<'_>) -> bool {
+    reader.clone().u8() == Ok(VERSION) && reader.u8().is_ok()
+}
+
+/// Writes a tag and the fields of its variant.
+macro_rules! variant {
+    ($out:ident, $tag:expr $(, $field:expr)*) => {{
+        $out.put_u8($tag);
+        $($field.encode($out);)*
+    }};
+}
+
+impl Wire for Command {
+    fn encode(&self, out: &mut Vec<u8>) {
+        if !matches!(self, Command::Store(_)) {
+            out.put_u8(VERSION);
+        }
+        match self {
+            Command::Store(command) => command.encode(out),
+            Command::Raise { level, digest } => variant!(out, 0, level.0, digest),
+            Command::Put(put) => variant!(out, 1, put),
+            Command::Txn(txn) => variant!(out, 2, txn),
+            Command::Compact(revision) => variant!(out, 3, revision),
+            Command::Grant { id, ttl_seconds } => variant!(out, 4, id, ttl_seconds),
+            Command::Revoke(id) => variant!(out, 5, id),
+            Command::Renew(ids) => variant!(out, 6, ids),
+            Command::Expire { term, leases } => variant!(out, 7, term, leases),
+            Command::Tick(count) => variant!(out, 8, count),
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
+        if !take_version(reader) {
+            return kv::Command::decode(reader).map(Command::Store);
+        }
+        Ok(match reader.tag(9)? {
+            0 => {
+                let unknown = reader.error("the cluster has a feature level that needs a later release");
+                Command::Raise { level: Level::new(reader.u8()?).ok_or(unknown)?, digest: reader.u32()? }
+            }
+            1 => Command::Put(Wire::decode(reader)?),
+            2 => Command::Txn(Wire::decode(reader)?),
+            3 => Command::Compact(Wire::decode(reader)?),
+            4 => Command::Grant { id: Wire::decode(reader)?, ttl_seconds: reader.u64()? },
+            5 => Command::Revoke(Wire::decode(reader)?),
+            6 => Command::Renew(Wire::decode(reader)?),
+            7 => Command::Expire { term: Wire::decode(reader)?, leases: Wire::decode(reader)? },
+            _ => Command::Tick(reader.u64()?),
+        })
+    }
+}
+
+impl Wire for (LeaseId, Index) {
+    const MIN_BYTES: usize = 16;
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+        self.1.encode(out);
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok((LeaseId::decode(reader)?, Index::decode(reader)?))
+    }
+}
+
+/// Decodes a list within a transaction at `depth`. No valid transaction is deeper than its limit on operations.
+fn nested<T>(
+    reader: &mut Reader<'_>,
+    depth: usize,
+    item: fn(&mut Reader<'_>, usize) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    if depth > TXN_OPS_MAX {
+        return Err(reader.error("transactions are nested too deeply"));
+    }
+    (0..reader.counted(1)?).map(|_| item(reader, depth + 1)).collect()
+}
+
+fn op(reader: &mut Reader<'_>, depth: usize) -> Result<Op, DecodeError> {
+    Ok(match reader.tag(4)? {
+        0 => Op::Range(Wire::decode(reader)?, Wire::decode(reader)?),
+        1 => Op::Put(Wire::decode(reader)?),
+        2 => Op::Delete(Wire::decode(reader)?),
+        _ => Op::Txn(Txn {
+            compares: Wire::decode(reader)?,
+            then: nested(reader, depth, op)?,
+            otherwise: nested(reader, depth, op)?,
+        }),
+    })
+}
+
+impl Wire for Op {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Op::Range(range, revision) => variant!(out, 0, range, revision),
+            Op::Put(put) => variant!(out, 1, put),
+            Op::Delete(delete) => variant!(out, 2, delete),
+            Op::Txn(txn) => variant!(out, 3, txn),
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Op, DecodeError> {
+        op(reader, 1)
+    }
+}
+
+fn op_outcome(reader: &mut Reader<'_>, depth: usize) -> Result<OpOutcome, DecodeError> {
+    Ok(match reader.tag(4)? {
+        0 => OpOutcome::Range(Wire::decode(reader)?),
+        1 => OpOutcome::Put(Wire::decode(reader)?),
+        2 => OpOutcome::Deleted(Wire::decode(reader)?),
+        _ => OpOutcome::Txn(TxnOutcome {
+            succeeded: reader.bool()?,
+            outcomes: nested(reader, depth, op_outcome)?,
+        }),
+    })
+}
+
+impl Wire for OpOutcome {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            OpOutcome::Range(range) => variant!(out, 0, range),
+            OpOutcome::Put(put) => variant!(out, 1, put),
+            OpOutcome::Deleted(deleted) => variant!(out, 2, deleted),
+            OpOutcome::Txn(txn) => variant!(out, 3, txn),
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<OpOutcome, DecodeError> {
+        op_outcome(reader, 1)
+    }
+}
+
+impl Wire for Response {
+    const MIN_BYTES: usize = 10;
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        let version = if let Outcome::Store(_) = self.outcome { RESPONSE_VERSION } else { VERSION };
+        variant!(out, version, self.revision);
+        match &self.outcome {
+            Outcome::Store(outcome) => outcome.encode(out),
+            Outcome::Txn(txn) => variant!(out, 0, txn),
+            Outcome::Renewed(ttls) => variant!(out, 1, ttls),
+            Outcome::Refused(refusal) => variant!(out, 2, refusal),
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Response, DecodeError> {
+        if !take_version(reader) {
+            return kv::Response::decode(reader).map(Response::from);
+        }
+        let revision = Wire::decode(reader)?;
+        let outcome = match reader.tag(3)? {
+            0 => Outcome::Txn(Wire::decode(reader)?),
+            1 => Outcome::Renewed(Wire::decode(reader)?),
+            _ => Outcome::Refused(Wire::decode(reader)?),
+        };
+        Ok(Response { revision, outcome })
+    }
+}
+
+wire_variants! {
+    Refusal, 1, {
+        0 => Store { 0: refusal };
+        1 => LevelTooLow {};
+        2 => Compacted {};
+        3 => FutureRevision {};
+        4 => LeaseNotFound {};
+        5 => LeaseExists {};
+        6 => InvalidTtl {};
+    }
+}

@@ -1,0 +1,197 @@
+//! The commands of the state machine, and its responses.
+
+use alloc::vec::Vec;
+
+use super::meta::Level;
+use crate::kv::{
+    self, Delete, DeleteOutcome, KeyValue, LeaseId, Put, PutOutcome, Range, RangeOutcome, Revision,
+};
+use crate::raft::{Index, Term};
+
+/// The content of a log entry. All commands but `Store` and `Raise` need [`Level::HISTORY`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Command {
+    /// A command of level 1, with its meaning and its bytes. Its lease is only a number, and attaches no key.
+    Store(kv::Command),
+    /// Raises the feature level, unless the member metadata has changed.
+    Raise {
+        /// The new level.
+        level: Level,
+        /// The [digest](super::members_digest) of the metadata on which the leader decided.
+        digest: u32,
+    },
+    /// Sets a key and attaches it to the put's lease, which must exist.
+    Put(Put),
+    /// Runs a transaction.
+    Txn(Txn),
+    /// Discards the history before a revision.
+    Compact(Revision),
+    /// Creates a lease.
+    Grant {
+        /// The lease's id. It must not be [`LeaseId::NONE`].
+        id: LeaseId,
+        /// The time to live in seconds, from 1 to [`TTL_SECONDS_MAX`](super::TTL_SECONDS_MAX).
+        ttl_seconds: u64,
+    },
+    /// Ends a lease and deletes its keys in one revision.
+    Revoke(LeaseId),
+    /// Restarts the time to live of these leases.
+    Renew(Vec<LeaseId>),
+    /// Revokes leases whose time is up. It has no effect in an entry of another term.
+    Expire {
+        /// The term of the leader that decided.
+        term: Term,
+        /// Each lease with the entry of its last renewal. A lease that was renewed since then stays.
+        leases: Vec<(LeaseId, Index)>,
+    },
+    /// Advances the lease clock by one [tick](super::TICK), if it still shows this number.
+    Tick(u64),
+}
+
+impl Command {
+    /// Whether the command may add live data, so that the quota applies.
+    #[must_use]
+    pub fn may_grow(&self) -> bool {
+        match self {
+            Command::Store(command) => command.op.may_put(),
+            Command::Put(_) | Command::Grant { .. } => true,
+            Command::Txn(txn) => {
+                let mut puts = false;
+                for_each_op(txn, &mut |op| puts |= matches!(op, Op::Put(_)));
+                puts
+            }
+            _ => false,
+        }
+    }
+}
+
+impl From<kv::Command> for Command {
+    fn from(command: kv::Command) -> Command {
+        Command::Store(command)
+    }
+}
+
+/// A transaction that may nest to any depth within [`TXN_OPS_MAX`](kv::TXN_OPS_MAX).
+pub type Txn = kv::Txn<Op>;
+
+/// An operation in a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Op {
+    /// Reads keys. A read at a revision does not see the transaction's own changes.
+    Range(Range, Option<Revision>),
+    /// Sets a key.
+    Put(Put),
+    /// Removes keys.
+    Delete(Delete),
+    /// A nested transaction.
+    Txn(Txn),
+}
+
+/// Visits the operations of all branches, including nested transactions and their operations.
+pub fn for_each_op<'a>(txn: &'a Txn, visit: &mut impl FnMut(&'a Op)) {
+    for op in txn.then.iter().chain(&txn.otherwise) {
+        visit(op);
+        if let Op::Txn(nested) = op {
+            for_each_op(nested, visit);
+        }
+    }
+}
+
+/// The response to a command.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Response {
+    /// The store's revision after the command.
+    pub revision: Revision,
+    /// The command's result.
+    pub outcome: Outcome,
+}
+
+/// The result of a command.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// A result that level 1 knows. `Put` has one too, and a command without a result has `NoOp`.
+    Store(kv::Outcome),
+    /// A transaction ran.
+    Txn(TxnOutcome),
+    /// The time to live of each renewed lease in seconds, or 0 if the lease does not exist.
+    Renewed(Vec<u64>),
+    /// The command was not executed.
+    Refused(Refusal),
+}
+
+/// The result of a transaction.
+pub type TxnOutcome = kv::TxnOutcome<OpOutcome>;
+
+/// The result of an [`Op`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum OpOutcome {
+    /// Of a read.
+    Range(RangeOutcome),
+    /// Of a put.
+    Put(PutOutcome),
+    /// Of a delete.
+    Deleted(DeleteOutcome),
+    /// Of a nested transaction.
+    Txn(TxnOutcome),
+}
+
+/// Why a command was not executed. It depends only on the log, so it is the same on every member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// A reason that level 1 knows.
+    Store(kv::Refusal),
+    /// The command needs a higher feature level.
+    LevelTooLow,
+    /// The revision has been compacted.
+    Compacted,
+    /// The store has not reached the revision.
+    FutureRevision,
+    /// The lease does not exist.
+    LeaseNotFound,
+    /// A lease with this id exists.
+    LeaseExists,
+    /// The time to live is out of range.
+    InvalidTtl,
+}
+
+impl From<kv::Response> for Response {
+    fn from(kv::Response { revision, outcome }: kv::Response) -> Response {
+        Response { revision, outcome: Outcome::Store(outcome) }
+    }
+}
+
+impl Response {
+    /// The response as level 1 knows it. A result that level 1 lacks becomes `NoOp`.
+    #[must_use]
+    pub fn into_level_1(self) -> kv::Response {
+        let outcome = if let Outcome::Store(outcome) = self.outcome { outcome } else { kv::Outcome::NoOp };
+        kv::Response { revision: self.revision, outcome }
+    }
+
+    /// The total size of the keys and values in the response, in bytes.
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        match &self.outcome {
+            Outcome::Store(outcome) => outcome.size_bytes(),
+            Outcome::Txn(outcome) => txn_bytes(outcome),
+            Outcome::Renewed(_) | Outcome::Refused(_) => 0,
+        }
+    }
+}
+
+fn txn_bytes(txn: &TxnOutcome) -> u64 {
+    let of = |kvs: &[KeyValue]| kvs.iter().map(|kv| (kv.key.len() + kv.record.value.len()) as u64).sum();
+    let sizes = txn.outcomes.iter().map(|outcome| match outcome {
+        OpOutcome::Range(range) => of(&range.kvs),
+        OpOutcome::Put(put) => of(put.prev_kv.as_slice()),
+        OpOutcome::Deleted(delete) => of(&delete.prev_kvs),
+        OpOutcome::Txn(nested) => txn_bytes(nested),
+    });
+    sizes.sum()
+}

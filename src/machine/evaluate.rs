@@ -1,0 +1,295 @@
+//! Evaluates a command of level 2 without writing to the engine. The result is committed as one batch, or dropped if the
+//! command is refused.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::marker::PhantomData;
+
+use super::check::check_txn;
+use super::command::{Command, Op, OpOutcome, Outcome, Refusal, Txn, TxnOutcome};
+use super::history::{self, ChangeId, read_at};
+use super::journal::Journal;
+use super::leases::{Lease, LeaseChange, TTL_SECONDS_MAX, attachment};
+use super::meta::{Level, Meta, members_digest};
+use super::rules::{Rules, Shipped};
+use super::tables::{RowChange, Tables};
+use crate::kv::check::check_put;
+use crate::kv::txn::{self, Changes, Overlay};
+use crate::kv::{
+    self, Delete, DeleteOutcome, EngineError, KeyValue, LeaseId, Put, PutOutcome, Range, RangeOutcome,
+    Revision, View,
+};
+use crate::raft::EntryId;
+
+/// Why an evaluation ends early.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Halt {
+    /// The command is refused.
+    Refused(Refusal),
+    /// The engine failed.
+    Engine(EngineError),
+}
+
+impl From<Refusal> for Halt {
+    fn from(refusal: Refusal) -> Halt {
+        Halt::Refused(refusal)
+    }
+}
+
+impl From<kv::Refusal> for Halt {
+    fn from(refusal: kv::Refusal) -> Halt {
+        Halt::Refused(Refusal::Store(refusal))
+    }
+}
+
+impl From<EngineError> for Halt {
+    fn from(error: EngineError) -> Halt {
+        Halt::Engine(error)
+    }
+}
+
+/// Evaluates a transaction against a view and discards its changes. This answers a transaction that only reads, at
+/// any level.
+pub fn evaluate_txn(view: &impl Tables, txn: &Txn) -> Result<TxnOutcome, Halt> {
+    Evaluation::<_, Shipped>::new(view, Meta::of(view)?).txn(txn)
+}
+
+/// What a command changes.
+pub(super) struct Effects {
+    pub(super) changes: Changes,
+    pub(super) rows: Vec<RowChange>,
+    pub(super) leases: Vec<LeaseChange>,
+    pub(super) revision: Revision,
+}
+
+/// A command in the middle of its evaluation.
+pub(super) struct Evaluation<'a, V, R> {
+    overlay: Overlay<'a, V>,
+    meta: Meta,
+    journal: Journal,
+    leases: Vec<LeaseChange>,
+    rules: PhantomData<R>,
+}
+
+impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
+    pub(super) fn new(base: &'a V, meta: Meta) -> Self {
+        let (overlay, journal) =
+            (Overlay { base, changes: BTreeMap::new() }, Journal::new(base.position().revision.next()));
+        Evaluation { overlay, meta, journal, leases: Vec::new(), rules: PhantomData }
+    }
+
+    pub(super) fn finish(mut self) -> Effects {
+        self.end_revision();
+        let Evaluation { overlay, journal: Journal { mut rows, next }, leases, .. } = self;
+        rows.extend(leases.iter().map(|change| change.to_change()));
+        Effects { changes: Changes(overlay.changes), rows, leases, revision: Revision(next.revision.0 - 1) }
+    }
+
+    /// Evaluates the command of entry `id`.
+    pub(super) fn command(&mut self, id: EntryId, command: &Command) -> Result<Outcome, Halt> {
+        let (base, meta) = (self.overlay.base, self.meta);
+        let latest = base.position().revision;
+        let renewed = |id_of_lease, ttl_seconds| {
+            LeaseChange::Renewed(Lease { id: id_of_lease, ttl_seconds, renewed: id.index, tick: meta.ticks })
+        };
+        match command {
+            Command::Store(_) => unreachable!("the store applies the commands of level 1"),
+            &Command::Raise { level, digest } => {
+                if level > meta.level && R::raise_is_current(digest, members_digest(base.members())) {
+                    // A store that never changed has lost no history.
+                    let is_new = latest == Revision::FIRST;
+                    let complete = Meta { compacted: None, first_event: Revision::FIRST, ..meta };
+                    self.set_meta(Meta { level, ..if is_new { complete } else { meta } });
+                }
+            }
+            _ if meta.level < Level::HISTORY => return Err(Refusal::LevelTooLow.into()),
+            Command::Put(put) => {
+                check_put(put)?;
+                self.check_lease(put)?;
+                return Ok(Outcome::Store(kv::Outcome::Put(self.put(put)?)));
+            }
+            Command::Txn(txn) => return self.txn(txn).map(Outcome::Txn),
+            &Command::Compact(revision) => {
+                meta.check_read(revision, latest)?;
+                if meta.compacted == Some(revision) {
+                    return Err(Refusal::Compacted.into());
+                }
+                self.set_meta(Meta {
+                    compacted: Some(revision),
+                    first_event: meta.first_event.max(revision),
+                    ..meta
+                });
+            }
+            &Command::Grant { id, ttl_seconds } => {
+                if id == LeaseId::NONE {
+                    return Err(Refusal::LeaseNotFound.into());
+                } else if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
+                    return Err(Refusal::InvalidTtl.into());
+                } else if Lease::get(base, id)?.is_some() {
+                    return Err(Refusal::LeaseExists.into());
+                }
+                self.leases.push(renewed(id, ttl_seconds));
+            }
+            &Command::Revoke(id) => {
+                Lease::get(base, id)?.ok_or(Refusal::LeaseNotFound)?;
+                self.revoke(id)?;
+            }
+            Command::Renew(ids) => {
+                let mut ttls = Vec::with_capacity(ids.len());
+                for id in ids {
+                    let lease = Lease::get(base, *id)?;
+                    self.leases.extend(lease.map(|lease| renewed(lease.id, lease.ttl_seconds)));
+                    ttls.push(lease.map_or(0, |lease| lease.ttl_seconds));
+                }
+                return Ok(Outcome::Renewed(ttls));
+            }
+            Command::Expire { term, leases } => {
+                for &(lease, seen) in leases.iter().filter(|_| R::expiry_is_of_leader(*term, id.term)) {
+                    if Lease::get(base, lease)?.is_some_and(|found| R::expiry_is_current(seen, found.renewed))
+                    {
+                        self.revoke(lease)?;
+                    }
+                }
+            }
+            &Command::Tick(count) => {
+                if R::tick_is_current(count, meta.ticks) {
+                    self.set_meta(Meta { ticks: meta.ticks + 1, ..meta });
+                }
+            }
+        }
+        Ok(Outcome::Store(kv::Outcome::NoOp))
+    }
+
+    fn set_meta(&mut self, meta: Meta) {
+        self.journal.rows.push(meta.to_change());
+    }
+
+    /// Later changes get the next revision, if this one has any.
+    fn end_revision(&mut self) {
+        if self.journal.next.sequence > 0 {
+            self.journal.next = ChangeId::first_of(self.journal.next.revision.next());
+        }
+    }
+
+    fn revoke(&mut self, id: LeaseId) -> Result<(), EngineError> {
+        for key in Lease::keys(self.overlay.base, id) {
+            if let Some(found) = self.overlay.get(&key?)? {
+                self.remove(found);
+            }
+            if !R::revoke_takes_one_revision() {
+                self.end_revision();
+            }
+        }
+        self.end_revision();
+        self.leases.push(LeaseChange::Ended(id));
+        Ok(())
+    }
+
+    /// As in etcd, all compares are decided first. Then the puts and the reads of the chosen branches are checked, in
+    /// this order, and then the operations run.
+    fn txn(&mut self, txn: &Txn) -> Result<TxnOutcome, Halt> {
+        check_txn(txn)?;
+        let (mut branches, mut taken) = (Vec::new(), Vec::new());
+        self.choose(txn, &mut branches, &mut taken)?;
+        for op in &taken {
+            if let Op::Put(put) = op {
+                if (put.ignore_value || put.ignore_lease) && self.overlay.base.get(&put.key)?.is_none() {
+                    return Err(kv::Refusal::KeyNotFound.into());
+                }
+                self.check_lease(put)?;
+            }
+        }
+        for op in &taken {
+            if let Op::Range(_, Some(revision)) = op {
+                self.check_read(*revision)?;
+            }
+        }
+        self.run(txn, &mut branches.into_iter())
+    }
+
+    /// Lists whether each transaction on the path succeeds, and the operations on the path.
+    fn choose<'t>(
+        &self,
+        txn: &'t Txn,
+        branches: &mut Vec<bool>,
+        taken: &mut Vec<&'t Op>,
+    ) -> Result<(), EngineError> {
+        let mut succeeded = true;
+        for compare in &txn.compares {
+            succeeded = succeeded && compare.holds(self.overlay.base)?;
+        }
+        branches.push(succeeded);
+        for op in if succeeded { &txn.then } else { &txn.otherwise } {
+            match op {
+                Op::Txn(nested) => self.choose(nested, branches, taken)?,
+                _ => taken.push(op),
+            }
+        }
+        Ok(())
+    }
+
+    fn run(&mut self, txn: &Txn, branches: &mut impl Iterator<Item = bool>) -> Result<TxnOutcome, Halt> {
+        let succeeded = branches.next().expect("each transaction on the path was decided");
+        let mut outcomes = Vec::new();
+        for op in if succeeded { &txn.then } else { &txn.otherwise } {
+            outcomes.push(match op {
+                Op::Range(range, revision) => OpOutcome::Range(self.read(range, *revision)?),
+                Op::Put(put) => OpOutcome::Put(self.put(put)?),
+                Op::Delete(delete) => OpOutcome::Deleted(self.delete(delete)?),
+                Op::Txn(nested) => OpOutcome::Txn(self.run(nested, branches)?),
+            });
+        }
+        Ok(TxnOutcome { succeeded, outcomes })
+    }
+
+    fn check_lease(&self, put: &Put) -> Result<(), Halt> {
+        if put.lease != LeaseId::NONE && Lease::get(self.overlay.base, put.lease)?.is_none() {
+            return Err(Refusal::LeaseNotFound.into());
+        }
+        Ok(())
+    }
+
+    fn check_read(&self, revision: Revision) -> Result<(), Halt> {
+        let (base, mut meta) = (self.overlay.base, self.meta);
+        if R::txn_reads_until_swept() {
+            meta.compacted = Some(history::first_unswept(base, &meta)?).min(meta.compacted);
+        }
+        Ok(meta.check_read(revision, base.position().revision)?)
+    }
+
+    fn read(&self, range: &Range, revision: Option<Revision>) -> Result<RangeOutcome, EngineError> {
+        let Overlay { base, changes } = &self.overlay;
+        match revision {
+            None if changes.range::<[u8], _>(range.keys.bounds()).next().is_some() => {
+                self.overlay.read(range)
+            }
+            _ => read_at(*base, range, revision.unwrap_or(base.position().revision)),
+        }
+    }
+
+    fn put(&mut self, put: &Put) -> Result<PutOutcome, Halt> {
+        let (KeyValue { key, record }, old) =
+            txn::put_over(self.overlay.get(&put.key)?, put, self.journal.next.revision)?;
+        let prev_kv = old.as_ref().filter(|_| put.prev_kv).cloned();
+        self.journal.record::<R>(&key, old.map(|old| old.record), Some(&record));
+        if put.lease != LeaseId::NONE {
+            self.journal.rows.push(attachment(put.lease, &key, true));
+        }
+        self.overlay.changes.insert(key, Some(record));
+        Ok(PutOutcome { prev_kv })
+    }
+
+    fn delete(&mut self, delete: &Delete) -> Result<DeleteOutcome, EngineError> {
+        let found = self.overlay.range(&delete.keys).collect::<Result<Vec<KeyValue>, EngineError>>()?;
+        let (deleted, prev_kvs) =
+            (found.len() as u64, if delete.prev_kv { found.clone() } else { Vec::new() });
+        found.into_iter().for_each(|found| self.remove(found));
+        Ok(DeleteOutcome { deleted, prev_kvs })
+    }
+
+    fn remove(&mut self, KeyValue { key, record }: KeyValue) {
+        self.journal.record::<R>(&key, Some(record), None);
+        self.overlay.changes.insert(key, None);
+    }
+}

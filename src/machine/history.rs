@@ -1,0 +1,342 @@
+//! The history of the store: an undo log beside the live keys.
+//!
+//! | table | key | row |
+//! |---|---|---|
+//! | `Events` | revision, sequence | the changed key, and whether it was created, updated or deleted |
+//! | `Past` | escaped key, revision, sequence | the record that an update or a delete replaced |
+//!
+//! The sequence numbers the changes of one revision. The record of a key at revision R is in its first `Past` row after
+//! R, or else it is the live record. If that record was written after R, the key did not exist at R.
+//!
+//! A compaction only changes [`Meta`]. Reads and snapshots ignore the rows that it makes obsolete, and each member
+//! [sweeps](sweep) them in its own time.
+
+use alloc::vec::Vec;
+use core::iter;
+
+use super::meta::Meta;
+use super::rules::Rules;
+use super::tables::{Row, RowChange, Table, Tables};
+use crate::kv::{EngineError, Key, KeyRange, KeyValue, LeaseId, Range, RangeOutcome, Record, Revision};
+use crate::raft::Bytes;
+
+/// After this many rows of one key, a seek is cheaper than further steps.
+const STEPS_MAX: usize = 8;
+
+/// Identifies a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct ChangeId {
+    pub(super) revision: Revision,
+    pub(super) sequence: u32,
+}
+
+impl ChangeId {
+    pub(super) const BYTES: usize = 12;
+
+    pub(super) fn first_of(revision: Revision) -> ChangeId {
+        ChangeId { revision, sequence: 0 }
+    }
+
+    fn to_bytes(self) -> [u8; ChangeId::BYTES] {
+        let mut bytes = [0; ChangeId::BYTES];
+        bytes[..8].copy_from_slice(&self.revision.0.to_be_bytes());
+        bytes[8..].copy_from_slice(&self.sequence.to_be_bytes());
+        bytes
+    }
+
+    /// Splits the key of a row into the escaped key, if it has one, and the change.
+    pub(super) fn split(row_key: &[u8]) -> (&[u8], ChangeId) {
+        let (rest, sequence) = row_key.split_last_chunk().expect("a history row ends with its change");
+        let (escaped, revision) = rest.split_last_chunk().expect("a history row ends with its change");
+        (
+            escaped,
+            ChangeId {
+                revision: Revision(u64::from_be_bytes(*revision)),
+                sequence: u32::from_be_bytes(*sequence),
+            },
+        )
+    }
+}
+
+/// Encodes a key so that a suffix does not change its order: 0 becomes 0 255, and 0 0 ends it.
+fn escape(key: &[u8]) -> Vec<u8> {
+    let mut escaped = Vec::with_capacity(key.len() + 2 + ChangeId::BYTES);
+    for part in key.split(|byte| *byte == 0) {
+        escaped.extend_from_slice(part);
+        escaped.extend([0, 255]);
+    }
+    escaped.pop();
+    escaped.push(0);
+    escaped
+}
+
+fn unescape(escaped: &[u8]) -> Key {
+    let content = &escaped[..escaped.len() - 2];
+    if !content.contains(&0) {
+        return content.into();
+    }
+    let mut follows_zero = false;
+    let bytes = content.iter().copied().filter(|byte| !core::mem::replace(&mut follows_zero, *byte == 0));
+    bytes.collect::<Vec<u8>>().as_slice().into()
+}
+
+fn past_key(mut escaped: Vec<u8>, id: ChangeId) -> Key {
+    escaped.extend(id.to_bytes());
+    escaped.as_slice().into()
+}
+
+fn record_of(Row { words: [created, modified, version, lease], bytes }: Row) -> Record {
+    let (create_revision, mod_revision) = (Revision(created), Revision(modified));
+    Record { value: bytes, create_revision, mod_revision, version, lease: LeaseId(lease.cast_signed()) }
+}
+
+/// What a change did to its key. The numbers are part of the snapshot format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Created = 0,
+    Updated = 1,
+    Deleted = 2,
+}
+
+/// A row of the `Events` table.
+pub(super) struct Logged {
+    pub(super) id: ChangeId,
+    pub(super) kind: Kind,
+    pub(super) key: Bytes,
+}
+
+/// Adds the rows of a change that replaces `old`.
+pub(super) fn log(rows: &mut Vec<RowChange>, id: ChangeId, key: &[u8], old: Option<Record>, is_delete: bool) {
+    let kind = match (&old, is_delete) {
+        (_, true) => Kind::Deleted,
+        (Some(_), false) => Kind::Updated,
+        (None, false) => Kind::Created,
+    };
+    let event = Row { words: [kind as u64, 0, 0, 0], bytes: key.into() };
+    rows.push(RowChange { table: Table::Events, key: id.to_bytes()[..].into(), row: Some(event) });
+    rows.extend(old.map(|Record { value, create_revision, mod_revision, version, lease }| {
+        let words = [create_revision.0, mod_revision.0, version, lease.0.cast_unsigned()];
+        RowChange {
+            table: Table::Past,
+            key: past_key(escape(key), id),
+            row: Some(Row { words, bytes: value }),
+        }
+    }));
+}
+
+/// The changes from `from` on, in order, as far as they have not been swept.
+pub(super) fn changes(
+    view: &impl Tables,
+    from: ChangeId,
+) -> impl Iterator<Item = Result<Logged, EngineError>> {
+    view.rows(Table::Events, from.to_bytes()[..].into()).map(|found| {
+        let (key, Row { words: [kind, ..], bytes }) = found?;
+        let kind = match kind {
+            0 => Kind::Created,
+            1 => Kind::Updated,
+            _ => Kind::Deleted,
+        };
+        Ok(Logged { id: ChangeId::split(&key).1, kind, key: bytes })
+    })
+}
+
+/// The oldest revision from which this member still has all events. Until the sweep, it precedes `meta.first_event`.
+pub(super) fn first_unswept(view: &impl Tables, meta: &Meta) -> Result<Revision, EngineError> {
+    let first = changes(view, ChangeId::first_of(Revision(0))).next().transpose()?;
+    let whole =
+        first.map(|Logged { id, .. }| if id.sequence == 0 { id.revision } else { id.revision.next() });
+    Ok(whole.map_or(meta.first_event, |revision| revision.min(meta.first_event)))
+}
+
+/// A change of one key, as a watcher sees it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Event {
+    /// The key.
+    pub key: Key,
+    /// The revision of the change.
+    pub revision: Revision,
+    /// The new record, or `None` for a delete.
+    pub record: Option<Record>,
+    /// The record at the previous revision, unless the change created the key or that revision is compacted.
+    pub previous: Option<Record>,
+}
+
+impl Logged {
+    /// Looks up the records before and after the change.
+    pub(super) fn event(&self, view: &impl Tables) -> Result<Event, EngineError> {
+        let (escaped, revision) = (escape(&self.key), self.id.revision);
+        let (mut previous, mut record) = (None, None);
+        for found in view.rows(Table::Past, past_key(escaped.clone(), ChangeId::first_of(revision))) {
+            let (row_key, row) = found?;
+            let ((key, id), replaced) = (ChangeId::split(&row_key), record_of(row));
+            if key != escaped {
+                break;
+            }
+            if id > self.id {
+                record = Some(replaced);
+                break;
+            }
+            if replaced.mod_revision < revision && self.kind != Kind::Created {
+                previous = Some(replaced);
+            }
+        }
+        let record = match (self.kind, record) {
+            (Kind::Deleted, _) => None,
+            (_, None) => view.get(&self.key)?.map(|live| live.record),
+            (_, replaced) => replaced,
+        };
+        Ok(Event { key: Key::from(&self.key), revision, record, previous })
+    }
+}
+
+/// Each key of a range that has `Past` rows, with the first record that was replaced after `revision`.
+fn replaced_after(
+    view: &impl Tables,
+    keys: &KeyRange,
+    revision: Revision,
+) -> impl Iterator<Item = Result<(Key, Option<Record>), EngineError>> {
+    let (KeyRange::One(from) | KeyRange::Between(from, _) | KeyRange::From(from)) = keys;
+    let mut rows = view.rows(Table::Past, escape(from).as_slice().into()).peekable();
+    iter::from_fn(move || {
+        let first = match rows.peek()? {
+            Ok((first, _)) => first.clone(),
+            Err(error) => return Some(Err(error.clone())),
+        };
+        let escaped = ChangeId::split(&first).0;
+        let key = Some(unescape(escaped)).filter(|key| keys.contains(key))?;
+        let mut record = None;
+        // The first round stops at the wanted row, and the second at the next key.
+        for end in [revision.next(), Revision(u64::MAX)] {
+            let precedes = |found: &Result<(Key, Row), EngineError>| {
+                let split = found.as_ref().map(|(row_key, _)| ChangeId::split(row_key));
+                split.is_ok_and(|(key, id)| key == escaped && id.revision < end)
+            };
+            if (0..STEPS_MAX).all(|_| rows.next_if(precedes).is_some()) {
+                rows = view.rows(Table::Past, past_key(escaped.to_vec(), ChangeId::first_of(end))).peekable();
+            }
+            match rows.peek() {
+                Some(Ok((next, row))) if ChangeId::split(next).0 == escaped => {
+                    record = Some(record_of(row.clone()))
+                }
+                Some(Err(error)) => return Some(Err(error.clone())),
+                _ => break,
+            }
+        }
+        Some(Ok((key, record)))
+    })
+}
+
+/// Iterates over a range as it was at `revision`, which [must be readable](Meta::check_read). Stop after an error.
+pub fn range_at(
+    view: &impl Tables,
+    keys: &KeyRange,
+    revision: Revision,
+) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
+    let mut live = view.range(keys);
+    let mut merge = (revision < view.position().revision)
+        .then(|| alloc::boxed::Box::new((live.next(), replaced_after(view, keys, revision).peekable())));
+    iter::from_fn(move || {
+        let Some((next_live, past)) = merge.as_deref_mut() else { return live.next() };
+        loop {
+            let takes_past = match (&*next_live, past.peek()) {
+                (Some(Err(_)), _) | (_, None) => false,
+                (Some(Ok(current)), Some(Ok((key, _)))) => *key <= current.key,
+                (_, Some(_)) => true,
+            };
+            let found = if takes_past {
+                match past.next()? {
+                    Ok((_, None)) => continue,
+                    Ok((key, Some(record))) => {
+                        if matches!(next_live, Some(Ok(current)) if current.key == key) {
+                            *next_live = live.next();
+                        }
+                        Ok(KeyValue { key, record })
+                    }
+                    Err(error) => Err(error),
+                }
+            } else {
+                let current = next_live.take()?;
+                *next_live = live.next();
+                current
+            };
+            if !found.as_ref().is_ok_and(|kv| kv.record.mod_revision > revision) {
+                return Some(found);
+            }
+        }
+    })
+}
+
+/// The number of keys in a range at `revision`. It walks the range or the later events, whichever is shorter.
+pub fn count_at(view: &impl Tables, keys: &KeyRange, revision: Revision) -> Result<u64, EngineError> {
+    let later = view.position().revision.0.saturating_sub(revision.0);
+    let mut walked = range_at(view, keys, revision).take(later as usize);
+    let walked = walked.try_fold(0, |count, found| found.map(|_| count + 1))?;
+    if walked < later {
+        return Ok(walked);
+    }
+    let (mut created, mut deleted) = (0, 0);
+    for change in changes(view, ChangeId::first_of(revision.next())) {
+        let Logged { kind, key, .. } = change?;
+        created += u64::from(kind == Kind::Created && keys.contains(&key));
+        deleted += u64::from(kind == Kind::Deleted && keys.contains(&key));
+    }
+    Ok(view.count(keys)? + deleted - created)
+}
+
+/// Answers a read at `revision`. Its cost follows the limit, not the size of the range.
+pub fn read_at(view: &impl Tables, range: &Range, revision: Revision) -> Result<RangeOutcome, EngineError> {
+    let limit = match range.limit {
+        _ if range.count_only => 0,
+        0 => usize::MAX,
+        limit => usize::try_from(limit).unwrap_or(usize::MAX),
+    };
+    let mut kvs = range_at(view, &range.keys, revision).take(limit).collect::<Result<Vec<KeyValue>, _>>()?;
+    if range.keys_only {
+        kvs.iter_mut().for_each(|kv| kv.record.value = Bytes::default());
+    }
+    let count = if kvs.len() < limit { kvs.len() as u64 } else { count_at(view, &range.keys, revision)? };
+    Ok(RangeOutcome { more: !range.count_only && count > kvs.len() as u64, kvs, count })
+}
+
+/// Whether a compaction has made a row obsolete.
+///
+/// The events of the compacted revision stay, but lose their previous values, as in etcd. Otherwise a compaction at the
+/// revision of a large delete would free nothing. A record that lived only within that revision is an event's value.
+pub(super) fn is_obsolete<R: Rules>(meta: &Meta, table: Table, row_key: &[u8], row: &Row) -> bool {
+    if !matches!(table, Table::Events | Table::Past) {
+        return false;
+    }
+    let revision = ChangeId::split(row_key).1.revision;
+    let is_previous_value = table == Table::Past && row.words[1] < revision.0;
+    R::is_event_obsolete(revision, meta.first_event) || is_previous_value && Some(revision) <= meta.compacted
+}
+
+/// Lists the rows to remove among `budget` changes from `from` on. Returns where to go on, unless the sweep is complete.
+pub(super) fn sweep<R: Rules>(
+    view: &impl Tables,
+    meta: &Meta,
+    (from, budget): (ChangeId, usize),
+    removals: &mut Vec<RowChange>,
+) -> Result<Option<ChangeId>, EngineError> {
+    for (visited, change) in changes(view, from).enumerate() {
+        let Logged { id, key, kind } = change?;
+        if Some(id.revision) > meta.compacted {
+            break;
+        }
+        if visited == budget {
+            return Ok(Some(id));
+        }
+        if R::is_event_obsolete(id.revision, meta.first_event) {
+            removals.push(RowChange { table: Table::Events, key: id.to_bytes()[..].into(), row: None });
+        }
+        if kind != Kind::Created {
+            let key = past_key(escape(&key), id);
+            if view.row(Table::Past, &key)?.is_some_and(|row| is_obsolete::<R>(meta, Table::Past, &key, &row))
+            {
+                removals.push(RowChange { table: Table::Past, key, row: None });
+            }
+        }
+    }
+    Ok(None)
+}

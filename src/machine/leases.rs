@@ -1,0 +1,102 @@
+//! The replicated state of leases. [`host`](crate::host) keeps their timers and proposes their expiry.
+//!
+//! | table | key | row |
+//! |---|---|---|
+//! | `Leases` | lease | time to live, the index of the last renewal, and the lease clock at that renewal |
+//! | `Leased` | lease, key | empty |
+//!
+//! The *lease clock* counts ticks, which the leader logs at least [`TICK`] apart while any lease exists. It gives a
+//! lower bound on the age of every lease, which survives restarts.
+
+use core::time::Duration;
+
+use super::tables::{Row, RowChange, Table, Tables};
+use crate::kv::{EngineError, Key, LeaseId};
+use crate::raft::Index;
+
+/// The least time between two ticks of the lease clock.
+pub const TICK: Duration = Duration::from_secs(5);
+
+/// The longest time to live, as in etcd.
+pub const TTL_SECONDS_MAX: u64 = 9_000_000_000;
+
+pub(super) const ID_BYTES: usize = 8;
+
+/// A lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Lease {
+    /// The lease's id.
+    pub id: LeaseId,
+    /// The time to live that was granted, in seconds.
+    pub ttl_seconds: u64,
+    /// The entry that granted or last renewed the lease.
+    pub renewed: Index,
+    /// The lease clock at that entry.
+    pub tick: u64,
+}
+
+impl Lease {
+    /// Looks up a lease.
+    pub fn get(view: &impl Tables, id: LeaseId) -> Result<Option<Lease>, EngineError> {
+        Ok(view.row(Table::Leases, &id.0.to_be_bytes())?.map(|row| Lease::of_row(id, &row)))
+    }
+
+    /// All leases.
+    pub fn all(view: &impl Tables) -> impl Iterator<Item = Result<Lease, EngineError>> {
+        view.rows(Table::Leases, "".into()).map(|found| {
+            let (key, row) = found?;
+            let id = key.first_chunk().expect("a lease row starts with its id");
+            Ok(Lease::of_row(LeaseId(i64::from_be_bytes(*id)), &row))
+        })
+    }
+
+    /// The keys that are attached to a lease, in ascending order.
+    pub fn keys(view: &impl Tables, id: LeaseId) -> impl Iterator<Item = Result<Key, EngineError>> {
+        let prefix = id.0.to_be_bytes();
+        view.rows(Table::Leased, prefix[..].into()).map_while(move |found| match found {
+            Ok((key, _)) => key.strip_prefix(&prefix).map(|key| Ok(key.into())),
+            Err(error) => Some(Err(error)),
+        })
+    }
+
+    /// The most time that can remain when the lease clock shows `ticks`. The first tick after the renewal may have
+    /// followed it at once, so it does not count.
+    #[must_use]
+    pub fn remaining_at_most(&self, ticks: u64) -> Duration {
+        let age_seconds = ticks.saturating_sub(self.tick).saturating_sub(1).saturating_mul(TICK.as_secs());
+        Duration::from_secs(self.ttl_seconds.saturating_sub(age_seconds))
+    }
+
+    fn of_row(id: LeaseId, &Row { words: [ttl_seconds, renewed, tick, _], .. }: &Row) -> Lease {
+        Lease { id, ttl_seconds, renewed: Index(renewed), tick }
+    }
+}
+
+/// A change of a lease, for the timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum LeaseChange {
+    /// The lease was granted or renewed.
+    Renewed(Lease),
+    /// The lease was revoked or has expired.
+    Ended(LeaseId),
+}
+
+impl LeaseChange {
+    pub(super) fn to_change(self) -> RowChange {
+        let (id, row) = match self {
+            LeaseChange::Renewed(Lease { id, ttl_seconds, renewed, tick }) => {
+                (id, Some(Row { words: [ttl_seconds, renewed.0, tick, 0], ..Row::default() }))
+            }
+            LeaseChange::Ended(id) => (id, None),
+        };
+        RowChange { table: Table::Leases, key: id.0.to_be_bytes()[..].into(), row }
+    }
+}
+
+/// Attaches a key to a lease, or detaches it.
+pub(super) fn attachment(id: LeaseId, key: &[u8], is_attached: bool) -> RowChange {
+    let key = [&id.0.to_be_bytes(), key].concat().as_slice().into();
+    RowChange { table: Table::Leased, key, row: is_attached.then(Row::default) }
+}

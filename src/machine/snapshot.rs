@@ -1,0 +1,171 @@
+//! Snapshots of the state machine. At level 1 they have version 1 or 2 of [`codec::kv`](crate::codec::kv).
+//!
+//! ```text
+//! snapshot  version:1=3  term:8  index:8  revision:8  session ttl:8  sessions:list  notes:list  item…  end:1=0
+//! item      1 key | 2 table:1  key:bytes  words:4×8  bytes
+//! ```
+//!
+//! The live keys come first, then the rows by table and key, all strictly ascending. Rows that await the sweep are left
+//! out, so equal logs give equal bytes.
+
+use alloc::vec::Vec;
+
+use super::history::{ChangeId, is_obsolete};
+use super::leases::ID_BYTES;
+use super::meta::{self, Level, Meta};
+use super::rules::Rules;
+use super::tables::{Row, RowChange, Table, TableEngine, Tables, commit_rows};
+use crate::codec::kv::{self as v1, Pieces};
+use crate::codec::{DecodeError, Reader, Wire, Writer};
+use crate::kv::{self, EngineError, Key, KeyRange, KeyValue, Position, Revision};
+
+const VERSION: u8 = 3;
+
+const END: u8 = 0;
+const KEY: u8 = 1;
+const ROW: u8 = 2;
+
+/// Streams a snapshot of `view` to `take`. Every piece except the last has at least `piece_bytes` bytes.
+///
+/// # Errors
+/// An error from the engine or from `take`.
+pub fn write_snapshot<R: Rules, E: From<EngineError>>(
+    view: &impl Tables,
+    piece_bytes: usize,
+    mut take: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    let meta = Meta::of(view)?;
+    if meta.level == Level::FIRST && !R::writes_tables_at_level_1() {
+        return v1::write_snapshot::<kv::Shipped, E>(view, piece_bytes, take);
+    }
+    let mut piece = alloc::vec![VERSION];
+    view.position().encode(&mut piece);
+    v1::put_sessions(view.sessions(), &mut piece);
+    v1::put_notes(view.members(), &mut piece);
+    let mut flush = |piece: &mut Vec<u8>| {
+        if piece.len() >= piece_bytes {
+            take(piece)?;
+            piece.clear();
+        }
+        Ok::<(), E>(())
+    };
+    for kv in view.range(&KeyRange::all()) {
+        piece.put_u8(KEY);
+        kv?.encode(&mut piece);
+        flush(&mut piece)?;
+    }
+    for table in Table::ALL.into_iter().filter(|table| R::snapshot_has(*table)) {
+        for found in view.rows(table, "".into()) {
+            let (key, row) = found?;
+            if !is_obsolete::<R>(&meta, table, &key, &row) {
+                piece.extend([ROW, table as u8]);
+                key.encode(&mut piece);
+                row.words.iter().for_each(|word| piece.put_u64(*word));
+                row.bytes.encode(&mut piece);
+                flush(&mut piece)?;
+            }
+        }
+    }
+    piece.put_u8(END);
+    take(&piece)
+}
+
+/// A decoded snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Snapshot {
+    store: kv::Snapshot,
+    rows: Vec<RowChange>,
+}
+
+enum Item {
+    End,
+    Key(KeyValue),
+    Row(RowChange),
+}
+
+impl Snapshot {
+    /// Decodes a snapshot of any version. `more` appends the next piece to the buffer, and returns false at the end.
+    ///
+    /// # Errors
+    /// An error from `more`, or the bytes are not a valid snapshot.
+    pub fn read<E: From<DecodeError>>(
+        more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
+    ) -> Result<Snapshot, E> {
+        let mut pieces = Pieces::new(more);
+        if pieces.next(|reader| reader.clone().u8())? != VERSION {
+            return Ok(Snapshot { store: pieces.snapshot()?, rows: Vec::new() });
+        }
+        let mut snapshot = Snapshot { store: pieces.next(head)?, rows: Vec::new() };
+        loop {
+            match pieces.next(|reader| snapshot.item(reader))? {
+                Item::End => return pieces.finish().map(|()| snapshot),
+                Item::Key(kv) => snapshot.store.keys.push(kv),
+                Item::Row(row) => snapshot.rows.push(row),
+            }
+        }
+    }
+
+    /// Decodes a snapshot that is all in memory.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Snapshot, DecodeError> {
+        let mut rest = Some(bytes);
+        Snapshot::read(|buffer| Ok(rest.take().map(|bytes| buffer.extend_from_slice(bytes)).is_some()))
+    }
+
+    /// The position of the state.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.store.position
+    }
+
+    /// Replaces all content of an engine.
+    pub(crate) fn install<R: Rules>(self, engine: &mut impl TableEngine) -> Result<(), EngineError> {
+        let Snapshot { mut store, rows } = self;
+        let newest = || store.keys.iter().map(|kv| kv.record.mod_revision).max().unwrap_or_default();
+        store.position.revision = R::restored_revision(store.position.revision, newest);
+        engine.replace(store)?;
+        commit_rows(engine, rows)
+    }
+
+    fn item(&self, reader: &mut Reader<'_>) -> Result<Item, DecodeError> {
+        let invalid = reader.error("a snapshot item is out of order or malformed");
+        match reader.tag(3)? {
+            END => Ok(Item::End),
+            KEY if self.rows.is_empty() => v1::snapshot_key(reader, &self.store).map(Item::Key),
+            KEY => Err(invalid),
+            _ => {
+                let (table, key) =
+                    (Table::ALL[usize::from(reader.tag(Table::ALL.len() as u8)?)], Key::decode(reader)?);
+                let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
+                let row = Row { words, bytes: Wire::decode(reader)? };
+                if table == Table::Meta && Meta::of_row(&row).level > Level::LATEST {
+                    return Err(reader.error("the snapshot has a feature level that needs a later release"));
+                }
+                let ascends = self.rows.last().is_none_or(|last| (last.table, &last.key) < (table, &key));
+                let is_valid = ascends && is_row_key(table, &key);
+                if is_valid { Ok(Item::Row(RowChange { table, key, row: Some(row) })) } else { Err(invalid) }
+            }
+        }
+    }
+}
+
+/// Whether a key has the form that the readers of its table rely on.
+fn is_row_key(table: Table, key: &[u8]) -> bool {
+    match table {
+        Table::Meta => key == meta::KEY,
+        Table::Events => key.len() == ChangeId::BYTES,
+        Table::Past => key.len() > ChangeId::BYTES && ChangeId::split(key).0.ends_with(&[0, 0]),
+        Table::Leases => key.len() == ID_BYTES,
+        Table::Leased => key.len() >= ID_BYTES,
+    }
+}
+
+fn head(reader: &mut Reader<'_>) -> Result<kv::Snapshot, DecodeError> {
+    reader.u8()?;
+    // One entry may take several revisions, so the log index does not bound the revision.
+    let position = Position::decode(reader)?;
+    if position.revision < Revision::FIRST {
+        return Err(reader.error("the revision is 0"));
+    }
+    let (sessions, members) = (v1::sessions(reader, position)?, v1::notes(reader)?);
+    Ok(kv::Snapshot { position, sessions, members, keys: Vec::new() })
+}

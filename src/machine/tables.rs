@@ -1,0 +1,124 @@
+//! Tables of byte rows, which an engine stores beside the live keys. Only this module's siblings interpret them.
+
+use alloc::vec::Vec;
+
+use crate::kv::{Batch, Change, Engine, EngineError, Key, KeyRange, View};
+use crate::raft::Bytes;
+
+/// A table. The numbers are part of the snapshot format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Table {
+    /// The feature level and other state that exists once.
+    Meta = 0,
+    /// The key of each change, in the order of the changes.
+    Events = 1,
+    /// The record that each change replaced, in the order of the keys.
+    Past = 2,
+    /// The leases.
+    Leases = 3,
+    /// The keys that are attached to each lease.
+    Leased = 4,
+}
+
+impl Table {
+    /// All tables, in ascending order.
+    pub const ALL: [Table; 5] = [Table::Meta, Table::Events, Table::Past, Table::Leases, Table::Leased];
+}
+
+/// A row: four numbers, and bytes that may share their allocation with a value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Row {
+    pub(crate) words: [u64; 4],
+    pub(crate) bytes: Bytes,
+}
+
+/// Sets a row, or removes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowChange {
+    pub(crate) table: Table,
+    pub(crate) key: Key,
+    pub(crate) row: Option<Row>,
+}
+
+/// The estimated memory of a store, which the quota limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The live keys and the leases.
+    pub live_bytes: u64,
+    /// The history, including rows that await the sweep.
+    pub history_bytes: u64,
+}
+
+/// The memory per key for its revisions, its lengths and its share of the map.
+const KEY_OVERHEAD_BYTES: u64 = 200;
+
+/// The same for a row.
+const ROW_OVERHEAD_BYTES: u64 = 160;
+
+impl Usage {
+    /// The memory of the whole store.
+    #[must_use]
+    pub fn total_bytes(self) -> u64 {
+        self.live_bytes + self.history_bytes
+    }
+
+    /// Accounts for a live key whose value changes its length. `None` means that the key does not exist.
+    pub(crate) fn replace_key(&mut self, key_bytes: usize, old: Option<usize>, new: Option<usize>) {
+        let size =
+            |value: Option<usize>| value.map_or(0, |value| (key_bytes + value) as u64 + KEY_OVERHEAD_BYTES);
+        self.live_bytes = self.live_bytes + size(new) - size(old);
+    }
+
+    /// Accounts for a row in the same way.
+    pub(crate) fn replace_row(
+        &mut self,
+        table: Table,
+        key_bytes: usize,
+        old: Option<usize>,
+        new: Option<usize>,
+    ) {
+        let size =
+            |bytes: Option<usize>| bytes.map_or(0, |bytes| (key_bytes + bytes) as u64 + ROW_OVERHEAD_BYTES);
+        let total = match table {
+            Table::Meta => return,
+            Table::Events | Table::Past => &mut self.history_bytes,
+            Table::Leases | Table::Leased => &mut self.live_bytes,
+        };
+        *total = *total + size(new) - size(old);
+    }
+}
+
+/// Read access to the tables of one state.
+pub trait Tables: View {
+    /// Looks up a row.
+    fn row(&self, table: Table, key: &[u8]) -> Result<Option<Row>, EngineError>;
+
+    /// Iterates over a table in ascending order, from the row `from` on. The iterator ends after an error.
+    fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>>;
+
+    /// The memory of this state.
+    fn usage(&self) -> Usage;
+
+    /// The number of live keys in a range. An engine for large stores overrides this with [`Counts`](super::Counts).
+    fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {
+        self.range(keys).try_fold(0, |count, found| found.map(|_| count + 1))
+    }
+}
+
+/// An engine with tables. [`Engine::replace`] empties them.
+pub trait TableEngine: Engine + Tables {
+    /// Applies a batch and then the row changes in order, all atomically.
+    fn commit_all<C: IntoIterator<Item = Change>>(
+        &mut self,
+        batch: Batch<C>,
+        rows: Vec<RowChange>,
+    ) -> Result<(), EngineError>;
+}
+
+/// Changes rows and nothing else. The position stays.
+pub(super) fn commit_rows(engine: &mut impl TableEngine, rows: Vec<RowChange>) -> Result<(), EngineError> {
+    let batch = Batch { changes: [], sessions: Vec::new(), note: None, position: engine.position() };
+    engine.commit_all(batch, rows)
+}

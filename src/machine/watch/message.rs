@@ -1,0 +1,119 @@
+//! What a client asks of the watchers, and what they send back.
+
+use alloc::sync::Arc;
+
+use crate::kv::{KeyRange, Record, Revision};
+use crate::machine::Event;
+
+/// Names a stream. The caller chooses it, and never uses it twice.
+pub type StreamId = u64;
+
+/// Names a watcher within its stream.
+pub type WatchId = i64;
+
+/// The credit that a message or an event costs beyond its keys and values.
+const OVERHEAD_BYTES: usize = 64;
+
+/// Which events a watcher gets, and in what form.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Selector {
+    /// The watched keys.
+    pub keys: KeyRange,
+    /// Leave out puts.
+    pub no_put: bool,
+    /// Leave out deletes.
+    pub no_delete: bool,
+    /// Send the previous record with each event.
+    pub prev_kv: bool,
+}
+
+/// A request for a new watcher.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Create {
+    /// The watcher's id. Without one, it gets the next free number from 0 up.
+    pub id: Option<WatchId>,
+    /// The events to send.
+    pub selector: Selector,
+    /// The first revision to send. Without one, the watcher starts after the current revision.
+    pub start: Option<Revision>,
+    /// Report progress periodically while there are no events.
+    pub progress_notify: bool,
+    /// The client can join a message that arrives in fragments.
+    pub fragment: bool,
+}
+
+impl Create {
+    /// A watcher of all future events of `keys`.
+    #[must_use]
+    pub fn new(keys: KeyRange) -> Create {
+        let selector = Selector { keys, no_put: false, no_delete: false, prev_kv: false };
+        Create { id: None, selector, start: None, progress_notify: false, fragment: false }
+    }
+}
+
+/// Why a watcher was not created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Rejection {
+    /// The stream has a watcher with this id.
+    DuplicateId,
+    /// The range can hold no key.
+    EmptyRange,
+    /// The member has reached its limit on watchers or on the size of their keys.
+    TooMany,
+}
+
+/// A message on a stream.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Message {
+    /// The stream.
+    pub stream: StreamId,
+    /// The watcher. `None` in a rejection, and in a progress report for all watchers of the stream.
+    pub watch: Option<WatchId>,
+    /// The revision for the header. With events or progress, the watcher has now had every event up to it.
+    pub revision: Revision,
+    /// The content.
+    pub body: Body,
+    /// The credit that the message has used. Return it once the message has left the process.
+    pub cost: usize,
+}
+
+/// The content of a message.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Body {
+    /// The watcher exists. This is its first message.
+    Created,
+    /// No watcher was created.
+    Rejected(Rejection),
+    /// The events of one or more whole revisions.
+    Events {
+        /// The events in order. Consecutive messages for equal selectors share this list, so it is encoded once.
+        events: Arc<[Arc<Event>]>,
+        /// [`Selector::prev_kv`].
+        prev_kv: bool,
+        /// [`Create::fragment`].
+        fragment: bool,
+    },
+    /// There were no further events.
+    Progress,
+    /// The watcher has ended at the client's request.
+    Cancelled,
+    /// The watcher has ended, because the events that it needs are compacted. A new one can start at this revision.
+    Compacted(Revision),
+}
+
+impl Message {
+    pub(super) fn new(stream: StreamId, watch: Option<WatchId>, revision: Revision, body: Body) -> Message {
+        Message { stream, watch, revision, body, cost: OVERHEAD_BYTES }
+    }
+}
+
+pub(super) fn event_cost(event: &Event, prev_kv: bool) -> usize {
+    let of = |record: &Record| OVERHEAD_BYTES + event.key.len() + record.value.len();
+    let previous = event.previous.as_ref().filter(|_| prev_kv).map_or(0, of);
+    event.record.as_ref().map_or(OVERHEAD_BYTES + event.key.len(), of) + previous
+}

@@ -1,0 +1,379 @@
+//! Delivers the events of the history to the watchers of one member.
+//!
+//! A watcher has no queue: it is a position in the history. All watchers that are *synced* share one position, so an event
+//! is read once. Each stream has a credit in bytes, which its messages use up and the caller returns when they are sent.
+//! A watcher that has events but no credit falls *behind*, as does one that starts in the past. The watchers of a stream
+//! that are behind read the history together, and rejoin the others when they have caught up.
+//!
+//! # Guarantees
+//!
+//! * A watcher gets each event from its start on once and in order, or it ends as [compacted](Body::Compacted).
+//! * A message holds whole revisions.
+//! * After a message with events or progress, the watcher has had every event up to the message's revision. So a client
+//!   can resume after that revision, at any member.
+//! * A stream exceeds its credit by at most one message with events.
+
+mod index;
+mod message;
+mod pass;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::marker::PhantomData;
+
+use self::index::Index;
+pub use self::message::{Body, Create, Message, Rejection, Selector, StreamId, WatchId};
+use self::pass::{Pass, Selection};
+use super::history::first_unswept;
+use super::{Meta, Rules, Shipped, Tables};
+use crate::kv::{EngineError, KeyRange, Revision};
+
+/// The most watchers of one member.
+pub const WATCHERS_MAX: usize = 500_000;
+
+/// The most bytes in the keys of all watchers of one member.
+pub const WATCHED_KEY_BYTES_MAX: usize = 64 << 20;
+
+/// How many streams read from history in one [`advance`](Watchers::advance).
+const STREAMS_PER_ADVANCE: usize = 4;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Watcher {
+    selector: Selector,
+    /// The first revision that it needs. For a synced watcher this is a lower bound, and the shared position is another.
+    next: Revision,
+    progress_notify: bool,
+    fragment: bool,
+    /// Whether it has had no events since the last periodic progress report.
+    is_idle: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Stream {
+    watchers: BTreeMap<WatchId, Watcher>,
+    next_id: WatchId,
+    credit: i64,
+    behind: BTreeSet<WatchId>,
+    /// The index of the watchers that are behind.
+    index: Index,
+}
+
+/// All watchers of one member. Each method appends its messages to `out`. The views must never go back.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Watchers<R = Shipped> {
+    streams: BTreeMap<StreamId, Stream>,
+    synced: Index,
+    /// The first revision that the synced watchers have not seen.
+    next: Revision,
+    /// The streams that have credit and watchers that are behind.
+    runnable: BTreeSet<StreamId>,
+    /// The stream from which the next turn among those begins.
+    turn: StreamId,
+    /// The streams that have asked for progress, each with the least revision to report.
+    progress: BTreeMap<StreamId, Revision>,
+    count: usize,
+    key_bytes: usize,
+    rules: PhantomData<R>,
+}
+
+fn key_bytes(keys: &KeyRange) -> usize {
+    match keys {
+        KeyRange::One(key) | KeyRange::From(key) => key.len(),
+        KeyRange::Between(from, until) => from.len() + until.len(),
+    }
+}
+
+fn before(revision: Revision) -> Revision {
+    Revision(revision.0.saturating_sub(1))
+}
+
+fn send(credit: &mut i64, message: Message, out: &mut Vec<Message>) {
+    *credit -= message.cost as i64;
+    out.push(message);
+}
+
+impl Watcher {
+    /// The message with those events of a pass that this watcher has not had.
+    fn receive<R: Rules>(
+        &mut self,
+        (stream, id): (StreamId, WatchId),
+        all: &Selection,
+        end: Revision,
+    ) -> Option<Message> {
+        let skipped = all.events.partition_point(|event| !R::watcher_wants(event.revision, self.next));
+        let Selection { events, cost } = match skipped {
+            0 => all.clone(),
+            _ if skipped == all.events.len() => return None,
+            _ => Selection::of(all.events[skipped..].iter().cloned(), &self.selector),
+        };
+        self.is_idle = false;
+        let body = Body::Events { events, prev_kv: self.selector.prev_kv, fragment: self.fragment };
+        let message = Message::new(stream, Some(id), before(end), body);
+        Some(Message { cost: message.cost + cost, ..message })
+    }
+}
+
+impl<R: Rules> Watchers<R> {
+    /// The number of watchers.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The number of watchers that are behind.
+    #[must_use]
+    pub fn count_behind(&self) -> usize {
+        self.streams.values().map(|stream| stream.behind.len()).sum()
+    }
+
+    /// Opens a stream with this much credit.
+    pub fn open(&mut self, stream: StreamId, credit: usize) {
+        self.streams.insert(stream, Stream { credit: credit as i64, ..Stream::default() });
+    }
+
+    /// Ends a stream and its watchers. Every method ignores a stream that is not open.
+    pub fn close(&mut self, stream: StreamId) {
+        while let Some(id) = self.streams.get(&stream).and_then(|open| open.watchers.keys().next()) {
+            self.remove(stream, *id);
+        }
+        self.streams.remove(&stream);
+        self.progress.remove(&stream);
+    }
+
+    /// Returns the [cost](Message::cost) of messages that have been sent.
+    pub fn add_credit(&mut self, stream: StreamId, bytes: usize) {
+        if let Some(open) = self.streams.get_mut(&stream) {
+            open.credit += bytes as i64;
+            self.schedule(stream);
+        }
+    }
+
+    /// Creates a watcher. `seen` is the highest revision that this member has reported to any client, which a forwarded
+    /// write can put ahead of the view. A watcher without a start begins after both.
+    pub fn create(
+        &mut self,
+        stream: StreamId,
+        Create { id, selector, start, progress_notify, fragment }: Create,
+        (view, seen): (&impl Tables, Revision),
+        out: &mut Vec<Message>,
+    ) -> Result<(), EngineError> {
+        let (latest, first_event) = (view.position().revision, Meta::of(view)?.first_event);
+        let (now, bytes) = (latest.max(seen), key_bytes(&selector.keys));
+        let Some(open) = self.streams.get_mut(&stream) else { return Ok(()) };
+        let rejection = if matches!(&selector.keys, KeyRange::Between(from, until) if from >= until) {
+            Some(Rejection::EmptyRange)
+        } else if id.is_some_and(|id| open.watchers.contains_key(&id)) {
+            Some(Rejection::DuplicateId)
+        } else {
+            (self.count == WATCHERS_MAX || self.key_bytes + bytes > WATCHED_KEY_BYTES_MAX)
+                .then_some(Rejection::TooMany)
+        };
+        if let Some(rejection) = rejection {
+            send(&mut open.credit, Message::new(stream, None, now, Body::Rejected(rejection)), out);
+            return Ok(());
+        }
+        let id = id.unwrap_or_else(|| {
+            while open.watchers.contains_key(&open.next_id) {
+                open.next_id += 1;
+            }
+            open.next_id += 1;
+            open.next_id - 1
+        });
+        send(&mut open.credit, Message::new(stream, Some(id), now, Body::Created), out);
+        if self.synced.is_empty() {
+            self.next = latest.next();
+        }
+        let next = start.unwrap_or(now.next());
+        if next < self.next.max(first_event) {
+            open.behind.insert(id);
+            open.index.insert(&selector, (stream, id));
+        } else {
+            self.synced.insert(&selector, (stream, id));
+        }
+        open.watchers.insert(id, Watcher { selector, next, progress_notify, fragment, is_idle: true });
+        (self.count, self.key_bytes) = (self.count + 1, self.key_bytes + bytes);
+        self.schedule(stream);
+        Ok(())
+    }
+
+    /// Ends a watcher. As in etcd, an unknown id gets no answer.
+    pub fn cancel(&mut self, stream: StreamId, id: WatchId, view: &impl Tables, out: &mut Vec<Message>) {
+        self.end(Message::new(stream, Some(id), view.position().revision, Body::Cancelled), out);
+    }
+
+    /// Asks for one progress report for all watchers of a stream. [`advance`](Watchers::advance) sends it once they have
+    /// all reached the revision of `view`.
+    pub fn request_progress(&mut self, stream: StreamId, view: &impl Tables) {
+        if self.streams.contains_key(&stream) {
+            self.progress.insert(stream, view.position().revision);
+        }
+    }
+
+    /// Reports progress to each watcher that asked for periodic reports and has had no events since the last call.
+    pub fn notify_progress(&mut self, out: &mut Vec<Message>) {
+        let revision = before(self.next);
+        for (stream, Stream { watchers, credit, behind, .. }) in &mut self.streams {
+            for (id, watcher) in watchers.iter_mut().filter(|(_, watcher)| watcher.progress_notify) {
+                let is_synced = !behind.contains(id) || R::reports_progress_while_behind();
+                if watcher.is_idle && is_synced && *credit > 0 && R::progress_reaches(revision, watcher.next)
+                {
+                    send(credit, Message::new(*stream, Some(*id), revision, Body::Progress), out);
+                }
+                watcher.is_idle = true;
+            }
+        }
+    }
+
+    /// Does a bounded amount of delivery. Call it after every other method and for every new view, and again at once while
+    /// it returns true.
+    pub fn advance(&mut self, view: &impl Tables, out: &mut Vec<Message>) -> Result<bool, EngineError> {
+        let (meta, end) = (Meta::of(view)?, view.position().revision.next());
+        self.advance_synced(view, &meta, out)?;
+        for _ in 0..STREAMS_PER_ADVANCE.min(self.runnable.len()) {
+            let Some(&stream) = self.runnable.range(self.turn..).next().or(self.runnable.first()) else {
+                break;
+            };
+            self.turn = stream + 1;
+            self.catch_up(stream, view, &meta, out)?;
+        }
+        self.answer_progress(out);
+        Ok(self.next < end || !self.runnable.is_empty())
+    }
+
+    fn advance_synced(
+        &mut self,
+        view: &impl Tables,
+        meta: &Meta,
+        out: &mut Vec<Message>,
+    ) -> Result<(), EngineError> {
+        let (start, mut end) = (self.next, view.position().revision.next());
+        let mut fallen = Vec::new();
+        // One view may bring both an event and its compaction. Such an event is delivered as long as it is not swept.
+        if start < meta.first_event && start < first_unswept(view, meta)? {
+            fallen.extend(self.synced.watchers());
+        } else if start < end && !self.synced.is_empty() {
+            let pass = Pass::read::<R>(view, &self.synced, start..end, None)?;
+            for group in pass.groups.values() {
+                let mut selection = None;
+                for &(stream, id) in &group.watchers {
+                    let Stream { watchers, credit, .. } = self.streams.get_mut(&stream).expect("it is open");
+                    if *credit <= 0 {
+                        fallen.extend(R::starved_watcher_resumes().then_some((stream, id)));
+                        continue;
+                    }
+                    let selection = selection.get_or_insert_with(|| pass.select(&group.selector));
+                    let watcher = watchers.get_mut(&id).expect("it is indexed");
+                    if let Some(message) = watcher.receive::<R>((stream, id), selection, pass.end) {
+                        send(credit, message, out);
+                    }
+                }
+            }
+            end = pass.end;
+        }
+        self.next = end;
+        for (stream, id) in fallen {
+            let open = self.streams.get_mut(&stream).expect("it is open");
+            let watcher = open.watchers.get_mut(&id).expect("it is indexed");
+            watcher.next = watcher.next.max(start);
+            self.synced.remove(&watcher.selector, (stream, id));
+            open.index.insert(&watcher.selector, (stream, id));
+            open.behind.insert(id);
+            self.schedule(stream);
+        }
+        Ok(())
+    }
+
+    /// Makes one pass for the watchers of a stream that are behind, from the position of the oldest.
+    fn catch_up(
+        &mut self,
+        stream: StreamId,
+        view: &impl Tables,
+        meta: &Meta,
+        out: &mut Vec<Message>,
+    ) -> Result<(), EngineError> {
+        let open = &self.streams[&stream];
+        let is_compacted = |id: &WatchId| open.watchers[id].next.max(Revision::FIRST) < meta.first_event;
+        for id in open.behind.iter().copied().filter(is_compacted).collect::<Vec<WatchId>>() {
+            let body = Body::Compacted(meta.first_event);
+            self.end(Message::new(stream, Some(id), view.position().revision, body), out);
+        }
+        let Stream { watchers, credit, behind, index, .. } =
+            self.streams.get_mut(&stream).expect("it is open");
+        let Some(start) = behind.iter().map(|id| watchers[id].next).min() else { return Ok(()) };
+        let pass = Pass::read::<R>(view, index, start..self.next, meta.compacted)?;
+        let (end, mut starved) = (pass.end, BTreeSet::new());
+        for group in pass.groups.values() {
+            let mut selection = None;
+            for &(_, id) in &group.watchers {
+                if *credit <= 0 {
+                    starved.insert(id);
+                    continue;
+                }
+                let selection = selection.get_or_insert_with(|| pass.select(&group.selector));
+                let watcher = watchers.get_mut(&id).expect("it is indexed");
+                if let Some(message) = watcher.receive::<R>((stream, id), selection, end) {
+                    send(credit, message, out);
+                }
+            }
+        }
+        behind.retain(|id| {
+            let watcher = watchers.get_mut(id).expect("it is behind");
+            if !starved.contains(id) {
+                watcher.next = watcher.next.max(end);
+            }
+            let has_caught_up = watcher.next >= self.next;
+            if has_caught_up {
+                index.remove(&watcher.selector, (stream, *id));
+                self.synced.insert(&watcher.selector, (stream, *id));
+            }
+            !has_caught_up
+        });
+        self.schedule(stream);
+        Ok(())
+    }
+
+    fn answer_progress(&mut self, out: &mut Vec<Message>) {
+        let revision = before(self.next);
+        self.progress.retain(|stream, least| {
+            let Stream { watchers, credit, behind, .. } = self.streams.get_mut(stream).expect("it is open");
+            if revision < *least || !behind.is_empty() && !R::reports_progress_while_behind() {
+                return true;
+            }
+            let furthest = watchers.values().map(|watcher| watcher.next).max().unwrap_or(revision);
+            if !R::progress_reaches(revision, furthest) {
+                *least = before(furthest);
+                return true;
+            }
+            send(credit, Message::new(*stream, None, revision, Body::Progress), out);
+            false
+        });
+    }
+
+    /// Sends the last message of a watcher, if it exists.
+    fn end(&mut self, message: Message, out: &mut Vec<Message>) {
+        if message.watch.is_some_and(|id| self.remove(message.stream, id)) {
+            send(&mut self.streams.get_mut(&message.stream).expect("it is open").credit, message, out);
+        }
+    }
+
+    /// Removes a watcher, and returns whether it existed.
+    fn remove(&mut self, stream: StreamId, id: WatchId) -> bool {
+        let Some(open) = self.streams.get_mut(&stream) else { return false };
+        let Some(Watcher { selector, .. }) = open.watchers.remove(&id) else { return false };
+        if open.behind.remove(&id) { &mut open.index } else { &mut self.synced }
+            .remove(&selector, (stream, id));
+        (self.count, self.key_bytes) = (self.count - 1, self.key_bytes - key_bytes(&selector.keys));
+        self.schedule(stream);
+        true
+    }
+
+    /// Updates whether an open stream is runnable.
+    fn schedule(&mut self, stream: StreamId) {
+        let open = &self.streams[&stream];
+        if open.credit > 0 && !open.behind.is_empty() {
+            self.runnable.insert(stream);
+        } else {
+            self.runnable.remove(&stream);
+        }
+    }
+}

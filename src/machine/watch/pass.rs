@@ -1,0 +1,101 @@
+//! One pass over the history: it reads a bounded run of revisions once, for all watchers of an index.
+
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::index::{Group, Index};
+use super::message::{Selector, event_cost};
+use crate::kv::{EngineError, KeyRange, Revision};
+use crate::machine::history::{ChangeId, Kind, changes};
+use crate::machine::{Event, Rules, Tables};
+
+/// A pass stops at the end of a revision once its events have this size. Some clients accept no message above 4 MiB.
+const PASS_BYTES: usize = 256 << 10;
+
+/// The events of a pass that some watcher wants.
+pub(super) struct Pass<'a> {
+    /// The first revision after the pass.
+    pub(super) end: Revision,
+    /// The groups that have events.
+    pub(super) groups: BTreeMap<&'a Selector, &'a Group>,
+    events: Vec<Arc<Event>>,
+    /// The positions in `events`, sorted by key.
+    by_key: Vec<usize>,
+}
+
+/// The events of one selector, and the credit that they cost.
+#[derive(Clone)]
+pub(super) struct Selection {
+    pub(super) events: Arc<[Arc<Event>]>,
+    pub(super) cost: usize,
+}
+
+impl Selection {
+    pub(super) fn of(events: impl Iterator<Item = Arc<Event>>, selector: &Selector) -> Selection {
+        let events: Arc<[Arc<Event>]> = events.collect();
+        Selection { cost: events.iter().map(|event| event_cost(event, selector.prev_kv)).sum(), events }
+    }
+}
+
+fn passes_filter(selector: &Selector, is_delete: bool) -> bool {
+    !if is_delete { selector.no_delete } else { selector.no_put }
+}
+
+impl<'a> Pass<'a> {
+    /// Reads from the start of `revisions` towards their end. Events up to `compacted` get no previous record.
+    pub(super) fn read<R: Rules>(
+        view: &impl Tables,
+        index: &'a Index,
+        revisions: core::ops::Range<Revision>,
+        compacted: Option<Revision>,
+    ) -> Result<Pass<'a>, EngineError> {
+        let (mut groups, mut events, mut end) = (BTreeMap::new(), Vec::new(), revisions.end);
+        let (mut work, mut bytes) = (0, 0);
+        for change in changes(view, ChangeId::first_of(revisions.start)) {
+            let change = change?;
+            let ChangeId { revision, sequence } = change.id;
+            if revision >= revisions.end {
+                break;
+            }
+            if (work >= R::changes_per_pass() || bytes >= PASS_BYTES)
+                && (sequence == 0 || R::splits_revisions())
+            {
+                end = if sequence == 0 { revision } else { revision.next() };
+                break;
+            }
+            let (mut candidates, mut is_wanted) = (0, false);
+            for group @ Group { selector, .. } in index.candidates(&change.key) {
+                candidates += 1;
+                if selector.keys.contains(&change.key)
+                    && passes_filter(selector, change.kind == Kind::Deleted)
+                {
+                    groups.insert(selector, group);
+                    is_wanted = true;
+                }
+            }
+            work += 1 + candidates / 16;
+            if is_wanted {
+                let mut event = change.event(view)?;
+                event.previous.take_if(|_| Some(revision) <= compacted);
+                bytes += event_cost(&event, true);
+                events.push(Arc::new(event));
+            }
+        }
+        let mut by_key: Vec<usize> = (0..events.len()).collect();
+        by_key.sort_unstable_by_key(|at| &events[*at].key);
+        Ok(Pass { end, groups, events, by_key })
+    }
+
+    /// Lists the events of a group. This is done only for a watcher with credit, so starved groups take no memory.
+    pub(super) fn select(&self, selector: &Selector) -> Selection {
+        let (KeyRange::One(from) | KeyRange::Between(from, _) | KeyRange::From(from)) = &selector.keys;
+        let first = self.by_key.partition_point(|at| self.events[*at].key.as_slice() < from.as_slice());
+        let within =
+            self.by_key[first..].iter().take_while(|at| selector.keys.contains(&self.events[**at].key));
+        let mut chosen: Vec<usize> =
+            within.copied().filter(|at| passes_filter(selector, self.events[*at].record.is_none())).collect();
+        chosen.sort_unstable();
+        Selection::of(chosen.into_iter().map(|at| Arc::clone(&self.events[at])), selector)
+    }
+}
