@@ -12,6 +12,7 @@ use super::reply::REPLY_BYTES_MAX;
 use super::visits::{EXTRA_VISITS_MAX, FREE_VISITS};
 use super::{http, is_grpc};
 use crate::kv::{EngineError, Refusal};
+use crate::machine;
 use crate::node::membership::Denial;
 use crate::raft;
 use crate::replica::Failure;
@@ -126,7 +127,7 @@ pub(super) fn too_many_keys() -> Status {
     ))
 }
 
-/// There is no such lease. None can be granted yet.
+/// There is no such lease.
 pub(super) fn lease_not_found() -> Status {
     Status::not_found("etcdserver: requested lease not found")
 }
@@ -141,7 +142,7 @@ pub(super) fn future_revision() -> Status {
     Status::out_of_range("etcdserver: mvcc: required revision is a future revision")
 }
 
-/// The store keeps the latest state alone: to a client it is compacted at every revision.
+/// The revision precedes the history.
 pub(super) fn compacted() -> Status {
     Status::out_of_range("etcdserver: mvcc: required revision has been compacted")
 }
@@ -192,6 +193,29 @@ pub(super) fn not_moved(failure: Failure) -> Status {
             Status::failed_precondition("etcdserver: bad leader transferee")
         }
         failure => failed(failure),
+    }
+}
+
+impl From<machine::Refusal> for Status {
+    fn from(refusal: machine::Refusal) -> Status {
+        match refusal {
+            machine::Refusal::Store(refusal) => refused(refusal),
+            machine::Refusal::LevelTooLow => Status::unimplemented("the cluster's feature level is too low"),
+            machine::Refusal::Compacted => compacted(),
+            machine::Refusal::FutureRevision => future_revision(),
+            machine::Refusal::LeaseNotFound => lease_not_found(),
+            machine::Refusal::LeaseExists => Status::failed_precondition("etcdserver: lease already exists"),
+            machine::Refusal::InvalidTtl => Status::out_of_range("etcdserver: too large lease TTL"),
+        }
+    }
+}
+
+impl From<machine::Halt> for Status {
+    fn from(halt: machine::Halt) -> Status {
+        match halt {
+            machine::Halt::Refused(refusal) => refusal.into(),
+            machine::Halt::Engine(error) => error.into(),
+        }
     }
 }
 

@@ -31,6 +31,7 @@ mod grpc;
 mod health;
 mod http;
 mod kv;
+mod levels;
 mod log;
 mod maintenance;
 pub mod messages;

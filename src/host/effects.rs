@@ -2,10 +2,13 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::metadata::Roster;
+use super::recorded::{self, RecordedStep, recorded_effects};
 use super::{MembershipError, Packet, ReplicaEffects, ReplicaInput, SnapshotFault, Thread};
-use crate::kv::Response;
+use crate::kv::{LeaseId, Revision};
+use crate::machine::{Level, Report, Response};
 use crate::raft::ready::Stage;
 use crate::raft::{
     Bytes, Configuration, Entry, EntryId, Envelope, MemberChange, NodeId, RequestId, SnapshotMeta, Write,
@@ -44,6 +47,12 @@ pub enum Request {
     Resign,
     /// Take a snapshot and purge the log, and wait until the space is free. Fails if the snapshot cannot be written.
     Defragment,
+    /// Wait until this member has swept the history that is compacted now.
+    Sweep,
+    /// Tell the time that a lease has left by this member's timer.
+    TimeToLive(LeaseId),
+    /// List the leases that this member has applied.
+    ListLeases,
 }
 
 /// The result of a request that reached a decision.
@@ -60,6 +69,10 @@ pub enum Reply {
     Changed(Configuration),
     /// The membership change was rejected.
     Rejected(MembershipError),
+    /// The lease has this much time left, if it exists.
+    Remaining(Option<Duration>),
+    /// The leases, the next to expire first.
+    Leases(Vec<LeaseId>),
 }
 
 impl From<replica::Reply<Response>> for Reply {
@@ -97,6 +110,15 @@ pub enum Input {
     StoreSize(u64),
     /// Applied entries changed the members. This comes before the report of those entries.
     Roster(Roster),
+    /// The state machine after it has applied entries or swept. This too comes before the report of that work.
+    Machine(Report),
+    /// An [`ApplyWork::Sweep`] is done.
+    Swept {
+        /// Whether no rows remain for that compaction.
+        is_complete: bool,
+    },
+    /// A peer has connected, and agrees to this feature level. This comes before the packets of that connection.
+    PeerLevel(NodeId, Level),
     /// The disk became full, or has space again.
     DiskFull(bool),
     /// A sample of the [threads](Thread::ALL): which have had work and made no progress since the previous sample.
@@ -157,6 +179,8 @@ pub enum ApplyWork {
     },
     /// Replace the store by an installed snapshot and report `Applied`.
     Load(SnapshotMeta),
+    /// Remove some of the rows that the compaction at this revision made obsolete, and report [`Input::Swept`].
+    Sweep(Revision),
 }
 
 /// Work on snapshot files, to be done in order.
@@ -181,7 +205,7 @@ pub struct Output {
     pub effects: Vec<Effect>,
     /// If present, it receives every input of the replica with its effects, for a recording. A step that panicked
     /// has no effects.
-    pub journal: Option<Vec<(ReplicaInput, Option<ReplicaEffects>)>>,
+    pub journal: Option<Vec<RecordedStep>>,
 }
 
 impl Output {
@@ -191,7 +215,9 @@ impl Output {
         step: impl FnOnce(ReplicaInput) -> ReplicaEffects,
     ) -> ReplicaEffects {
         let Some(journal) = &mut self.journal else { return step(input) };
-        let (_, recorded) = journal.push_mut((input.clone(), None));
-        recorded.insert(step(input)).clone()
+        let (_, recorded) = journal.push_mut((recorded::input(input.clone()), None));
+        let effects = step(input);
+        *recorded = Some(recorded_effects(effects.clone()));
+        effects
     }
 }

@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! metadata   version u8 = 1  flags u8 (1 becomes a voter, 2 removed)  name  advertised URL  peer URLs: list  client URLs: list
+//!            level u8, only above level 1
 //! ```
 //!
-//! Each text is preceded by its length. A later version may append fields, and an earlier one skips them.
+//! Each text is preceded by its length. The level is the highest feature level that the member agrees to. Release 0.1.0
+//! skips it, and drops it when it rewrites the metadata.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -14,6 +16,7 @@ use alloc::vec::Vec;
 use super::address::Address;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::kv::Members;
+use crate::machine::Level;
 use crate::raft::{Bytes, Configuration, NodeId};
 
 const VERSION: u8 = 1;
@@ -50,6 +53,12 @@ impl Metadata {
         bytes.into()
     }
 
+    /// Encodes the metadata with the level that the member advertises.
+    pub(super) fn to_bytes_with(&self, level: Level) -> Bytes {
+        let bytes = self.to_bytes();
+        if level == Level::FIRST { bytes } else { [&bytes, &[level.number()][..]].concat().into() }
+    }
+
     /// This metadata, updated with the settings that the member has started with.
     pub(super) fn announced(self, own: &Metadata) -> Metadata {
         let Metadata { name, client_urls, told, .. } = own.clone();
@@ -67,7 +76,10 @@ impl Metadata {
     /// # Errors
     /// The bytes are malformed or have an unknown version.
     pub fn of(bytes: &[u8]) -> Result<Metadata, DecodeError> {
-        let mut reader = Reader::new(bytes);
+        Metadata::read(&mut Reader::new(bytes))
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Metadata, DecodeError> {
         if reader.u8()? != VERSION {
             return Err(DecodeError::new(0, "unknown version"));
         }
@@ -76,8 +88,8 @@ impl Metadata {
             let text = String::from_utf8(reader.bytes()?.to_vec());
             text.map_err(|_| reader.error("the text is not UTF-8"))
         };
-        let (name, told) = (text(&mut reader)?, text(&mut reader)?);
-        let mut urls = || (0..reader.counted(4)?).map(|_| text(&mut reader)).collect::<Result<Vec<_>, _>>();
+        let (name, told) = (text(reader)?, text(reader)?);
+        let mut urls = || (0..reader.counted(4)?).map(|_| text(reader)).collect::<Result<Vec<_>, _>>();
         Ok(Metadata {
             name,
             told,
@@ -87,6 +99,14 @@ impl Metadata {
             is_removed: flags & 2 != 0,
         })
     }
+}
+
+/// The highest feature level that a member agrees to, according to its encoded metadata. It may be above the latest
+/// level of this build.
+#[must_use]
+pub fn advertised_level(bytes: &[u8]) -> Level {
+    let mut reader = Reader::new(bytes);
+    Metadata::read(&mut reader).and_then(|_| reader.u8()).map_or(Level::FIRST, Level)
 }
 
 /// The configuration and the metadata of all members, past ones included, after some log entry.

@@ -17,6 +17,10 @@
 //! | when a snapshot file may be removed | `snapshots` |
 //! | when a snapshot is taken to free space or to replace a damaged one | `compaction` |
 //! | when a failed transfer is repeated, and how long the log waits for a follower | `transfers` |
+//! | when the feature level rises | `levels` |
+//! | when a lease expires | `leases` |
+//! | when history is compacted and swept | `retention` |
+//! | how a leader proposes entries for those three | `chores` |
 //! | whether a peer's data directory is stale, or of another cluster | [`admission`] |
 //!
 //! [`admission`] is a value of its own, because it decides before the replica starts. [`Rules`] holds the decisions
@@ -32,17 +36,21 @@
 
 pub(crate) mod address;
 pub mod admission;
-mod apply;
 mod backoff;
 mod changes;
+mod chores;
 mod compaction;
 mod effects;
 mod full_disk;
 mod ids;
+mod leases;
+mod levels;
 pub mod metadata;
 mod procedures;
 mod reads;
+mod recorded;
 mod requests;
+mod retention;
 mod rules;
 mod snapshots;
 mod transfers;
@@ -54,26 +62,31 @@ use alloc::vec::Vec;
 use core::marker::PhantomData;
 use core::time::Duration;
 
-pub(crate) use self::apply::apply_entry;
 pub use self::changes::MembershipError;
+use self::chores::Chores;
 use self::compaction::Compaction;
 pub use self::effects::{ApplyWork, Effect, Input, Outcome, Output, Reply, Request, SnapshotWork, Ticket};
 use self::full_disk::FullDisk;
 pub use self::ids::IDS_PER_GENERATION;
 use self::ids::RequestIds;
+use self::leases::LeaseTimers;
+use self::levels::Levels;
 use self::metadata::{Metadata, Roster};
 use self::procedures::Procedures;
 #[cfg(any(feature = "std", loom, shuttle, threads))]
 pub(crate) use self::reads::ReadBatches;
 use self::reads::Reads;
+pub use self::recorded::{RecordedStep, recorded_effects};
 use self::requests::Requests;
+use self::retention::History;
+pub use self::retention::{Keep, Retention};
 pub use self::rules::{Rules, Shipped};
 use self::snapshots::SnapshotFiles;
 pub use self::transfers::SnapshotFault;
 use self::transfers::Transfers;
 pub use self::watchdog::Thread;
 use self::watchdog::Watchdog;
-use crate::kv::Response;
+use crate::machine::{Level, Report, Response};
 use crate::raft::{Bytes, Index, Message, Node, NodeId, Raft, Term, Timer};
 use crate::random::Random;
 use crate::replica::{self, Forward, Replica};
@@ -127,6 +140,10 @@ pub struct Config {
     pub initial_members: BTreeMap<NodeId, Metadata>,
     /// How many request ids one generation covers. Checkers lower it.
     pub ids_per_generation: u64,
+    /// The highest feature level that this member agrees to. [`Config::new`] sets level 1.
+    pub max_level: Level,
+    /// How much history this member keeps when it leads.
+    pub retention: Retention,
 }
 
 impl Config {
@@ -134,7 +151,17 @@ impl Config {
     #[must_use]
     pub fn new(timeouts: Timeouts, generation: u64, seed: u64, metadata: Metadata) -> Config {
         let (initial_members, ids_per_generation) = (BTreeMap::new(), IDS_PER_GENERATION);
-        Config { timeouts, generation, seed, metadata, initial_members, ids_per_generation }
+        let (max_level, retention) = (Level::FIRST, Retention::default());
+        Config {
+            timeouts,
+            generation,
+            seed,
+            metadata,
+            initial_members,
+            ids_per_generation,
+            max_level,
+            retention,
+        }
     }
 }
 
@@ -167,6 +194,10 @@ pub struct Host<R = Raft, H = Shipped> {
     snapshots: SnapshotFiles,
     compaction: Compaction,
     transfers: Transfers,
+    levels: Levels,
+    lease_timers: LeaseTimers,
+    history: History,
+    chores: Chores,
     rules: PhantomData<H>,
 }
 
@@ -184,6 +215,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             snapshots: SnapshotFiles::new(replica.node().log().snapshot().last),
             compaction: Compaction::new(replica.node().log().snapshot().size_bytes),
             transfers: Transfers::default(),
+            levels: Levels::new(
+                config.max_level > Level::FIRST && replica.node().applied_index() == Index::ZERO,
+            ),
+            lease_timers: LeaseTimers::default(),
+            history: History::default(),
+            chores: Chores::default(),
             replica,
             ids: RequestIds::new::<H>(&config),
             config: Arc::new(config),
@@ -216,7 +253,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
         let own = [self.requests.deadline(), self.read_deadline(), self.procedures.deadline()];
-        self.timers.into_iter().chain(own).chain([self.compaction.deadline(self.now)]).flatten().min()
+        self.timers
+            .into_iter()
+            .chain(own)
+            .chain([self.compaction.deadline(self.now), self.history.deadline()])
+            .flatten()
+            .min()
     }
 
     /// Whether no request or procedure is under way.
@@ -238,7 +280,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// As [`step`](Host::step), but appends to a buffer that the caller reuses.
     pub fn step_into(&mut self, now: Duration, input: Input, out: &mut Output) {
-        self.now = self.now.max(now);
+        let elapsed = now.saturating_sub(self.now);
+        self.now += elapsed;
+        self.run_lease_timers(elapsed);
         match input {
             Input::Packet(packet) => {
                 self.heard.insert(packet.from(), self.now);
@@ -247,7 +291,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 }
             }
             Input::Requests(requests) => {
-                requests.into_iter().for_each(|(ticket, request)| self.accept(ticket, request));
+                requests.into_iter().for_each(|(ticket, request)| self.accept(ticket, request, out));
             }
             Input::Cancel(tickets) => {
                 self.procedures.cancel(&tickets);
@@ -259,6 +303,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::SnapshotsRemoved(last) => self.compaction.removed_before(last),
             Input::StoreSize(size_bytes) => self.take_store_size(size_bytes),
             Input::Roster(roster) => self.roster = roster,
+            Input::Machine(report) => self.take_machine_report(&report),
+            Input::Swept { is_complete } => self.history.take_swept(is_complete, self.now),
+            Input::PeerLevel(peer, level) => _ = self.levels.of_peers.insert(peer, level),
             Input::DiskFull(is_full) => self.full_disk.is_full = is_full,
             Input::Stuck(threads) => self.watch_threads(threads, out),
             Input::GenerationReserved => self.ids.reserved(),
@@ -273,6 +320,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     fn leadership(&self) -> Leadership {
         (self.node().term(), self.node().leader())
+    }
+
+    fn take_machine_report(&mut self, report: &Report) {
+        if core::mem::replace(&mut self.levels.current, report.meta.level) != report.meta.level {
+            self.requests.unpark();
+        }
+        self.lease_timers.follow(report);
+        self.history.follow(report);
     }
 
     /// Handles everything that is due.
@@ -294,6 +349,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.advance_procedures(out);
             self.follow_transfers(out);
             self.advance_compaction(out);
+            self.advance_sweep(out);
+            self.advance_chores();
             let has_stepped = self.dispatch(out) | self.begin_read(out);
             if !has_stepped {
                 break;

@@ -21,11 +21,12 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 use super::address::Address;
-use super::metadata::{Metadata, Roster};
+use super::metadata::{Metadata, Roster, advertised_level};
 use super::requests::{Caller, Operation};
 use super::{Effect, Host, MembershipError, Outcome, Output, Reply, Request, Rules, Ticket};
 use crate::codec::to_bytes;
 use crate::kv::{Command, MemberNote, Op};
+use crate::machine::Level;
 use crate::raft::{Bytes, Configuration, Index, MemberChange, NodeId};
 use crate::replica::{self, Failure};
 
@@ -173,8 +174,9 @@ impl Procedures {
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Begins a client's request, as a single operation or as a procedure.
-    pub(super) fn accept(&mut self, ticket: Ticket, request: Request) {
+    pub(super) fn accept(&mut self, ticket: Ticket, request: Request, out: &mut Output) {
         let client = Caller::Client(ticket);
+        let mut reply = |reply| out.effects.push(Effect::Reply(ticket, Ok(reply)));
         let steps = match request {
             Request::Propose(command) => return self.submit(client, Operation::Propose(command)),
             Request::Read => return self.submit(client, Operation::Read),
@@ -200,6 +202,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 vec![Step::Read, check, Step::RequireMember(id), Step::Edit(id, Edit::PeerUrls(urls))]
             }
             Request::Defragment => return self.compaction.defragment(ticket),
+            Request::Sweep => return self.history.await_sweep(ticket),
+            Request::TimeToLive(id) => return reply(Reply::Remaining(self.lease_remaining(id))),
+            Request::ListLeases => return reply(Reply::Leases(self.lease_timers.list())),
             Request::Resign => self.transfers(),
         };
         self.procedures.begin(Purpose::Client(ticket), steps);
@@ -240,6 +245,13 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let runnable = self.procedures.running.iter().filter(|(_, procedure)| !procedure.is_waiting);
         for number in runnable.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.advance_procedure(number, out);
+        }
+        let is_announcing = |procedure: &Procedure| procedure.purpose == Purpose::Announce;
+        if !self.procedures.running.values().any(is_announcing) && self.must_advertise() {
+            // The pause lets an older member see that its own edit has won.
+            let pause = Step::Wait(Condition::Never, self.now + self.config.timeouts.election);
+            self.procedures
+                .begin(Purpose::Announce, vec![pause, Step::Edit(self.node().id(), Edit::Announce)]);
         }
         let is_resigning = |procedure: &Procedure| procedure.purpose == Purpose::Resign;
         if self.must_resign() && !self.procedures.running.values().any(is_resigning) {
@@ -303,7 +315,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 return swap_metadata(*tried.insert(roster.next_id()), None, metadata.clone());
             }
             Step::Edit(id, edit) => {
-                let (known, edited) = (roster.members.get(*id), self.edited(*id, edit).to_bytes());
+                let known = roster.members.get(*id);
+                let level = match edit {
+                    Edit::Announce => self.config.max_level,
+                    _ => known.map_or(Level::FIRST, |known| advertised_level(known)),
+                };
+                let edited = self.edited(*id, edit).to_bytes_with(level);
                 if known != Some(&edited) {
                     return swap_metadata(*id, known.cloned(), edited);
                 }

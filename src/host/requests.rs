@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use core::mem::take;
 use core::time::Duration;
 
+use super::chores::Chore;
 use super::{Effect, Host, Leadership, Outcome, Output, ReplicaInput, Rules, Ticket};
 use crate::raft::{Bytes, MemberChange, NodeId, Refusal, RequestId, Term};
 use crate::replica::{self, Failure};
@@ -30,6 +31,7 @@ pub(super) type Key = u64;
 pub(super) enum Caller {
     Client(Ticket),
     Procedure(u64),
+    Chore(Chore),
     Nobody,
 }
 
@@ -89,6 +91,11 @@ impl Requests {
         [oldest, self.retry_at, self.grace_until].into_iter().flatten().min()
     }
 
+    /// Whether an entry of `term` is applied.
+    pub(super) fn has_applied(&self, term: Term) -> bool {
+        self.applied_term >= term
+    }
+
     /// Whether an election timeout has passed since the first entry of `term` was applied.
     pub(super) fn is_established(&self, term: Term) -> bool {
         self.applied_term >= term && self.grace_until.is_none()
@@ -104,7 +111,7 @@ impl Requests {
     fn parked_tickets(&self) -> impl Iterator<Item = (Key, Ticket)> {
         self.parked.iter().filter_map(|key| match self.pending.get(key)?.caller {
             Caller::Client(ticket) => Some((*key, ticket)),
-            Caller::Procedure(_) | Caller::Nobody => None,
+            Caller::Procedure(_) | Caller::Chore(_) | Caller::Nobody => None,
         })
     }
 
@@ -116,7 +123,7 @@ impl Requests {
         }
     }
 
-    fn unpark(&mut self) {
+    pub(super) fn unpark(&mut self) {
         self.queued.append(&mut self.parked);
         self.retry_at = None;
     }
@@ -149,7 +156,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if self.requests.queued.is_empty() || !self.ids.is_available::<H>() {
             return false;
         }
-        let mut proposals = Vec::new();
+        let (mut proposals, holds_writes) = (Vec::new(), self.awaits_first_raise());
         for key in take(&mut self.requests.queued) {
             let leadership = self.leadership();
             let Some(pending) = self.requests.pending.get_mut(&key) else { continue };
@@ -159,11 +166,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             }
             pending.leadership = leadership;
             pending.failure = H::failure_in_flight(pending.failure);
+            let is_held = holds_writes && matches!(pending.caller, Caller::Client(_));
             match pending.operation.clone() {
                 Operation::Propose(command) if self.lacks_space_for(&command) => {
                     self.finish(key, Err(Failure::Refused(Refusal::NoRoom)), out);
                 }
-                Operation::Propose(_) if self.cannot_apply() => {
+                Operation::Propose(_) if is_held || self.cannot_apply() => {
                     self.park(key, Failure::Refused(Refusal::NotLeader { hint: None }));
                 }
                 Operation::Propose(command) => proposals.push((self.begin_attempt(key), command)),
@@ -233,6 +241,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         match self.requests.pending.remove(&key).map(|pending| pending.caller) {
             Some(Caller::Client(ticket)) => out.effects.push(Effect::Reply(ticket, outcome)),
             Some(Caller::Procedure(number)) => self.procedures.resume(number, outcome),
+            Some(Caller::Chore(chore)) => self.chores.end(chore, self.now + self.config.timeouts.heartbeat),
             Some(Caller::Nobody) | None => {}
         }
     }

@@ -114,6 +114,26 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         true
     }
 
+    /// Whether the feature level may rise when `ready` of the members can read it. Any other member would stop.
+    fn may_raise(ready: usize, members: usize) -> bool {
+        ready == members
+    }
+
+    /// Whether learners must be ready too. They apply the same log.
+    fn raise_counts_learners() -> bool {
+        true
+    }
+
+    /// Whether a peer must be reachable, and have named the level in its handshake. Its metadata may predate a rollback.
+    fn raise_needs_handshake() -> bool {
+        true
+    }
+
+    /// How much of the time between two steps counts against leases. Nobody can renew at a paused member.
+    fn lease_time(elapsed: Duration, election: Duration) -> Duration {
+        elapsed.min(election)
+    }
+
     /// Whether a new incarnation comes from a copy made before the latest known one started.
     fn is_older_generation(generation: u64, known: u64) -> bool {
         generation <= known

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::group::driver::Call;
 use super::membership::admission::Refusals;
@@ -16,9 +17,10 @@ use super::storage::engine::SharedEngine;
 use crate::codec::to_bytes;
 use crate::handoff::{Refused, Sender, Watch, answer};
 use crate::host::admission::PEERS_MAX;
-use crate::host::metadata::{Metadata, Roster};
-use crate::host::{Outcome, Reply, Request};
-use crate::kv::{Command, Response, Revision, View};
+use crate::host::metadata::{Metadata, Roster, advertised_level};
+use crate::host::{Outcome, Reply, Request, Retention, Timeouts};
+use crate::kv::{Command, LeaseId, Response, Revision, View};
+use crate::machine::{self, Level, Meta, Tables};
 use crate::raft::{Bytes, Configuration, EntryId, Index, Node, NodeId, Refusal, Rules, Term};
 use crate::replica::Failure;
 
@@ -54,7 +56,11 @@ pub struct Client {
     pub(super) roster: Watch<Index, Roster>,
     /// The metadata of the initial members, used until they have announced themselves.
     pub(super) initial_members: Arc<BTreeMap<NodeId, Metadata>>,
-    pub(super) request_timeout: Duration,
+    pub(super) timeouts: Timeouts,
+    pub(super) max_level: Level,
+    pub(super) retention: Retention,
+    /// The highest revision in any response to a proposal.
+    pub(super) highest_revision: Arc<AtomicU64>,
     pub(super) calls: Sender<Call>,
     pub(super) view: Watch<Index, SharedEngine>,
     pub(super) status: Watch<u64, RaftStatus>,
@@ -72,17 +78,109 @@ impl Client {
     /// After [`Failure::Unknown`] the command may still take effect. That includes a server that stops
     /// meanwhile. After any other failure it has no effect.
     pub async fn propose(&self, command: &Command) -> Proposed {
+        let applied = self.propose_bytes(to_bytes(command), command.op.may_put()).await;
+        applied.map(|(id, response)| (id, response.into_level_1()))
+    }
+
+    /// As [`propose`](Client::propose), for a command of any level. The cluster must have [reached](Client::level) that
+    /// level, because an older member stops at an entry that it cannot read.
+    pub(crate) async fn submit(&self, command: &machine::Command) -> Result<machine::Response, Failure> {
+        debug_assert!(matches!(command, machine::Command::Store(_)) || self.level() >= Level::HISTORY);
+        self.propose_bytes(to_bytes(command), command.may_grow()).await.map(|(_, response)| response)
+    }
+
+    async fn propose_bytes(
+        &self,
+        command: Vec<u8>,
+        may_grow: bool,
+    ) -> Result<(EntryId, machine::Response), Failure> {
         let mut proposal = self.metrics.begin_proposal();
-        let outcome = if command.op.may_put() && self.filling() == Filling::Full {
-            Err(Failure::Refused(Refusal::NoRoom))
-        } else {
-            self.request(Request::Propose(Bytes::from(to_bytes(command)))).await
+        if may_grow && !self.await_quota().await {
+            return Err(Failure::Refused(Refusal::NoRoom));
+        }
+        let Reply::Applied(id, response) = self.request(Request::Propose(Bytes::from(command))).await? else {
+            unreachable!("a proposal that succeeds is applied")
         };
-        proposal.has_succeeded = outcome.is_ok();
-        outcome.map(|reply| match reply {
-            Reply::Applied(id, response) => (id, response),
-            other => unreachable!("unexpected reply to a proposal: {other:?}"),
-        })
+        proposal.has_succeeded = true;
+        self.highest_revision.fetch_max(response.revision.0, Ordering::Relaxed);
+        Ok((id, response))
+    }
+
+    /// Whether the quota admits a put. If history fills the quota and the leader is about to compact it, this waits.
+    async fn await_quota(&self) -> bool {
+        let usage = self.view().usage();
+        if usage.total_bytes() < self.quota_bytes || self.filling() == Filling::Full {
+            return usage.total_bytes() < self.quota_bytes;
+        }
+        let is_compacted = |view: &SharedEngine| {
+            view.size_bytes() < self.quota_bytes || meta(view).compacted == Some(view.position().revision)
+        };
+        timeout(self.timeouts.patience, self.view_where(is_compacted)).await.is_ok_and(|view| view.is_some())
+    }
+
+    /// Waits for a view that meets a condition. Returns `None` if the server stops.
+    pub(crate) async fn view_where(&self, holds: impl Fn(&SharedEngine) -> bool) -> Option<SharedEngine> {
+        let mut seen = self.view.latest();
+        while !holds(&seen.value) {
+            let next = seen.version.next();
+            // An old view would keep replaced values alive.
+            drop(seen);
+            seen = self.view.reached(next).await.ok()?;
+        }
+        Some(seen.value)
+    }
+
+    /// The highest revision that a response of this member has shown. After a forwarded write it is ahead of the view.
+    pub(crate) fn highest_revision(&self) -> Revision {
+        Revision(self.highest_revision.load(Ordering::Relaxed))
+    }
+
+    /// The cluster's feature level, as far as this member has applied it.
+    pub(crate) fn level(&self) -> Level {
+        meta(&self.view()).level
+    }
+
+    /// The highest feature level that this member agrees to.
+    pub(crate) fn max_level(&self) -> Level {
+        self.max_level
+    }
+
+    /// The highest feature level that each current member has advertised.
+    pub(crate) fn advertised_levels(&self) -> BTreeMap<NodeId, Level> {
+        let Roster { configuration, members } = self.roster.latest().value;
+        let level = |id| members.get(id).map_or(Level::FIRST, |note| advertised_level(note));
+        configuration.members().map(|id| (id, level(id))).collect()
+    }
+
+    /// Waits until this member has applied at least `level`, and returns its level. Returns `None` if the server stops.
+    pub(crate) async fn reached_level(&self, level: Level) -> Option<Level> {
+        self.view_where(|view| meta(view).level >= level).await.map(|view| meta(&view).level)
+    }
+
+    /// The time that a lease has left by this member's timer, if this member knows the lease.
+    pub(crate) async fn lease_remaining(&self, id: LeaseId) -> Result<Option<Duration>, Failure> {
+        let Reply::Remaining(remaining) = self.request(Request::TimeToLive(id)).await? else {
+            unreachable!("the reply matches the request")
+        };
+        Ok(remaining)
+    }
+
+    /// The leases that this member knows, the next to expire first.
+    pub(crate) async fn leases(&self) -> Result<Vec<LeaseId>, Failure> {
+        let Reply::Leases(leases) = self.request(Request::ListLeases).await? else {
+            unreachable!("the reply matches the request")
+        };
+        Ok(leases)
+    }
+
+    /// Waits until this member has freed the history whose compaction it has applied.
+    pub(crate) async fn await_sweep(&self) -> Result<(), Failure> {
+        self.request(Request::Sweep).await.map(drop)
+    }
+
+    /// This member's timeouts.
+    pub(crate) fn timeouts(&self) -> Timeouts {
+        self.timeouts
     }
 
     /// Performs a linearizable read. Returns a view that contains every write committed before the call.
@@ -94,8 +192,9 @@ impl Client {
         Ok(self.view())
     }
 
-    /// Takes a snapshot, purges the log, and waits until their old files are gone.
+    /// Frees compacted history, takes a snapshot, purges the log, and waits until their old files are gone.
     pub(crate) async fn defragment(&self) -> Result<(), Failure> {
+        self.await_sweep().await?;
         self.request(Request::Defragment).await.map(drop)
     }
 
@@ -118,12 +217,9 @@ impl Client {
     /// Waits until this member's store has reached revision `least`, and returns a view of it. Returns `None`
     /// after the request timeout, or if the server stops.
     pub async fn view_after(&self, least: Revision) -> Option<SharedEngine> {
-        let end = Instant::now() + self.request_timeout;
-        let mut seen = self.view.latest();
-        while seen.value.position().revision < least {
-            seen = timeout_at(end, self.view.reached(seen.version.next())).await.ok()?.ok()?;
-        }
-        Some(seen.value)
+        timeout(self.timeouts.patience, self.view_where(|view| view.position().revision >= least))
+            .await
+            .ok()?
     }
 
     /// Whether this member's disk has free space for writes. A leader with a full disk transfers leadership.
@@ -132,10 +228,12 @@ impl Client {
         self.has_space.latest().value
     }
 
-    /// How much of its quota this member uses.
+    /// How much of its quota this member uses. History that is compacted automatically gives way, so it does not count.
     #[must_use]
     pub fn filling(&self) -> Filling {
-        Filling::of(self.view().size_bytes(), self.quota_bytes)
+        let usage = self.view().usage();
+        let used_bytes = if self.retention.bytes.is_some() { usage.live_bytes } else { usage.total_bytes() };
+        Filling::of(used_bytes, self.quota_bytes)
     }
 
     /// The quota for this member's keys and values, in bytes.
@@ -176,6 +274,10 @@ impl Client {
     pub fn standing(&self) -> RaftStatus {
         self.status.latest().value
     }
+}
+
+fn meta(view: &SharedEngine) -> Meta {
+    Meta::of(view).expect("an engine in memory does not fail")
 }
 
 impl RaftStatus {

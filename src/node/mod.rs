@@ -25,6 +25,7 @@
 
 pub mod client;
 mod error;
+mod extras;
 mod group;
 pub mod membership;
 pub(crate) mod monitor;

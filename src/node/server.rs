@@ -12,6 +12,7 @@ use tracing::Level;
 
 use super::client::Client;
 pub use super::error::ServerError;
+pub use super::extras::{Extras, Keep};
 use super::group::driver::Driver;
 use super::group::pulse::{Pulse, Pulsing};
 use super::group::{self, Restored, random, recorder};
@@ -28,6 +29,7 @@ use crate::handoff::{Receiver, Responder, Sender, Watch, answer, queue, watch};
 use crate::host::admission::{Identity, LogPosition};
 use crate::host::metadata::{Metadata, Roster};
 use crate::host::{self, Timeouts};
+use crate::machine::Level as FeatureLevel;
 use crate::raft::{Bytes, Node, NodeId, Payload, Raft};
 use crate::replica::{Rules, SnapshotPolicy};
 
@@ -87,7 +89,19 @@ impl Server {
     /// The directory is locked, corrupt or belongs to another member, or a peer refuses this member. Errors
     /// other than storage errors wrap a [`ServerError`].
     pub async fn start(settings: &Settings, transport: impl Transport) -> io::Result<Server> {
-        Server::start_on(Directory::take(&settings.directory)?, settings, transport).await
+        Server::start_with(settings, &Extras::default(), transport).await
+    }
+
+    /// Like [`start`](Server::start), with further settings.
+    ///
+    /// # Errors
+    /// See [`start`](Server::start).
+    pub async fn start_with(
+        settings: &Settings,
+        extras: &Extras,
+        transport: impl Transport,
+    ) -> io::Result<Server> {
+        Server::start_on_with(Directory::take(&settings.directory)?, settings, extras, transport).await
     }
 }
 
@@ -100,12 +114,24 @@ impl<R: Rules> Server<R> {
     where
         D: Disk<File: Send> + Send + Sync + 'static,
     {
+        Server::start_on_with(disk, settings, &Extras::default(), transport).await
+    }
+
+    pub(crate) async fn start_on_with<D>(
+        disk: D,
+        settings: &Settings,
+        extras: &Extras,
+        transport: impl Transport,
+    ) -> io::Result<Server<R>>
+    where
+        D: Disk<File: Send> + Send + Sync + 'static,
+    {
         let (identity, directory) = (settings.identity, Arc::new(disk));
         bootstrap::finish(&directory)?;
         let admission_pulse = Arc::<Pulse>::default();
         let watched = Pulsing(Arc::clone(&directory), Arc::clone(&admission_pulse));
         let found = member_file::open(&watched)?;
-        found.as_ref().map_or(Ok(()), |(_, record)| identity.owns(record))?;
+        found.as_ref().map_or(Ok(()), |found| identity.owns(&found.record))?;
         let (wal, durable) = group::open_log(&directory, settings, found.is_none())?;
         let position = LogPosition::by(&durable);
         let (files, incarnation) = AdmissionFiles::begin(&watched, identity, found, random)?;
@@ -117,7 +143,7 @@ impl<R: Rules> Server<R> {
         let (admission, commands) = queue(usize::MAX);
         let (publish_refusals, refusals) = watch(0, BTreeMap::new());
         let (standby, client, queues, guard) =
-            restored.spawn(settings, &process, (admission.clone(), refusals), admission_pulse)?;
+            restored.spawn((settings, extras), &process, (admission.clone(), refusals), admission_pulse)?;
         let (roster, reporter) = (client.roster.clone(), process.clone());
         process
             .spawn("admission", move || Ok(files.run(commands, &roster, &reporter, publish_refusals)?))?;
@@ -142,6 +168,7 @@ impl<R: Rules> Server<R> {
         let mut config =
             host::Config::new(settings.pace, incarnation.generation, random()?, settings.note.clone());
         config.initial_members = BTreeMap::clone(&client.initial_members);
+        (config.max_level, config.retention) = (client.max_level, client.retention);
         let group = standby.start(config, &process);
         Ok(Server { client, group, events, admission, guard, withdrawals, linger: settings.pace.election })
     }
@@ -179,6 +206,7 @@ impl<R: Rules> Server<R> {
             never = stalls::watch(&client, &log) => never,
             never = event_log::watch(&client, &log) => never,
             never = guard.run() => never,
+            never = follow_level(&client, &admission, &log) => never,
             never = save_positions(&admission) => never,
             () = wait_for_removal(&client.roster, client.standing().id) => {
                 sleep(linger).await;
@@ -225,6 +253,26 @@ async fn handle_events(
         }
     }
     ServerError::WorkerEnded
+}
+
+/// Marks the data directory and logs when the cluster rises above level 1.
+async fn follow_level<N>(client: &Client, admission: &Sender<Command>, log: &impl Fn(Level, &str)) -> N {
+    let at_start = client.level();
+    if let Some(level) = client.reached_level(FeatureLevel::HISTORY).await {
+        drop(admission.push(Command::Raise(level)));
+        if level > client.max_level {
+            log(
+                Level::WARN,
+                &format!("--max-level has no effect: the cluster is already at feature level {level}"),
+            );
+        } else if level > at_start {
+            log(
+                Level::INFO,
+                &format!("the cluster is at feature level {level}: history, watches and leases are on"),
+            );
+        }
+    }
+    pending().await
 }
 
 async fn save_positions<N>(admission: &Sender<Command>) -> N {

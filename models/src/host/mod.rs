@@ -15,7 +15,7 @@ mod scenarios;
 use std::collections::BTreeMap;
 
 use dkv::host::{Outcome, Reply, Ticket};
-use dkv::kv::{BTreeEngine, Store};
+use dkv::machine::ReferenceEngine;
 use dkv::raft::Refusal;
 use dkv::replica::Failure;
 use dkv::sim::servers::{self, Action};
@@ -29,10 +29,10 @@ use crate::checker::report::{Report, Verdict};
 use crate::search::progress::Watch;
 
 /// Without an active bug, [`Injected`] runs the rules that ship. Using one type halves the compile time.
-type Cluster = servers::Cluster<BTreeEngine, Injected>;
+type Cluster = servers::Cluster<ReferenceEngine, Injected>;
 
-fn empty_engine() -> BTreeEngine {
-    <Store>::default().engine().clone()
+fn empty_engine() -> ReferenceEngine {
+    ReferenceEngine::default()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -111,17 +111,8 @@ impl Api {
         const SAMPLES_PER_TIMEOUT: u32 = 2;
         let mut leaderless = 0;
         while leaderless <= LEADERLESS_TIMEOUTS_MAX * SAMPLES_PER_TIMEOUT {
-            sleep(self.client.election_timeout() / SAMPLES_PER_TIMEOUT).await;
+            sleep(self.client.timeouts().election / SAMPLES_PER_TIMEOUT).await;
             leaderless = if self.client.standing().leader.is_some() { 0 } else { leaderless + 1 };
         }
     }
 }
-
-/// Supplies the default election timeout. An inherent `Client::election_timeout` takes precedence over it.
-trait DefaultElectionTimeout {
-    fn election_timeout(&self) -> std::time::Duration {
-        crate::node::Pace::default().election
-    }
-}
-
-impl DefaultElectionTimeout for crate::node::client::Client {}

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use super::pulse::Pulse;
 use super::snapshot_worker::Job;
-use crate::codec::kv::{ApplyError, read_snapshot};
+use crate::codec::kv::ApplyError;
 use crate::handoff::{Publisher, Receiver, Sender, block_on};
 use crate::host::metadata::Roster;
-use crate::host::{ApplyWork, Input, ReplicaInput, apply_entry};
-use crate::kv::{Engine, SESSION_TTL_ENTRIES, Shipped, Store};
+use crate::host::{ApplyWork, Input, ReplicaInput};
+use crate::kv::{Engine, SESSION_TTL_ENTRIES, View};
+use crate::machine::{Machine, Snapshot};
 use crate::node::error::ServerError;
 use crate::node::storage::applied_hint::AppliedHint;
 use crate::node::storage::disk::{Disk, DiskFile};
@@ -19,8 +20,11 @@ use crate::raft::{Bytes, Configuration, Durable, EntryId, Index, Payload, Snapsh
 /// The host learns of the store's size whenever that crosses a multiple of this.
 const SIZE_STEP_BYTES: u64 = 1 << 20;
 
-/// The store of a server.
-pub(crate) type ServerStore = Store<SharedEngine, Shipped>;
+/// How many changes one step of the sweep removes. Entries wait meanwhile, for a few milliseconds.
+const SWEEP_CHANGES: usize = 4096;
+
+/// The state machine of a server.
+pub(crate) type ServerStore = Machine<SharedEngine>;
 
 /// Restores the store from the latest snapshot and the entries up to `committed`. Also returns the configuration there.
 ///
@@ -31,12 +35,12 @@ pub(crate) fn restore<D: Disk>(
     durable: &Durable<Bytes>,
     committed: EntryId,
 ) -> Result<(ServerStore, Configuration), ServerError> {
-    let mut store: ServerStore = Store::open(SharedEngine::new(SESSION_TTL_ENTRIES));
+    let mut store: ServerStore = Machine::open(SharedEngine::new(SESSION_TTL_ENTRIES));
     if durable.snapshot.last.index > Index::ZERO {
         load(&mut store, files, &durable.snapshot)?;
     }
     for entry in durable.committed_up_to(committed) {
-        apply_entry(&mut store, entry)?;
+        store.apply_entry(entry)?;
     }
     Ok((store, durable.configuration_after(committed).clone()))
 }
@@ -47,7 +51,7 @@ fn load<D: Disk>(
     files: &Snapshots<D>,
     snapshot: &SnapshotMeta,
 ) -> Result<(), ServerError> {
-    let content = files.load(snapshot, |more| read_snapshot(more));
+    let content = files.load(snapshot, |more| Snapshot::read(more));
     let content = content.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })?;
     Ok(store.restore(content).map_err(ApplyError::Engine)?)
 }
@@ -80,23 +84,27 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
                     ApplyWork::Load(snapshot) => {
                         load(&mut self.store, &self.files, &snapshot)?;
                         configuration = Some(snapshot.configuration.clone());
-                        reports
-                            .push(ReplicaInput::Applied { last: snapshot.last.index, responses: Vec::new() });
+                        let last = snapshot.last.index;
+                        reports.push(Input::Report(ReplicaInput::Applied { last, responses: Vec::new() }));
+                    }
+                    ApplyWork::Sweep(compacted) => {
+                        let is_complete =
+                            self.store.sweep(compacted, SWEEP_CHANGES).map_err(ApplyError::Engine)?;
+                        reports.push(Input::Swept { is_complete });
                     }
                     ApplyWork::Entries { entries, wants_responses, snapshot } => {
                         let mut responses = Vec::new();
                         for entry in &entries {
                             pulse.beat();
-                            let response = apply_entry(&mut self.store, entry)?.filter(|_| wants_responses);
+                            let response = self.store.apply_entry(entry)?.filter(|_| wants_responses);
                             responses.extend(response.map(|response| (entry.id, response)));
                             if let Payload::Configuration(next) = &entry.payload {
                                 configuration = Some(next.clone());
                             }
                         }
+                        let last = entries.last().map(|last| last.id.index);
                         reports.extend(
-                            entries
-                                .last()
-                                .map(|last| ReplicaInput::Applied { last: last.id.index, responses }),
+                            last.map(|last| Input::Report(ReplicaInput::Applied { last, responses })),
                         );
                         snapshots
                             .extend(snapshot.map(|members| Job::Write(self.store.engine().view(), members)));
@@ -108,7 +116,8 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
                 drop(self.report.push(Input::StoreSize(size_bytes)));
             }
             self.publish(configuration);
-            if reports.into_iter().any(|report| self.report.push(Input::Report(report)).is_err()) {
+            let machine = self.store.take_report().map_err(ApplyError::Engine)?.map(Input::Machine);
+            if machine.into_iter().chain(reports).any(|report| self.report.push(report).is_err()) {
                 return Ok(());
             }
             // The replica must learn that entries are applied before it learns of a snapshot that holds them.
@@ -121,7 +130,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
     fn publish(&mut self, configuration: Option<Arc<Configuration>>) {
         let applied = self.store.applied();
         self.hint.set(applied);
-        if self.roster.update(configuration.as_deref(), self.store.members()) {
+        if self.roster.update(configuration.as_deref(), self.store.engine().members()) {
             self.rosters.publish(applied.index, self.roster.clone());
             drop(self.report.push(Input::Roster(self.roster.clone())));
         }
@@ -147,7 +156,7 @@ mod tests {
     /// Does this work as one batch. Returns whether it succeeded, the number of reports, and the number of snapshots.
     fn outcome(work: Vec<ApplyWork>) -> (bool, usize, usize) {
         let disk = Arc::new(SimulatedDisk::new());
-        let store: ServerStore = Store::open(SharedEngine::new(SESSION_TTL_ENTRIES));
+        let store: ServerStore = Machine::open(SharedEngine::new(SESSION_TTL_ENTRIES));
         let ((apply, batch), (jobs, snapshots), (report, reports)) = (queue(9), queue(9), queue(9));
         work.into_iter().for_each(|work| assert!(apply.push(work).is_ok()));
         drop(apply);

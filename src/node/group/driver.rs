@@ -23,6 +23,7 @@ use crate::host::admission::LogPosition;
 use crate::host::{
     ApplyWork, Effect, Host, Input, Outcome, Output, Packet, Request, SnapshotWork, Thread, Ticket,
 };
+use crate::machine::Level;
 use crate::node::client::RaftStatus;
 use crate::node::membership::admission;
 use crate::node::monitor::metrics::Metrics;
@@ -51,6 +52,8 @@ pub(super) struct Channels {
     pub(super) calls: Receiver<Call>,
     pub(super) reports: Receiver<Input>,
     pub(super) packets: Receiver<Packet>,
+    /// The feature level that each peer names when it connects.
+    pub(super) named_levels: Receiver<(NodeId, Level)>,
     pub(super) has_space: Watch<u64, bool>,
     pub(super) pulses: [Arc<Pulse>; Thread::ALL.len()],
     /// The admission thread's writes. It has a pulse of its own, so that its progress hides no stall of the log.
@@ -131,6 +134,7 @@ impl<R: Rules> Driver<R> {
     /// Runs until the worker threads are gone.
     pub(crate) async fn run(mut self) {
         let (mut calls, mut reports, mut packets) = (Vec::new(), Vec::new(), Vec::new());
+        let mut levels = Vec::new();
         let mut timer = pin!(sleep_until(self.epoch));
         loop {
             let wake_at =
@@ -149,6 +153,7 @@ impl<R: Rules> Driver<R> {
                 let woken = [
                     !reports.is_empty(),
                     self.channels.packets.poll_take(context, &mut packets) == Poll::Ready(Ok(())),
+                    self.channels.named_levels.poll_take(context, &mut levels) == Poll::Ready(Ok(())),
                     self.channels.calls.poll_take(context, &mut calls) == Poll::Ready(Ok(())),
                     timer.as_mut().poll(context).is_ready(),
                 ];
@@ -161,6 +166,7 @@ impl<R: Rules> Driver<R> {
             self.sample_threads();
             self.cancel_abandoned();
             reports.drain(..).for_each(|report| self.step(report));
+            levels.drain(..).for_each(|(peer, level)| self.step(Input::PeerLevel(peer, level)));
             packets.drain(..).for_each(|packet| self.receive(packet));
             if self.host.deadline().is_some_and(|at| at <= self.epoch.elapsed()) {
                 self.step(Input::Tick);

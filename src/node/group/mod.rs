@@ -33,7 +33,7 @@ use super::client::{Client, RaftStatus};
 use super::error::ServerError;
 use super::membership::admission::{self, Refusals};
 use super::process::Process;
-use super::server::Settings;
+use super::server::{Extras, Settings};
 use super::storage::applied_hint::{self, AppliedHint};
 use super::storage::corruption::REPLACE;
 use super::storage::disk::Disk;
@@ -47,7 +47,8 @@ use crate::handoff::{Sender, Watch, queue, watch};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
 use crate::host::{self, Host, Input, Output, ReplicaEffects, Thread};
-use crate::kv::Response;
+use crate::kv::View;
+use crate::machine::Response;
 use crate::raft::{Bytes, Configuration, Durable, Limits, Node, SnapshotMeta};
 use crate::recording::format::Start;
 use crate::replica::{Replica, Rules};
@@ -122,7 +123,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         let (hint, applied) = AppliedHint::open(&directory, wal.id())?;
         let (store, configuration) =
             apply::restore(&Snapshots::new(Arc::clone(&directory)), &durable, applied)?;
-        let roster = Roster { configuration, members: store.members().clone() };
+        let roster = Roster { configuration, members: store.engine().members().clone() };
         let (id, applied) = (settings.identity.member, store.applied().index);
         let replica = Replica::restore(id, Limits::default(), settings.snapshots, &durable, applied);
         Ok(Restored { directory, wal, durable, hint, store, roster, replica })
@@ -140,12 +141,12 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
     /// guard of its directory.
     pub(crate) fn spawn(
         self,
-        settings: &Settings,
+        (settings, extras): (&Settings, &Extras),
         process: &Process,
         (admission, refusals): (Sender<admission::Command>, Watch<u64, Refusals>),
         admission_pulse: Arc<Pulse>,
     ) -> io::Result<(Standby<R>, Client, GroupQueues, Guard)> {
-        let Restored { directory, wal, durable, hint, store, roster, replica } = self;
+        let Restored { directory, wal, durable, hint, mut store, roster, replica } = self;
         let (node, applied) = (replica.0.node(), store.applied().index);
         let recorder = match &settings.recording {
             Some(recording) => {
@@ -154,7 +155,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
                     node.id(),
                     (*node.limits(), settings.snapshots),
                     applied,
-                    &replica.1,
+                    &host::recorded_effects(replica.1.clone()),
                 );
                 Recorder::begin(recording, start, durable, process.clone())?
             }
@@ -168,6 +169,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             |pulse: &Arc<Pulse>| Snapshots::new(Arc::new(Pulsing(Arc::clone(&directory), Arc::clone(pulse))));
         let (apply_files, worker_files) = (files(&apply_pulse), files(&snapshot_pulse));
         drop(report.push(Input::StoreSize(store.engine().size_bytes())));
+        store.take_report()?.into_iter().for_each(|machine| drop(report.push(Input::Machine(machine))));
 
         let (want_segment, wanted) = queue(1);
         want_segment.push(()).expect("the queue is empty");
@@ -213,7 +215,10 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             } else {
                 BTreeMap::new()
             }),
-            request_timeout: settings.pace.patience,
+            timeouts: settings.pace,
+            max_level: extras.max_level,
+            retention: extras.retention(settings.quota_bytes),
+            highest_revision: Arc::default(),
             calls: call,
             view,
             status: latest_status,
@@ -224,15 +229,17 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         };
 
         let (incoming, packets) = queue(WAITING_PACKETS_MAX);
+        let (peer_levels, named_levels) = queue(UNBOUNDED);
         let (new_queues, outgoing) = queue(UNBOUNDED);
         let (forwarded_changes, changes) = queue(WAITING_REQUESTS_MAX);
         let (position, leader_position) = watch(LogPosition::default(), ());
-        let queues = GroupQueues { incoming, outgoing, changes, leader_position };
+        let queues = GroupQueues { incoming, peer_levels, outgoing, changes, leader_position };
         let peers = Peers::new(new_queues);
         let channels = Channels {
             calls,
             reports,
             packets,
+            named_levels,
             has_space,
             pulses,
             admission_pulse,

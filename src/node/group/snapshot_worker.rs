@@ -5,10 +5,10 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::codec::kv::write_snapshot;
 use crate::handoff::{Receiver, Sender, block_on};
 use crate::host::{Input, Packet, ReplicaInput, SnapshotFault};
-use crate::kv::{Shipped, View};
+use crate::kv::View;
+use crate::machine::{Shipped, write_snapshot};
 use crate::node::storage::corruption::Damage;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::SharedEngine;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
-use super::member_file;
+use super::member_file::{self, Found};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::handoff::{Publisher, Receiver, Responder, Sender, Watch, answer, block_on};
 pub use crate::host::admission::LogPosition as Held;
@@ -15,6 +15,7 @@ use crate::host::admission::{
     Admission, Answer, Claim, Identity, Incarnation, LogPosition, Permit, Record, Refusal,
 };
 use crate::host::metadata::Roster;
+use crate::machine::Level;
 use crate::node::process::{Event, Process};
 use crate::node::storage::disk::{self, Disk, DiskFile};
 use crate::node::storage::two_slot::TwoSlotFile;
@@ -66,6 +67,8 @@ pub(crate) enum Command {
     Withdraw(Responder<()>),
     /// See [`Admission::reserve`].
     Reserve(u64, Responder<()>),
+    /// Record that the cluster has reached this feature level.
+    Raise(Level),
     /// Write the positions file.
     SavePositions(Responder<()>),
     /// Whether a member of another cluster answers at this peer's address.
@@ -113,8 +116,7 @@ impl Record {
 /// An [`Admission`] with its files.
 pub(crate) struct AdmissionFiles<F> {
     admission: Admission,
-    member_file: TwoSlotFile<F>,
-    saved_record: Record,
+    member_file: Found<F>,
     /// None if the disk had no space for the file.
     positions_file: Option<TwoSlotFile<F>>,
     saved_positions: BTreeMap<NodeId, LogPosition>,
@@ -130,15 +132,12 @@ impl<F: DiskFile> AdmissionFiles<F> {
     pub(crate) fn begin(
         disk: &impl Disk<File = F>,
         identity: Identity,
-        found: Option<(TwoSlotFile<F>, Record)>,
+        found: Option<Found<F>>,
         mut random: impl FnMut() -> io::Result<u64>,
     ) -> io::Result<(Self, Incarnation)> {
-        let (member_file, saved_record) = match found {
+        let member_file = match found {
             Some(found) => found,
-            None => {
-                let record = Record::new(identity, random()?);
-                (member_file::create(disk, &record)?, record)
-            }
+            None => member_file::create(disk, &Record::new(identity, random()?), Level::FIRST)?,
         };
         let (positions_file, saved_positions) = match TwoSlotFile::open(disk, POSITIONS_FILE) {
             Ok(Some((file, content))) => (Some(file), decode_positions(&content)),
@@ -150,16 +149,10 @@ impl<F: DiskFile> AdmissionFiles<F> {
             },
         };
         let (admission, incarnation) =
-            Admission::begin(saved_record.clone(), saved_positions.clone(), random()?);
+            Admission::begin(member_file.record.clone(), saved_positions.clone(), random()?);
         let connections = BTreeMap::new();
-        let mut files = AdmissionFiles {
-            admission,
-            member_file,
-            saved_record,
-            positions_file,
-            saved_positions,
-            connections,
-        };
+        let mut files =
+            AdmissionFiles { admission, member_file, positions_file, saved_positions, connections };
         files.change(|_| ())?;
         Ok((files, incarnation))
     }
@@ -170,11 +163,17 @@ impl<F: DiskFile> AdmissionFiles<F> {
             self.admission.observe(*peer, connection.latest().version);
         }
         let result = call(&mut self.admission);
-        if *self.admission.record() != self.saved_record {
-            self.saved_record.clone_from(self.admission.record());
-            self.member_file.set(&self.saved_record.to_bytes())?;
-        }
+        self.save(self.member_file.level)?;
         Ok(result)
+    }
+
+    fn save(&mut self, level: Level) -> io::Result<()> {
+        let Found { file, record, level: saved_level } = &mut self.member_file;
+        if self.admission.record() != record || level > *saved_level {
+            (*record, *saved_level) = (self.admission.record().clone(), level.max(*saved_level));
+            file.set(&record.to_bytes(*saved_level))?;
+        }
+        Ok(())
     }
 
     /// A failure is ignored here. The log writer finds out whether the disk still works.
@@ -225,7 +224,7 @@ impl<F: DiskFile> AdmissionFiles<F> {
                     }
                     Command::Answer(claim, responder) => {
                         let (roster, from) = (roster.latest().value, claim.from);
-                        if !self.saved_record.others.contains_key(&from) {
+                        if !self.member_file.record.others.contains_key(&from) {
                             self.connections.retain(|peer, _| !roster.has_lost(*peer));
                             self.admission.forget(|peer| roster.has_lost(peer));
                         }
@@ -269,6 +268,7 @@ impl<F: DiskFile> AdmissionFiles<F> {
                     Command::Reserve(generation, done) => {
                         self.change(|admission| admission.reserve(generation)).map(|()| done.answer(()))?;
                     }
+                    Command::Raise(level) => self.save(level)?,
                     Command::SavePositions(done) => {
                         self.change(|_| ())?;
                         self.save_positions();

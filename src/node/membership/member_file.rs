@@ -1,13 +1,14 @@
 //! The file `member`: which member of which cluster a directory belongs to, and the incarnations that it knows.
 //!
 //! It keeps a member from starting with another member's log. [`host::admission`](crate::host::admission) explains
-//! the incarnations.
+//! the incarnations. Above feature level 1 its magic number changes, so that older releases refuse the directory.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use crate::codec::{DecodeError, Reader, Writer};
 pub use crate::host::admission::{Identity, Incarnation, Incarnation as Start, Record};
+use crate::machine::Level;
 use crate::node::storage::corruption::{Corruption, Kind, PUT_BACK, USE_ITS_VERSION, other_version};
 use crate::node::storage::disk::Disk;
 use crate::node::storage::two_slot::{TwoSlotFile, is_half_damaged};
@@ -15,15 +16,24 @@ use crate::raft::NodeId;
 
 const FILE: &str = "member";
 const MAGIC: &[u8; 8] = b"DKVMEMB2";
+const LEVEL_2_MAGIC: &[u8; 8] = b"DKVMEMB3";
+
+/// An open `member` file.
+pub(crate) struct Found<F> {
+    pub(super) file: TwoSlotFile<F>,
+    pub(crate) record: Record,
+    /// The feature level that the file demands of a build.
+    pub(super) level: Level,
+}
 
 /// The message for a directory that has a log but no `member` file.
 pub const GONE: &str =
     "the file `member` is missing: it identifies the data directory, and peers refuse a member without it";
 
 impl Record {
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+    pub(crate) fn to_bytes(&self, level: Level) -> Vec<u8> {
         let Record { identity: Identity { cluster, member }, start, others } = self;
-        let mut bytes = MAGIC.to_vec();
+        let mut bytes = if level == Level::FIRST { MAGIC } else { LEVEL_2_MAGIC }.to_vec();
         bytes.put_u64(*cluster);
         let own = [(member, start)];
         let starts = own.into_iter().chain(others);
@@ -35,7 +45,7 @@ impl Record {
 
     fn of(bytes: &[u8]) -> Result<Record, DecodeError> {
         let mut reader = Reader::new(bytes);
-        if reader.take(MAGIC.len())? != MAGIC {
+        if ![&MAGIC[..], LEVEL_2_MAGIC].contains(&reader.take(MAGIC.len())?) {
             return Err(DecodeError::new(0, "not a member file: wrong magic number"));
         }
         let cluster = reader.u64()?;
@@ -53,7 +63,7 @@ impl Record {
     /// # Errors
     /// The disk failed or is full.
     pub fn write(&self, disk: &impl Disk) -> io::Result<()> {
-        create(disk, self).map(drop)
+        create(disk, self, Level::FIRST).map(drop)
     }
 
     /// Reads the `member` file. Returns `None` if the directory has none.
@@ -61,7 +71,7 @@ impl Record {
     /// # Errors
     /// The file is corrupt or cannot be read.
     pub fn read(disk: &impl Disk) -> io::Result<Option<Record>> {
-        Ok(open(disk)?.map(|(_, record)| record))
+        Ok(open(disk)?.map(|found| found.record))
     }
 
     /// Whether one of the two slots is corrupt, so that the file may lack its latest change.
@@ -77,17 +87,22 @@ fn start(reader: &mut Reader<'_>) -> Result<(NodeId, Incarnation), DecodeError> 
 }
 
 /// Creates the file, durably.
-pub(super) fn create<D: Disk>(disk: &D, record: &Record) -> io::Result<TwoSlotFile<D::File>> {
-    TwoSlotFile::create(disk, FILE, &record.to_bytes())
+pub(crate) fn create<D: Disk>(disk: &D, record: &Record, level: Level) -> io::Result<Found<D::File>> {
+    Ok(Found {
+        file: TwoSlotFile::create(disk, FILE, &record.to_bytes(level))?,
+        record: record.clone(),
+        level,
+    })
 }
 
 /// Opens the file for writing, if it exists.
-pub(crate) fn open<D: Disk>(disk: &D) -> io::Result<Option<(TwoSlotFile<D::File>, Record)>> {
+pub(crate) fn open<D: Disk>(disk: &D) -> io::Result<Option<Found<D::File>>> {
     let damage = |kind, offset_bytes, reason: String, remedy| {
         io::Error::from(Corruption { kind, file: FILE.to_owned(), offset_bytes, reason, remedy })
     };
-    let Some((register, content)) = TwoSlotFile::open(disk, FILE)? else { return Ok(None) };
-    if let Some(version) = other_version(&content, MAGIC) {
+    let Some((file, content)) = TwoSlotFile::open(disk, FILE)? else { return Ok(None) };
+    let level = if content.starts_with(LEVEL_2_MAGIC) { Level::HISTORY } else { Level::FIRST };
+    if let Some(version) = other_version(&content, MAGIC).filter(|_| level == Level::FIRST) {
         return Err(damage(
             Kind::OtherVersion,
             0,
@@ -97,7 +112,7 @@ pub(crate) fn open<D: Disk>(disk: &D) -> io::Result<Option<(TwoSlotFile<D::File>
     }
     let record = Record::of(&content)
         .map_err(|error| damage(Kind::Altered, error.offset as u64, error.reason.to_owned(), PUT_BACK))?;
-    Ok(Some((register, record)))
+    Ok(Some(Found { file, record, level }))
 }
 
 impl Identity {

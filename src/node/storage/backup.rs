@@ -16,10 +16,10 @@ use std::io;
 
 use sha2::{Digest, Sha256};
 
-use crate::codec::kv::{read_snapshot, write_snapshot};
 use crate::codec::packet::snapshot_file;
 use crate::codec::{Crc32c, Reader, Wire, Writer};
-use crate::kv::{Engine, EngineError, KeyRange, SESSION_TTL_ENTRIES, Shipped, View};
+use crate::kv::{EngineError, KeyRange, SESSION_TTL_ENTRIES, View};
+use crate::machine::{self, Shipped, write_snapshot};
 use crate::node::storage::disk::DiskFile;
 use crate::node::storage::engine::SharedEngine;
 use crate::node::storage::snapshots::{CHUNK_BYTES, head, state};
@@ -135,12 +135,12 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
         }));
     };
     let (last, configuration, from) = head(file, snapshot_bytes)?;
-    let snapshot = state(file, from, snapshot_bytes, |more| read_snapshot(more))?;
-    if snapshot.position.applied != last {
+    let snapshot = state(file, from, snapshot_bytes, |more| machine::Snapshot::read(more))?;
+    if snapshot.position().applied != last {
         return Err(invalid("the backup is corrupt: its header and its store name different last entries"));
     }
     let mut state = SharedEngine::new(SESSION_TTL_ENTRIES);
-    state.replace(snapshot)?;
+    snapshot.install::<Shipped>(&mut state)?;
     Ok(Backup { cluster, configuration, state })
 }
 
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
     use crate::codec::kv::apply;
     use crate::codec::to_bytes;
-    use crate::kv::{Command, Op, Put, Snapshot, Store};
+    use crate::kv::{self, Command, Engine, Op, Put, Snapshot, Store};
     use crate::node::storage::disk::Disk;
     use crate::node::storage::disk::simulated::{SimulatedDisk, SimulatedFile};
     use crate::raft::{Bytes, EntryId, Index, NodeId, Term};
@@ -203,7 +203,7 @@ mod tests {
             assert_eq!(file.length_bytes().expect("it is there") % 512, 32);
             let found = read(&file).expect("it is whole");
             assert_eq!((found.cluster, found.configuration.voters.len()), (7, 2));
-            let content = |view| Snapshot::of::<Shipped>(view).expect("it is in memory");
+            let content = |view| Snapshot::of::<kv::Shipped>(view).expect("it is in memory");
             assert_eq!(content(&found.state), content(&view));
         }
     }

@@ -20,11 +20,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use crate::codec::kv::write_snapshot;
-use crate::host::apply_entry;
-use crate::kv::{Shipped, View};
+use crate::kv::View;
+use crate::machine::{Meta, Shipped, write_snapshot};
 use crate::node::group::apply;
-use crate::node::membership::member_file::{Identity, Record};
+use crate::node::membership::member_file::{self, Identity, Record};
 use crate::node::storage::applied_hint;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::SharedEngine;
@@ -75,8 +74,8 @@ pub fn draw() -> io::Result<[u64; 2]> {
 /// The disk failed or is full. No member can start from the files that remain.
 pub fn found<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
     let NewMember { identity, members, state, drawn: [directory, log], segment_bytes } = member;
-    // First whose it is: with that and without a log nobody starts, and without both a new member would.
-    Record::new(*identity, *directory).write(disk)?;
+    // The `member` file comes first: with it and without a log no member starts, but without both a new one would.
+    member_file::create(disk, &Record::new(*identity, *directory), Meta::of(*state)?.level)?;
     let (last, voters) = (state.position().applied, Configuration::of_voters(members.iter().copied()));
     let (size_bytes, checksum) = if last == EntryId::ZERO {
         (0, 0)
@@ -257,7 +256,7 @@ pub fn remains<D: Disk>(disk: &D) -> io::Result<Survivor> {
         if let Payload::Configuration(later) = &entry.payload {
             configuration.clone_from(later);
         }
-        apply_entry(&mut store, entry).map_err(io::Error::other)?;
+        store.apply_entry(entry).map_err(io::Error::other)?;
     }
     Ok(Survivor {
         identity,

@@ -6,6 +6,7 @@
 //! The engine stores nothing on disk. A restart rebuilds it from the latest snapshot and the log.
 
 use std::io;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -14,6 +15,7 @@ use crate::kv::{
     Batch, Change, Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Record, Rules, Sessions,
     Shipped, Snapshot, View,
 };
+use crate::machine::{self, Counts, Row, RowChange, Table, TableEngine, Tables, Usage};
 use crate::raft::EntryId;
 
 /// The server's in-memory storage engine. Cloning is cheap and yields a view that later writes do not change.
@@ -24,16 +26,10 @@ pub struct SharedEngine {
     sessions: Arc<Sessions>,
     members: Members,
     position: Position,
-    /// The memory of all keys and values, including their overhead.
-    size_bytes: u64,
-}
-
-/// The memory per key for its revisions, its lengths and its share of the map.
-const KEY_OVERHEAD_BYTES: u64 = 200;
-
-/// The memory of a key and its value, in bytes.
-fn size_of(key_bytes: usize, record: &Record) -> u64 {
-    (key_bytes + record.value.len()) as u64 + KEY_OVERHEAD_BYTES
+    counts: Counts,
+    /// In the order of [`Table::ALL`].
+    tables: Arc<[OrdMap<Key, Row>; Table::ALL.len()]>,
+    usage: Usage,
 }
 
 impl SharedEngine {
@@ -43,13 +39,14 @@ impl SharedEngine {
         let sessions = Arc::new(Sessions::new(session_ttl_entries));
         let members = Members::default();
         let (keys, position) = (OrdMap::new(), Position::default());
-        SharedEngine { keys, sessions, members, position, size_bytes: 0 }
+        let (counts, tables, usage) = (Counts::of(keys.keys()), Arc::default(), Usage::default());
+        SharedEngine { keys, sessions, members, position, counts, tables, usage }
     }
 
-    /// The estimated memory of all keys and values, in bytes. The quota applies to this number.
+    /// The estimated memory of all keys, values, leases and history, in bytes. The quota applies to this number.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
-        self.size_bytes
+        self.usage.total_bytes()
     }
 
     /// The same store without member metadata, for a new cluster.
@@ -58,7 +55,7 @@ impl SharedEngine {
         SharedEngine { members: Members::default(), ..self.clone() }
     }
 
-    /// The same keys after `count` more revisions that changed nothing. The caller rules out overflow.
+    /// The same keys after `count` more revisions that changed nothing, without history. The caller rules out overflow.
     ///
     /// A valid snapshot has a log entry for each revision, so the log index rises by `count` too. Sessions expire as
     /// they would have during those entries.
@@ -76,7 +73,9 @@ impl SharedEngine {
                 sessions.insert(client, session.clone());
             }
         }
-        SharedEngine { position, sessions: Arc::new(sessions), ..self.clone() }
+        let mut skipped = SharedEngine { position, sessions: Arc::new(sessions), ..self.clone() };
+        machine::forget_history(&mut skipped).expect("an engine in memory does not fail");
+        skipped
     }
 }
 
@@ -88,6 +87,10 @@ impl From<EngineError> for io::Error {
 
 fn key_value((key, record): (&Key, &Record)) -> KeyValue {
     KeyValue { key: key.clone(), record: record.clone() }
+}
+
+fn keys_from<'a>(keys: &'a OrdMap<Key, Record>, from: &[u8]) -> impl Iterator<Item = &'a Key> + use<'a> {
+    keys.range::<_, [u8]>((Bound::Included(from), Bound::Unbounded)).map(|(key, _)| key)
 }
 
 impl View for SharedEngine {
@@ -119,14 +122,18 @@ impl Engine for SharedEngine {
         for change in batch.changes {
             match change {
                 Change::Put(KeyValue { key, record }) => {
-                    let key_bytes = key.len();
-                    self.size_bytes += size_of(key_bytes, &record);
-                    let before = self.keys.insert(key, record);
-                    self.size_bytes -= before.map_or(0, |before| size_of(key_bytes, &before));
+                    let value_bytes = record.value.len();
+                    let before = self.keys.insert(key.clone(), record).map(|before| before.value.len());
+                    self.usage.replace_key(key.len(), before, Some(value_bytes));
+                    if before.is_none() {
+                        self.counts.insert(&key, |from| keys_from(&self.keys, from));
+                    }
                 }
                 Change::Delete(key) => {
-                    let before = self.keys.remove(key.as_slice());
-                    self.size_bytes -= before.map_or(0, |before| size_of(key.len(), &before));
+                    if let Some(before) = self.keys.remove(key.as_slice()) {
+                        self.usage.replace_key(key.len(), Some(before.value.len()), None);
+                        self.counts.remove(&key, |from| keys_from(&self.keys, from));
+                    }
                 }
             }
         }
@@ -154,12 +161,51 @@ impl Engine for SharedEngine {
 
     fn replace(&mut self, snapshot: Snapshot) -> Result<(), EngineError> {
         let Snapshot { position, sessions, members, keys } = snapshot;
-        self.size_bytes = keys.iter().map(|KeyValue { key, record }| size_of(key.len(), record)).sum();
+        (self.tables, self.usage) = Default::default();
+        keys.iter().for_each(|kv| self.usage.replace_key(kv.key.len(), None, Some(kv.record.value.len())));
+        self.counts = Counts::of(keys.iter().map(|kv| &kv.key));
         self.keys = keys.into_iter().map(|KeyValue { key, record }| (key, record)).collect();
         self.sessions = Arc::new(sessions);
         self.members = members;
         self.position = position;
         Ok(())
+    }
+}
+
+impl Tables for SharedEngine {
+    fn row(&self, table: Table, key: &[u8]) -> Result<Option<Row>, EngineError> {
+        Ok(self.tables[table as usize].get(key).cloned())
+    }
+
+    fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.tables[table as usize].range(from..).map(|(key, row)| Ok((key.clone(), row.clone())))
+    }
+
+    fn usage(&self) -> Usage {
+        self.usage
+    }
+
+    fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {
+        Ok(self.counts.count(keys, |from| keys_from(&self.keys, from)))
+    }
+}
+
+impl TableEngine for SharedEngine {
+    fn commit_all<C: IntoIterator<Item = Change>>(
+        &mut self,
+        batch: Batch<C>,
+        rows: Vec<RowChange>,
+    ) -> Result<(), EngineError> {
+        for RowChange { table, key, row } in rows {
+            let (map, key_bytes) = (&mut Arc::make_mut(&mut self.tables)[table as usize], key.len());
+            let bytes = row.as_ref().map(|row| row.bytes.len());
+            let before = match row {
+                Some(row) => map.insert(key, row),
+                None => map.remove(&key),
+            };
+            self.usage.replace_row(table, key_bytes, before.map(|row| row.bytes.len()), bytes);
+        }
+        self.commit(batch)
     }
 }
 

@@ -5,6 +5,7 @@
 //! content   cluster u64  from u64  to u64  directory u64  generation u64  token u64  term u64  last index u64
 //!           lane u64: 0 packets, 1 bulk
 //!           count u32  (member u64  directory u64)*: the peers that the sender has met; absent in release 0.1.0
+//!           level u8: the highest feature level that the sender agrees to; since version 4
 //! verdict   kind u8  version u16  length u16  UTF-8 text; in a refusal, the version is 1 if the refusal is proven
 //! address   length u16  UTF-8 text: the advertised peer URL of the accepted member
 //! ```
@@ -18,13 +19,17 @@ use std::ops::RangeInclusive;
 use super::peers::Lane;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::host::admission::{Claim, Incarnation, LogPosition};
+use crate::machine::Level;
 use crate::raft::{Index, NodeId, Term};
 
 /// The versions of the peer protocol that this build speaks.
-const VERSIONS: RangeInclusive<u16> = 2..=3;
+const VERSIONS: RangeInclusive<u16> = 2..=4;
 
 /// From this version on, a leader sends its durable position.
 pub(super) const POSITION_FRAMES_SINCE: u16 = 3;
+
+/// From this version on, a member can read the entries of feature level 2.
+const LEVEL_2_SINCE: u16 = 4;
 
 const MAGIC: &[u8; 8] = b"DKVPEERS";
 
@@ -50,6 +55,7 @@ pub(crate) struct Hello {
     pub(crate) to: NodeId,
     pub(crate) lane: Lane,
     pub(crate) claim: Claim,
+    pub(crate) max_level: Level,
 }
 
 /// The reply to a hello.
@@ -81,7 +87,7 @@ impl Hello {
     }
 
     pub(super) fn content(&self) -> Vec<u8> {
-        let Hello { cluster, to, lane, claim: Claim { from, incarnation, position, met } } = self;
+        let Hello { cluster, to, lane, claim: Claim { from, incarnation, position, met }, max_level } = self;
         let Incarnation { directory, generation, token } = *incarnation;
         let LogPosition { term, last } = position;
         let words = [*cluster, from.0, to.0, directory, generation, token, term.0, last.0, *lane as u64];
@@ -91,6 +97,7 @@ impl Hello {
         met.iter()
             .flat_map(|(member, directory)| [member.0, *directory])
             .for_each(|word| bytes.put_u64(word));
+        bytes.put_u8(max_level.number());
         bytes
     }
 
@@ -115,8 +122,9 @@ impl Hello {
                 met.insert(NodeId(reader.u64()?), reader.u64()?);
             }
         }
+        let max_level = reader.u8().map_or(Level::FIRST, Level);
         if from != to && incarnation.generation > 0 {
-            Ok(Hello { cluster, to, lane, claim: Claim { from, incarnation, position, met } })
+            Ok(Hello { cluster, to, lane, claim: Claim { from, incarnation, position, met }, max_level })
         } else {
             Err(reader.error("invalid handshake: the sender is the receiver, or its generation is 0"))
         }
@@ -140,6 +148,17 @@ pub(super) fn common_version(theirs: &RangeInclusive<u16>) -> Result<u16, Versio
     } else {
         Err(VersionMismatch(theirs.clone()))
     }
+}
+
+/// Refuses a protocol version whose members cannot read the log of a cluster at `level`.
+pub(super) fn check_level(version: u16, level: Level) -> Result<u16, Verdict> {
+    if level == Level::FIRST || version >= LEVEL_2_SINCE {
+        return Ok(version);
+    }
+    Err(Verdict::Unavailable(format!(
+        "the cluster is at feature level {level}, and one end of this connection runs a release that cannot read it: \
+         upgrade that member"
+    )))
 }
 
 impl Verdict {
@@ -186,7 +205,7 @@ mod tests {
         let incarnation = Incarnation { directory: 4, generation: 5, token: 6 };
         let position = LogPosition { term: Term(7), last: Index(8) };
         let claim = Claim { from: NodeId(2), incarnation, position, met: [(NodeId(3), 9)].into() };
-        Hello { cluster: 1, to: NodeId(3), lane: Lane::Bulk, claim }
+        Hello { cluster: 1, to: NodeId(3), lane: Lane::Bulk, claim, max_level: Level::LATEST }
     }
 
     #[test]
@@ -195,8 +214,9 @@ mod tests {
         let (header, content) = bytes.split_first_chunk().expect("it has a header");
         assert_eq!(Hello::header(header), Some((VERSIONS, content.len())));
         assert_eq!(Hello::decode(content), Ok(hello()));
-        assert!(Hello::decode(&content[..content.len() - 1]).is_err());
-        assert_eq!(Hello::decode(&content[..72]).map(|old| old.claim.met.len()), Ok(0), "as 0.1.0 sends it");
+        assert!(Hello::decode(&content[..content.len() - 2]).is_err());
+        let old = Hello::decode(&content[..72]).map(|old| (old.claim.met.len(), old.max_level));
+        assert_eq!(old, Ok((0, Level::FIRST)), "as 0.1.0 sends it");
         bytes.extend_from_slice(b"of a later version");
         assert_eq!(Hello::decode(&bytes[HEADER_BYTES..]), Ok(hello()));
         assert_eq!(Hello::header(&[0xff; HEADER_BYTES]), None);
@@ -205,8 +225,10 @@ mod tests {
     #[test]
     fn two_builds_speak_the_highest_common_version() {
         assert_eq!(common_version(&(1..=2)), Ok(2));
-        assert_eq!(common_version(&(1..=9)), Ok(3));
-        assert_eq!(common_version(&(4..=9)), Err(VersionMismatch(4..=9)));
+        assert_eq!(common_version(&(1..=9)), Ok(4));
+        assert_eq!(common_version(&(5..=9)), Err(VersionMismatch(5..=9)));
+        assert_eq!((check_level(3, Level::FIRST), check_level(4, Level::HISTORY)), (Ok(3), Ok(4)));
+        assert!(check_level(3, Level::HISTORY).is_err());
     }
 
     #[test]

@@ -10,22 +10,38 @@ use super::peers::Outgoing;
 use super::{Context, Transport, for_each};
 use crate::handoff::Sender;
 use crate::host::Packet;
+use crate::machine::Level;
 use crate::raft::NodeId;
 
 /// A [`Transport`] for members in one process. Give each member a clone of the same hub. Membership changes
 /// work only at the leader.
 #[derive(Clone, Default)]
-pub struct Hub(Arc<Mutex<BTreeMap<NodeId, Sender<Packet>>>>);
+pub struct Hub(Arc<Mutex<BTreeMap<NodeId, Member>>>);
+
+struct Member {
+    incoming: Sender<Packet>,
+    peer_levels: Sender<(NodeId, Level)>,
+    max_level: Level,
+}
 
 impl Hub {
-    fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, Sender<Packet>>> {
+    fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, Member>> {
         self.0.lock().expect("no holder of the lock panics")
+    }
+
+    fn join(&self, id: NodeId, own: Member) {
+        let mut members = self.members();
+        for (peer, other) in members.iter().filter(|(peer, _)| **peer != id) {
+            other.peer_levels.push((id, own.max_level)).ok();
+            own.peer_levels.push((*peer, other.max_level)).ok();
+        }
+        members.insert(id, own);
     }
 
     async fn carry(self, Outgoing { to, packets, .. }: Outgoing) {
         for_each(packets, |packet| {
             if let Some(receiver) = self.members().get(&to) {
-                drop(receiver.push(packet));
+                drop(receiver.incoming.push(packet));
             }
         })
         .await;
@@ -34,7 +50,10 @@ impl Hub {
 
 impl Transport for Hub {
     async fn connect(self, member: Context) -> Result<(), String> {
-        self.members().insert(member.identity.member, member.queues.incoming);
+        let (id, max_level) = (member.identity.member, member.client.max_level());
+        let own =
+            Member { incoming: member.queues.incoming, peer_levels: member.queues.peer_levels, max_level };
+        self.join(id, own);
         let carry = move |outgoing| drop(tokio::spawn(self.clone().carry(outgoing)));
         tokio::spawn(for_each(member.queues.outgoing, carry));
         Ok(())

@@ -8,8 +8,8 @@ use core::fmt;
 use core::time::Duration;
 
 use super::Call;
-use crate::host::{Outcome, Reply, Ticket, apply_entry};
-use crate::kv::{Response, Store};
+use crate::host::{Outcome, Reply, Ticket};
+use crate::machine::{Machine, Response};
 use crate::raft::{Bytes, Entry, Index, NodeId, Payload};
 use crate::replica::Failure;
 
@@ -121,7 +121,7 @@ enum Fate {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Checker {
     /// The reference store, which applies each entry when the first member does.
-    reference: Store,
+    reference: Machine,
     /// The entries since the last [`trim`](Checker::trim), with the reference responses.
     log: Vec<(Entry<Bytes>, Option<Response>)>,
     /// By command. Each write has a value of its own.
@@ -134,7 +134,7 @@ impl Checker {
         self.reference.applied().index
     }
 
-    pub(super) fn reference(&self) -> &Store {
+    pub(super) fn reference(&self) -> &Machine {
         &self.reference
     }
 
@@ -164,7 +164,7 @@ impl Checker {
     ) -> Checked {
         let index = entry.id.index;
         if index == self.applied().next() {
-            let expected = apply_entry(&mut self.reference, entry).expect("simulated commands are valid");
+            let expected = self.reference.apply_entry(entry).expect("simulated commands are valid");
             self.log.push((entry.clone(), expected));
             if let Payload::Command(command) = &entry.payload
                 && let Some(fate) = self.writes.get_mut(command)

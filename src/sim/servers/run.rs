@@ -10,7 +10,7 @@ use core::time::Duration;
 
 use super::{Action, Call, Cluster, Settings, Violation, Worker};
 use crate::host::{Reply, Rules, Ticket, Timeouts};
-use crate::kv::Engine;
+use crate::machine::TableEngine;
 use crate::raft::NodeId;
 use crate::raft::progress::Flow;
 use crate::random::Random;
@@ -114,7 +114,7 @@ pub struct Run<E, H> {
     trace: Option<Vec<Action>>,
 }
 
-impl<E: Engine + Clone, H: Rules> Run<E, H> {
+impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
     /// Draws the settings and starts the cluster. `engine` is empty.
     #[must_use]
     pub fn new(seed: u64, engine: E) -> Self {

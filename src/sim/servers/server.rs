@@ -11,12 +11,14 @@ use super::checker::{Checked, Checker, Property, Violation};
 use super::snapshots::SnapshotFaults;
 use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::codec::packet::{open_snapshot_file, snapshot_file};
-use crate::codec::{from_bytes, to_bytes};
 use crate::host::admission::{Admission, Incarnation, LogPosition, Record};
 use crate::host::metadata::Roster;
-use crate::host::{ApplyWork, Host, Input, Packet, ReplicaInput, Rules, SnapshotWork, apply_entry};
-use crate::kv::{Engine, Store};
+use crate::host::{ApplyWork, Host, Input, Packet, ReplicaInput, Rules, SnapshotWork};
+use crate::machine::{Machine, Snapshot, TableEngine};
 use crate::raft::{Bytes, EntryId, Index, NodeId, Payload, Raft};
+
+/// How many changes one step of the sweep removes. It is small, so that members are often in the middle of one.
+const SWEEP_CHANGES: usize = 2;
 
 /// A thread of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,7 +67,7 @@ pub(super) struct Process<E, H> {
     /// The position of the log at the start.
     pub(super) position: LogPosition,
     pub(super) clock: Duration,
-    pub(super) store: Store<E>,
+    pub(super) store: Machine<E>,
     pub(super) roster: Roster,
     pub(super) apply: VecDeque<ApplyWork>,
     pub(super) snapshots: VecDeque<SnapshotJob>,
@@ -98,8 +100,8 @@ pub(super) struct Worked {
 }
 
 /// Replaces a store's content by the snapshot that ends at `last`.
-pub(super) fn load<E: Engine>(
-    store: &mut Store<E>,
+pub(super) fn load<E: TableEngine>(
+    store: &mut Machine<E>,
     disk: &Disk<Bytes>,
     id: NodeId,
     last: EntryId,
@@ -108,16 +110,18 @@ pub(super) fn load<E: Engine>(
         return Err(Property::SnapshotFiles.violated(format!("{id} needs snapshot {last}, which is gone")));
     };
     let (_, _, state) = open_snapshot_file(file).expect("simulated files are intact");
-    store.restore(from_bytes(state).expect("simulated files are intact")).expect("the engine is in memory");
+    store
+        .restore(Snapshot::from_bytes(state).expect("simulated files are intact"))
+        .expect("the engine is in memory");
     Ok(())
 }
 
 /// A store's content in canonical bytes.
-pub(super) fn content<E: Engine>(store: &Store<E>) -> Vec<u8> {
-    to_bytes(&store.snapshot().expect("the engine is in memory"))
+pub(super) fn content<E: TableEngine>(store: &Machine<E>) -> Vec<u8> {
+    store.snapshot().expect("the engine is in memory")
 }
 
-impl<E: Engine, H: Rules> Server<E, H> {
+impl<E: TableEngine, H: Rules> Server<E, H> {
     /// Samples the workers for the host's watchdog.
     pub(super) fn sample(&mut self) -> Input {
         let workers = [Worker::Log, Worker::Apply, Worker::Snapshots];
@@ -143,10 +147,9 @@ impl<E: Engine, H: Rules> Server<E, H> {
         let report = match worker {
             Worker::Log => Some(ReplicaInput::Persisted(disk.sync::<FaithfulDisk>(usize::MAX) as u32)),
             Worker::Apply => {
-                let (report, has_new_roster) = process.apply(disk, checker)?;
+                worked.inputs = process.apply(disk, checker)?;
                 directory.applied = process.store.applied();
-                worked.inputs.extend(has_new_roster.then(|| Input::Roster(process.roster.clone())));
-                report
+                None
             }
             Worker::Snapshots => {
                 let job = process.snapshots.pop_front().expect("it has work");
@@ -165,24 +168,24 @@ impl<E: Engine, H: Rules> Server<E, H> {
     }
 }
 
-impl<E: Engine, H: Rules> Process<E, H> {
-    /// Does the next piece of apply work. Returns its report, and whether the roster changed.
-    fn apply(
-        &mut self,
-        disk: &Disk<Bytes>,
-        checker: &mut Checker,
-    ) -> Result<(Option<ReplicaInput>, bool), Violation> {
+impl<E: TableEngine, H: Rules> Process<E, H> {
+    /// Does the next piece of apply work. Returns its reports.
+    fn apply(&mut self, disk: &Disk<Bytes>, checker: &mut Checker) -> Result<Vec<Input>, Violation> {
         let (id, before) = (self.host.replica().node().id(), self.store.applied().index);
-        let (mut responses, mut configuration) = (Vec::new(), None);
+        let (mut responses, mut configuration, mut swept) = (Vec::new(), None, None);
         match self.apply.pop_front().expect("it has work") {
             ApplyWork::Load(snapshot) => {
                 load(&mut self.store, disk, id, snapshot.last)?;
                 configuration = Some(snapshot.configuration);
             }
+            ApplyWork::Sweep(compacted) => {
+                let is_complete =
+                    self.store.sweep(compacted, SWEEP_CHANGES).expect("the engine is in memory");
+                swept = Some(Input::Swept { is_complete });
+            }
             ApplyWork::Entries { entries, wants_responses, snapshot } => {
                 for entry in entries {
-                    let response =
-                        apply_entry(&mut self.store, &entry).expect("simulated commands are valid");
+                    let response = self.store.apply_entry(&entry).expect("simulated commands are valid");
                     checker.apply(id, &entry, response.as_ref())?;
                     responses
                         .extend(response.filter(|_| wants_responses).map(|response| (entry.id, response)));
@@ -198,7 +201,10 @@ impl<E: Engine, H: Rules> Process<E, H> {
             }
         }
         let last: Index = self.store.applied().index;
-        let report = (last > before).then_some(ReplicaInput::Applied { last, responses });
-        Ok((report, self.roster.update(configuration.as_deref(), self.store.members())))
+        let has_new_roster = self.roster.update(configuration.as_deref(), self.store.engine().members());
+        let roster = has_new_roster.then(|| Input::Roster(self.roster.clone()));
+        let machine = self.store.take_report().expect("the engine is in memory").map(Input::Machine);
+        let applied = (last > before).then_some(Input::Report(ReplicaInput::Applied { last, responses }));
+        Ok([roster, machine, applied, swept].into_iter().flatten().collect())
     }
 }

@@ -2,13 +2,13 @@
 
 use super::{Action, Call, Cluster, Settings, Worker};
 use crate::host::{MembershipError, Reply, Shipped, Timeouts};
-use crate::kv::{BTreeEngine, Store};
+use crate::machine::ReferenceEngine;
 use crate::raft::NodeId;
 
 const LEADER: NodeId = NodeId(1);
 const FOLLOWER: NodeId = NodeId(2);
 
-type Servers = Cluster<BTreeEngine, Shipped>;
+type Servers = Cluster<ReferenceEngine, Shipped>;
 
 /// Delivers messages and does work, except for the actions that are held back.
 fn drain(cluster: &mut Servers, is_held: impl Fn(&Action) -> bool) {
@@ -28,7 +28,7 @@ fn drain(cluster: &mut Servers, is_held: impl Fn(&Action) -> bool) {
 fn a_member_with_an_overdue_snapshot_survives_an_old_answer_as_its_first_input() {
     let mut settings = Settings::new(3);
     settings.snapshots.every_entries = 2;
-    let mut cluster = Servers::new(settings, <Store>::default().engine().clone(), 1);
+    let mut cluster = Servers::new(settings, ReferenceEngine::default(), 1);
     drain(&mut cluster, |_| false);
     for ticket in 1..=4 {
         cluster.perform(Action::Call(LEADER, ticket, Call::Write));
@@ -48,7 +48,7 @@ fn a_member_with_an_overdue_snapshot_survives_an_old_answer_as_its_first_input()
 }
 
 fn started(members: u64) -> Servers {
-    let mut cluster = Servers::new(Settings::new(members), <Store>::default().engine().clone(), 1);
+    let mut cluster = Servers::new(Settings::new(members), ReferenceEngine::default(), 1);
     drain(&mut cluster, |_| false);
     cluster
 }
@@ -83,7 +83,7 @@ fn concurrent_requests_add_one_peer_url_once() {
 /// This seed found a damaged snapshot that the quorum depended on, so that no later entry could commit.
 #[test]
 fn a_damaged_snapshot_is_repaired_without_a_quorum() {
-    let mut run = super::Run::<_, Shipped>::new(73, <Store>::default().engine().clone());
+    let mut run = super::Run::<_, Shipped>::new(73, ReferenceEngine::default());
     assert!(run.round(), "{:?}", run.report().violation);
 }
 

@@ -15,16 +15,18 @@ use crate::codec::{crc32c, from_bytes};
 use crate::handoff::{Publisher, Sender, watch};
 use crate::host::Packet;
 use crate::host::admission::{Answer, Identity, LogPosition};
+use crate::machine::Level;
 use crate::node::client::Client;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::monitor::metrics::Metrics;
 use crate::node::monitor::report::Reporter;
 use crate::node::transport::addresses::Advertised;
-use crate::node::transport::handshake::{HEADER_BYTES, Hello, Verdict, common_version};
+use crate::node::transport::handshake::{HEADER_BYTES, Hello, Verdict, check_level, common_version};
 use crate::node::transport::links::{Links, TlsMismatch, send};
 use crate::node::transport::peers::Lane;
 use crate::node::transport::rpc;
+use crate::raft::NodeId;
 use crate::tls::Stream;
 
 /// The largest frame on the packet lane: an append of several entries, or one entry of the largest request.
@@ -51,6 +53,7 @@ pub(super) struct Acceptor {
     pub(super) client: Client,
     pub(super) admission: Sender<Command>,
     pub(super) incoming: Sender<Packet>,
+    pub(super) peer_levels: Sender<(NodeId, Level)>,
     pub(super) links: Links,
     pub(super) metrics: Arc<Metrics>,
     /// Starts when a peer first asks for the status, because it has a thread.
@@ -155,7 +158,9 @@ impl Acceptor {
                 self.own.member, hello.to
             )))
         } else {
-            common_version(&versions).map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()))
+            let version =
+                common_version(&versions).map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()));
+            version.and_then(|version| check_level(version, self.client.level()))
         };
         Ok(Opening::Hello(hello, version))
     }
@@ -206,6 +211,7 @@ impl Acceptor {
         if admission::ask(&self.admission, enter).await != Some(true) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
+        self.peer_levels.push((claim.from, hello.max_level)).ok();
         Ok(Connection {
             hello,
             advertised: String::from_utf8_lossy(&advertised).into_owned(),

@@ -16,13 +16,14 @@ use crate::handoff::{Receiver, Sender, Watch};
 use crate::host::Packet;
 use crate::host::address::Address;
 use crate::host::admission::{Incarnation, LogPosition};
+use crate::node::client::Client;
 use crate::node::error::ServerError;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::process::{Event, Process};
 use crate::node::transport::addresses::Addresses;
 use crate::node::transport::handshake::{
-    Hello, OTHER_CLUSTER, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES, Verdict,
+    Hello, OTHER_CLUSTER, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES, Verdict, check_level,
 };
 use crate::node::transport::links::{Links, send};
 use crate::node::transport::peers::{Lane, Outgoing};
@@ -37,6 +38,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// What the outgoing connections of a member share.
 pub(super) struct Dialer {
     pub(super) links: Links,
+    pub(super) client: Client,
     pub(super) cluster: u64,
     pub(super) incarnation: Incarnation,
     /// The position of this member's log when it started.
@@ -62,7 +64,7 @@ impl Dialer {
     async fn hello(&self, to: NodeId, lane: Lane) -> io::Result<Hello> {
         let claim = |responder| Command::Claim(self.incarnation, self.position, responder);
         let claim = admission::ask(&self.admission, claim).await.ok_or(io::ErrorKind::BrokenPipe)?;
-        Ok(Hello { cluster: self.cluster, to, lane, claim })
+        Ok(Hello { cluster: self.cluster, to, lane, claim, max_level: self.client.max_level() })
     }
 
     /// The error with which a peer's verdict stops this member, if it does.
@@ -84,7 +86,12 @@ impl Dialer {
             stream.read_exact(&mut header).await?;
             let mut text = vec![0; Verdict::text_bytes(&header)];
             stream.read_exact(&mut text).await?;
-            Ok((stream, Verdict::decode(&header, &text)))
+            let verdict = match Verdict::decode(&header, &text) {
+                Verdict::Accepted(version) => check_level(version, self.client.level())
+                    .map_or_else(|refusal| refusal, Verdict::Accepted),
+                verdict => verdict,
+            };
+            Ok((stream, verdict))
         };
         timeout(HANDSHAKE_TIMEOUT, handshake).await?
     }

@@ -61,7 +61,7 @@ impl Transport for Tcp {
         let Context {
             identity: own, incarnation, position, connect_timeout, client, admission, process, ..
         } = member;
-        let GroupQueues { incoming, outgoing, changes, leader_position } = member.queues;
+        let GroupQueues { incoming, peer_levels, outgoing, changes, leader_position } = member.queues;
         let Tcp { listener, links } = self;
         // It has never run, and was not asked to join a cluster.
         let bootstraps = incarnation.generation == 1
@@ -74,7 +74,8 @@ impl Transport for Tcp {
         let metrics = Arc::clone(&process.metrics);
         let acceptor = Acceptor {
             own,
-            client,
+            client: client.clone(),
+            peer_levels,
             admission: admission.clone(),
             incoming,
             links: links.clone(),
@@ -85,6 +86,7 @@ impl Transport for Tcp {
 
         let dialer = Arc::new(Dialer {
             links,
+            client,
             cluster: own.cluster,
             incarnation,
             position,

@@ -12,8 +12,9 @@ use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::codec::to_bytes;
 use crate::host::admission::{Admission, Answer, Claim, Identity, Incarnation, LogPosition, Record, Refusal};
 use crate::host::metadata::{Metadata, Roster};
-use crate::host::{Config, Host, Input, Output, Packet, Rules, apply_entry};
-use crate::kv::{Command, Engine, Op, Store};
+use crate::host::{Config, Host, Input, Output, Packet, Rules};
+use crate::kv::{Command, Op};
+use crate::machine::{Machine, TableEngine};
 use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, RequestId};
 use crate::replica::{Forward, Replica};
 use crate::sim::servers::checker::{Checker, Property, Violation};
@@ -30,7 +31,7 @@ fn new_directory(id: NodeId, number: u64, log: Durable<Bytes>) -> Directory {
     Directory { disk: Disk::new(log), record, positions: BTreeMap::new(), applied: EntryId::ZERO, runs: 0 }
 }
 
-impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
+impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
     /// Starts the initial members. `engine` is empty, and `seed` gives each member its random number.
     #[must_use]
     pub fn new(settings: Settings, engine: E, seed: u64) -> Self {
@@ -77,15 +78,15 @@ impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
         admission.confirm();
         directory.record = admission.record().clone();
 
-        let mut store = Store::open(self.engine.clone());
+        let mut store = Machine::open(self.engine.clone());
         if durable.snapshot.last != EntryId::ZERO {
             load(&mut store, &directory.disk, id, durable.snapshot.last)?;
         }
         for entry in durable.committed_up_to(directory.applied) {
-            apply_entry(&mut store, entry).expect("simulated commands are valid");
+            store.apply_entry(entry).expect("simulated commands are valid");
         }
         let configuration = durable.configuration_after(directory.applied).clone();
-        let roster = Roster { configuration, members: store.members().clone() };
+        let roster = Roster { configuration, members: store.engine().members().clone() };
         let Settings { timeouts, limits, snapshots, ids_per_generation, .. } = *self.settings;
         let replica = if is_initial && directory.runs == 0 {
             Replica::bootstrap(id, limits, snapshots, durable)

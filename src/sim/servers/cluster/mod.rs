@@ -17,7 +17,7 @@ use crate::cluster::disk::FaithfulDisk;
 use crate::cluster::links::Link;
 use crate::host::admission::LogPosition;
 use crate::host::{Effect, Host, Input, Outcome, Packet, Request, Rules, Ticket, Timeouts};
-use crate::kv::Engine;
+use crate::machine::TableEngine;
 use crate::raft::{Bytes, Limits, MemberChange, NodeId, Payload, Raft, RequestId, Write};
 use crate::replica::SnapshotPolicy;
 
@@ -88,7 +88,7 @@ pub struct Cluster<E, H> {
     violation: Option<Violation>,
 }
 
-impl<E: Engine + Clone, H: Rules> Cluster<E, H> {
+impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
     /// The first property that did not hold. After that no action does anything.
     #[must_use]
     pub fn violation(&self) -> Option<&Violation> {

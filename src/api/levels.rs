@@ -1,0 +1,46 @@
+//! Guards the calls that need a [feature level](Level), and proposes their commands.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::{Api, errors};
+use crate::kv;
+use crate::machine::{Command, Level, Outcome, Response};
+
+/// How long a call waits for the level to rise, once this member is up to date. A new cluster needs a moment.
+const RAISE_WAIT: Duration = Duration::from_secs(2);
+
+impl Api {
+    /// Succeeds if the cluster has history, watches and leases. `feature` names what the client has asked for.
+    pub(super) async fn require_history(&self, feature: &str) -> Result<(), Status> {
+        let client = &self.client;
+        if client.level() >= Level::HISTORY {
+            return Ok(());
+        }
+        // This member may not have applied the raise yet.
+        client.read().await.map_err(errors::failed)?;
+        let wait = if client.max_level() >= Level::HISTORY { RAISE_WAIT } else { Duration::ZERO };
+        if let Ok(Some(_)) = timeout(wait, client.reached_level(Level::HISTORY)).await {
+            return Ok(());
+        }
+        // Release 0.1.0 answers these calls with the same code.
+        Err(Status::unimplemented(format!(
+            "{feature} needs feature level {}, and the cluster is at level {}: the level rises when every member runs \
+             this release without --max-level. `dkv doctor` shows each member's level",
+            Level::HISTORY,
+            client.level()
+        )))
+    }
+
+    /// Has a command applied, and turns a refusal into its error.
+    pub(super) async fn submit(&self, command: &Command) -> Result<Response, Status> {
+        let response = self.client.submit(command).await.map_err(errors::failed)?;
+        match response.outcome {
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            Outcome::Store(kv::Outcome::Refused(refusal)) => Err(errors::refused(refusal)),
+            _ => Ok(response),
+        }
+    }
+}

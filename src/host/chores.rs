@@ -1,0 +1,68 @@
+//! The entries that a leader proposes by itself. Each kind has at most one proposal under way, and pauses for a heartbeat
+//! interval after it. The state machine fences them, so one that arrives late or twice is harmless.
+
+use core::time::Duration;
+
+use super::requests::{Caller, Operation};
+use super::{Host, Rules};
+use crate::codec::to_bytes;
+use crate::machine::Command;
+use crate::raft::Bytes;
+use crate::replica;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Chore {
+    Raise,
+    Expire,
+    Tick,
+    Compact,
+}
+
+impl Chore {
+    const ALL: [Chore; 4] = [Chore::Raise, Chore::Expire, Chore::Tick, Chore::Compact];
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum State {
+    #[default]
+    Idle,
+    Proposed,
+    PausedUntil(Duration),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Chores([State; Chore::ALL.len()]);
+
+impl Chores {
+    /// The proposal has an outcome. What it changed is in the reports, so the outcome itself does not matter.
+    pub(super) fn end(&mut self, chore: Chore, pause_until: Duration) {
+        self.0[chore as usize] = State::PausedUntil(pause_until);
+    }
+}
+
+impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// Proposes what is due. A leader takes a step at least once per heartbeat interval, so chores need no deadline.
+    pub(super) fn advance_chores(&mut self) {
+        // Until then, the state machine may lack entries of earlier leaders.
+        if !self.node().is_leader() || !self.requests.has_applied(self.node().term()) {
+            return;
+        }
+        for chore in Chore::ALL {
+            match self.chores.0[chore as usize] {
+                State::Proposed => continue,
+                State::PausedUntil(until) if self.now < until => continue,
+                State::Idle | State::PausedUntil(_) => {}
+            }
+            let command: Option<Command> = match chore {
+                Chore::Raise => self.due_raise(),
+                Chore::Expire => self.due_expiry(),
+                Chore::Tick => self.due_tick(),
+                Chore::Compact => self.due_compaction(),
+            };
+            self.chores.0[chore as usize] = if command.is_some() { State::Proposed } else { State::Idle };
+            if let Some(command) = command {
+                self.submit(Caller::Chore(chore), Operation::Propose(Bytes::from(to_bytes(&command))));
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The timers of [leases](crate::machine::Lease).
+//!
+//! Every member starts a lease's timer when it applies the renewal, which is after the client sent it. So a new leader
+//! knows the remaining times. Only a leader acts on them: it proposes the expiry, and the ticks of the replicated lease
+//! clock, which bound the remaining times after a restart.
+//!
+//! The timers run only while clients can renew. They stop without a leader, while the leader refuses writes, and while the
+//! process is paused. A new leader also waits one election timeout before it expires anything.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::{Host, Rules};
+use crate::kv::LeaseId;
+use crate::machine::{Command, Lease, LeaseChange, Report, TICK};
+use crate::raft::{NodeId, Term};
+use crate::replica;
+
+/// The most leases in one `Expire` entry.
+const EXPIRED_PER_ENTRY_MAX: usize = 1000;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct LeaseTimers {
+    /// For how long the timers have run. It stands still while no lease exists.
+    clock: Duration,
+    /// The leader under which the clock last advanced.
+    leader: Option<NodeId>,
+    /// Each lease, and its deadline on the clock.
+    leases: BTreeMap<LeaseId, (Lease, Duration)>,
+    by_deadline: BTreeSet<(Duration, LeaseId)>,
+    /// The replicated lease clock, and when its latest tick was applied here.
+    ticks: u64,
+    ticked_at: Duration,
+    /// The last term in which this member, as the leader, bounded the deadlines by the replicated clock.
+    bounded_in: Term,
+}
+
+impl LeaseTimers {
+    pub(super) fn follow(&mut self, report: &Report) {
+        if report.lists_all_leases || self.leases.is_empty() {
+            *self = LeaseTimers { ticks: report.meta.ticks, ..LeaseTimers::default() };
+        }
+        if self.ticks != report.meta.ticks {
+            (self.ticks, self.ticked_at) = (report.meta.ticks, self.clock);
+        }
+        for change in &report.leases {
+            let (LeaseChange::Renewed(Lease { id, .. }) | LeaseChange::Ended(id)) = *change;
+            if let Some((_, deadline)) = self.leases.remove(&id) {
+                self.by_deadline.remove(&(deadline, id));
+            }
+            if let LeaseChange::Renewed(lease) = *change {
+                let deadline = self.clock + lease.remaining_at_most(self.ticks);
+                self.leases.insert(id, (lease, deadline));
+                self.by_deadline.insert((deadline, id));
+            }
+        }
+    }
+
+    /// The time that a lease has left, if it exists.
+    pub(super) fn remaining(&self, id: LeaseId) -> Option<Duration> {
+        let (lease, deadline) = self.leases.get(&id)?;
+        let granted = Duration::from_secs(lease.ttl_seconds);
+        Some(deadline.saturating_sub(self.clock).min(lease.remaining_at_most(self.ticks)).min(granted))
+    }
+
+    /// All leases, the next to expire first.
+    pub(super) fn list(&self) -> Vec<LeaseId> {
+        self.by_deadline.iter().map(|(_, id)| *id).collect()
+    }
+
+    /// Shortens the deadlines that are too late, as they are after this member was cut off or has replayed its log.
+    fn bound_deadlines(&mut self) {
+        for (lease, deadline) in self.leases.values_mut() {
+            *deadline = (*deadline).min(self.clock + lease.remaining_at_most(self.ticks));
+        }
+        self.by_deadline = self.leases.iter().map(|(id, (_, deadline))| (*deadline, *id)).collect();
+    }
+}
+
+impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// The time that a lease has left by this member's timer, if the lease exists in the applied state.
+    #[must_use]
+    pub fn lease_remaining(&self, id: LeaseId) -> Option<Duration> {
+        self.lease_timers.remaining(id)
+    }
+
+    /// Accounts for the time since the previous step.
+    pub(super) fn run_lease_timers(&mut self, elapsed: Duration) {
+        if self.lease_timers.leases.is_empty() {
+            return;
+        }
+        let (leader, election) = (self.node().leader(), self.config.timeouts.election);
+        let refuses_writes = self.node().is_leader() && (self.full_disk.is_full || self.quorum_is_full());
+        let timers = &mut self.lease_timers;
+        if let Some(lost) = core::mem::replace(&mut timers.leader, leader).filter(|old| Some(*old) != leader)
+        {
+            // The outage began when that leader was last heard. A leader notices its own isolation after one timeout.
+            let outage = self.heard.get(&lost).map_or(election, |at| self.now - *at);
+            timers.clock = timers.clock.saturating_sub(outage.min(2 * election));
+        }
+        if leader.is_some() && !refuses_writes {
+            // A running server takes a step many times per election timeout, so a longer gap was a pause.
+            timers.clock += H::lease_time(elapsed, election);
+        }
+    }
+
+    pub(super) fn due_expiry(&mut self) -> Option<Command> {
+        let (term, timers) = (self.replica.node().term(), &mut self.lease_timers);
+        if timers.leases.is_empty() || !self.requests.is_established(term) {
+            return None;
+        }
+        if core::mem::replace(&mut timers.bounded_in, term) != term {
+            timers.bound_deadlines();
+        }
+        let due = timers.by_deadline.iter().take_while(|(deadline, _)| *deadline <= timers.clock);
+        let leases: Vec<_> =
+            due.take(EXPIRED_PER_ENTRY_MAX).map(|(_, id)| (*id, timers.leases[id].0.renewed)).collect();
+        (!leases.is_empty()).then_some(Command::Expire { term, leases })
+    }
+
+    pub(super) fn due_tick(&self) -> Option<Command> {
+        let LeaseTimers { clock, leases, ticks, ticked_at, .. } = &self.lease_timers;
+        (!leases.is_empty() && *clock >= *ticked_at + TICK).then_some(Command::Tick(*ticks))
+    }
+}

@@ -1,0 +1,68 @@
+//! Decides when the cluster's [feature level](Level) rises.
+//!
+//! Each member advertises its highest level in its [metadata](super::metadata), and names it in every handshake. The
+//! leader raises the level when all members, learners too, have done both and are reachable. The metadata is what the
+//! entry is fenced by. The handshake covers a member that was rolled back and has not yet replaced its metadata.
+
+use alloc::collections::BTreeMap;
+
+use super::metadata::advertised_level;
+use super::{Host, Rules};
+use crate::machine::{Command, Level, members_digest};
+use crate::raft::NodeId;
+use crate::replica;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Levels {
+    /// The level of the applied state.
+    pub(super) current: Level,
+    /// The level that each peer named in its latest handshake.
+    pub(super) of_peers: BTreeMap<NodeId, Level>,
+    /// Whether this member started without any applied entry, and may still hold writes back.
+    is_new: bool,
+}
+
+impl Levels {
+    pub(super) fn new(is_new: bool) -> Levels {
+        Levels { current: Level::FIRST, of_peers: BTreeMap::new(), is_new }
+    }
+}
+
+impl<R: replica::Rules, H: Rules> Host<R, H> {
+    pub(super) fn due_raise(&self) -> Option<Command> {
+        let (node, level) = (self.node(), self.config.max_level);
+        let configuration = node.configuration();
+        if level <= self.levels.current || *configuration != self.roster.configuration {
+            return None;
+        }
+        let is_connected = |id: NodeId| {
+            let has_named = self.levels.of_peers.get(&id).is_some_and(|named| *named >= level);
+            id == node.id() || has_named && self.is_reachable(id) || !H::raise_needs_handshake()
+        };
+        let has_advertised =
+            |id: NodeId| self.roster.members.get(id).is_some_and(|note| advertised_level(note) >= level);
+        let counted =
+            || configuration.members().filter(|id| configuration.is_voter(*id) || H::raise_counts_learners());
+        let ready = counted().filter(|id| is_connected(*id) && has_advertised(*id)).count();
+        let digest = || members_digest(&self.roster.members);
+        H::may_raise(ready, counted().count()).then(|| Command::Raise { level, digest: digest() })
+    }
+
+    /// Whether clients' writes should wait for the level to rise, so that a new cluster's history is complete. They wait
+    /// for at most one election timeout under the first leader, and not at all beside an older member.
+    pub(super) fn awaits_first_raise(&mut self) -> bool {
+        let (levels, wanted) = (&mut self.levels, self.config.max_level);
+        levels.is_new = levels.is_new
+            && levels.current < wanted
+            && levels.of_peers.values().all(|named| *named >= wanted)
+            && !self.requests.is_established(crate::raft::Term(1));
+        levels.is_new
+    }
+
+    /// Whether this member's metadata has lost its level. An older release drops it from all initial members at each start.
+    pub(super) fn must_advertise(&self) -> bool {
+        let own = || self.roster.members.get(self.node().id());
+        self.levels.current < self.config.max_level
+            && own().is_some_and(|note| advertised_level(note) != self.config.max_level)
+    }
+}

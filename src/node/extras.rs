@@ -1,0 +1,52 @@
+//! The settings of a server that came after [`Settings`](super::server::Settings), whose fields are frozen.
+
+use super::monitor::quota;
+pub use crate::host::Keep;
+use crate::host::Retention;
+use crate::machine::Level;
+
+/// The part of the quota that history may take before the leader compacts it.
+const HISTORY_SHARE: u64 = 4;
+
+/// Further settings for [`Server::start_with`](super::server::Server::start_with).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Extras {
+    pub(super) max_level: Level,
+    compacts_by_size: bool,
+    keep: Option<Keep>,
+}
+
+impl Default for Extras {
+    /// The latest feature level, and compaction by size.
+    fn default() -> Extras {
+        Extras { max_level: Level::LATEST, compacts_by_size: true, keep: None }
+    }
+}
+
+impl Extras {
+    /// Keeps the cluster from rising above a feature level, so that it can be rolled back. A level that the cluster has
+    /// reached stays. A number outside the levels of this release counts as the nearest one.
+    #[must_use]
+    pub fn max_level(self, level: u8) -> Extras {
+        Extras { max_level: Level::new(level.max(1)).unwrap_or(Level::LATEST), ..self }
+    }
+
+    /// Sets whether the leader compacts the history when it takes a quarter of the quota, or crowds out live keys.
+    #[must_use]
+    pub fn compact_by_size(self, is_on: bool) -> Extras {
+        Extras { compacts_by_size: is_on, ..self }
+    }
+
+    /// Sets a limit on the age of history.
+    #[must_use]
+    pub fn keep(self, keep: Option<Keep>) -> Extras {
+        Extras { keep, ..self }
+    }
+
+    pub(super) fn retention(&self, quota_bytes: u64) -> Retention {
+        // A quota may exceed the memory, or be unlimited.
+        let limits = || (quota_bytes.min(quota::default_bytes()) / HISTORY_SHARE, quota_bytes);
+        Retention { bytes: self.compacts_by_size.then(limits), keep: self.keep }
+    }
+}
