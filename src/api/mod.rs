@@ -31,6 +31,7 @@ mod grpc;
 mod health;
 mod http;
 mod kv;
+mod lease;
 mod levels;
 mod log;
 mod maintenance;
@@ -85,6 +86,7 @@ pub struct Api {
     closing: watch::Sender<bool>,
     reporter: Reporter,
     viewers: Viewers,
+    renewals: lease::Renewals,
     /// To ask other members as their client.
     credentials: Option<Arc<Credentials>>,
     /// Connects to the peer ports of other members.
@@ -106,6 +108,7 @@ impl Api {
             closing,
             reporter,
             viewers,
+            renewals: lease::Renewals::default(),
             credentials: None,
             links: None,
         }
@@ -151,6 +154,19 @@ impl Api {
             "/etcdserverpb.KV/Txn" => {
                 let least = reads::least_revision(request.headers());
                 intake.reply(request, |request, share| self.txn(request, least, share)).await
+            }
+            "/etcdserverpb.Lease/LeaseGrant" => {
+                intake.unary(request, |request| self.lease_grant(request)).await
+            }
+            "/etcdserverpb.Lease/LeaseRevoke" => {
+                intake.unary(request, |request| self.lease_revoke(request)).await
+            }
+            "/etcdserverpb.Lease/LeaseKeepAlive" => self.bidi_stream(request, Api::lease_keep_alive).await,
+            "/etcdserverpb.Lease/LeaseTimeToLive" => {
+                intake.reply(request, |request, share| self.lease_time_to_live(request, share)).await
+            }
+            "/etcdserverpb.Lease/LeaseLeases" => {
+                intake.reply(request, |(), share| self.lease_leases(share)).await
             }
             "/etcdserverpb.Cluster/MemberList" => {
                 intake.unary(request, |request| self.member_list(request)).await

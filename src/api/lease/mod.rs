@@ -1,0 +1,158 @@
+//! etcd's `Lease` service. Every member serves all of it.
+//!
+//! A grant, a revocation and a renewal are log entries. The [host](crate::host) keeps the timers and proposes
+//! expiries.
+
+mod keep_alive;
+
+use std::sync::Arc;
+
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use tonic::Status;
+
+pub(super) use self::keep_alive::Renewals;
+use super::budget::{CONNECTION_RESERVED_BYTES, Share};
+use super::proto::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use super::reads::{SHORT_BYTES, SHORT_KEYS};
+use super::reply::Reply;
+use super::{Api, errors};
+use crate::kv::{LeaseId, View};
+use crate::machine::{Command, Lease};
+use crate::node::SharedEngine;
+
+/// The name of the feature in the error at level 1.
+const FEATURE: &str = "a lease";
+
+/// The number of the field `keys` in [`LeaseTimeToLiveResponse`].
+const KEYS_FIELD: u32 = 5;
+
+/// The most memory that one lease takes while the list of leases is encoded.
+const LISTED_LEASE_BYTES: usize = 24;
+
+impl Api {
+    pub(super) async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
+        self.require_history(FEATURE).await?;
+        let id = if request.id == 0 { random_id()? } else { LeaseId(request.id) };
+        // As in etcd, a lease must be able to outlast an election.
+        let seconds_min = (self.client.timeouts().election * 3 / 2).as_millis().div_ceil(1000).max(1);
+        let ttl = request.ttl.max(i64::try_from(seconds_min).unwrap_or(i64::MAX));
+        let response = self.submit(&Command::Grant { id, ttl_seconds: ttl.unsigned_abs() }).await?;
+        Ok(LeaseGrantResponse {
+            header: Some(self.header(response.revision)),
+            id: id.0,
+            ttl,
+            error: String::new(),
+        })
+    }
+
+    pub(super) async fn lease_revoke(
+        &self,
+        request: LeaseRevokeRequest,
+    ) -> Result<LeaseRevokeResponse, Status> {
+        self.require_history(FEATURE).await?;
+        let response = self.submit(&Command::Revoke(LeaseId(request.id))).await?;
+        Ok(LeaseRevokeResponse { header: Some(self.header(response.revision)) })
+    }
+
+    /// Answers from this member's timer, after a linearizable read. The timer has then seen every acknowledged
+    /// renewal.
+    pub(super) async fn lease_time_to_live(
+        &self,
+        request: LeaseTimeToLiveRequest,
+        share: Arc<Share>,
+    ) -> Result<Reply, Status> {
+        self.require_history(FEATURE).await?;
+        let (id, view) = (LeaseId(request.id), self.client.read().await.map_err(errors::failed)?);
+        let header = Some(self.header(view.position().revision));
+        let unknown = LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..Default::default() };
+        let remaining = self.client.lease_remaining(id).await.map_err(errors::failed)?;
+        let Some((lease, remaining)) = Lease::get(&view, id)?.zip(remaining) else {
+            return Ok(Reply::of(&unknown));
+        };
+        let (ttl, granted_ttl) = (remaining.as_secs().cast_signed(), lease.ttl_seconds.cast_signed());
+        let response = LeaseTimeToLiveResponse { ttl, granted_ttl, ..unknown };
+        if request.keys { with_keys(&response, view, id, &share).await } else { Ok(Reply::of(&response)) }
+    }
+
+    /// Lists the leases, the next to expire first.
+    pub(super) async fn lease_leases(&self, share: Arc<Share>) -> Result<Reply, Status> {
+        self.require_history(FEATURE).await?;
+        let revision = self.client.read().await.map_err(errors::failed)?.position().revision;
+        let (header, ids) =
+            (Some(self.header(revision)), self.client.leases().await.map_err(errors::failed)?);
+        let reservation = share.reserve(within_limit(ids.len() * LISTED_LEASE_BYTES)?).await?;
+        let is_short = ids.len() <= SHORT_KEYS;
+        let encode = move || {
+            let leases = ids.into_iter().map(|id| LeaseStatus { id: id.0 }).collect();
+            Ok(Reply::of(&LeaseLeasesResponse { header, leases }).with_reservation(reservation))
+        };
+        share.compute(is_short, encode).await
+    }
+}
+
+/// A positive id. With 63 random bits, members need not agree on who uses which.
+fn random_id() -> Result<LeaseId, Status> {
+    let bits =
+        getrandom::u64().map_err(|error| Status::internal(format!("cannot choose a lease id: {error}")))?;
+    Ok(LeaseId((bits >> 1).max(1).cast_signed()))
+}
+
+/// Encodes `response` with the keys of a lease.
+async fn with_keys(
+    response: &LeaseTimeToLiveResponse,
+    view: SharedEngine,
+    id: LeaseId,
+    share: &Share,
+) -> Result<Reply, Status> {
+    let mut bytes = response.encode_to_vec();
+    let short = keys_length(&view, id, SHORT_KEYS, SHORT_BYTES as usize)?;
+    let length = if let Some(length) = short {
+        length
+    } else {
+        let view = view.clone();
+        let count = move || keys_length(&view, id, usize::MAX, CONNECTION_RESERVED_BYTES);
+        share.compute(false, count).await?.unwrap_or(usize::MAX)
+    };
+    let reservation = share.reserve(within_limit(length)?).await?;
+    let encode = move || {
+        bytes.reserve_exact(length);
+        for key in Lease::keys(&view, id) {
+            let key = key?;
+            encode_key(KEYS_FIELD, WireType::LengthDelimited, &mut bytes);
+            encode_varint(key.len() as u64, &mut bytes);
+            bytes.extend_from_slice(&key);
+        }
+        Ok(Reply::encoded(bytes.into()).with_reservation(reservation))
+    };
+    share.compute(short.is_some(), encode).await
+}
+
+/// The encoded length of a lease's keys, unless they exceed one of the limits.
+fn keys_length(
+    view: &SharedEngine,
+    id: LeaseId,
+    keys_max: usize,
+    bytes_max: usize,
+) -> Result<Option<usize>, Status> {
+    let mut length = 0;
+    for (before, key) in Lease::keys(view, id).enumerate() {
+        let key_bytes = key?.len();
+        length += 1 + encoded_len_varint(key_bytes as u64) + key_bytes;
+        if before == keys_max || length > bytes_max {
+            return Ok(None);
+        }
+    }
+    Ok(Some(length))
+}
+
+fn within_limit(bytes: usize) -> Result<usize, Status> {
+    if bytes > CONNECTION_RESERVED_BYTES {
+        let limit = CONNECTION_RESERVED_BYTES >> 20;
+        return Err(Status::resource_exhausted(format!("the list would exceed the limit of {limit} MiB")));
+    }
+    Ok(bytes)
+}
