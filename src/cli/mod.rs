@@ -11,6 +11,7 @@ mod demo;
 mod doctor;
 mod environment;
 mod get;
+mod history_flags;
 mod initial_cluster;
 mod listen;
 mod log;

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tracing::Level;
 
 use super::credentials::{MemberTls, TlsFlagsError};
+use super::history_flags::{HistoryFlags, RetentionIsTime};
 use super::initial_cluster::{InitialClusterError, Url, alone, id, identity, members};
 use super::service::{self, Signals, Stop};
 use super::settings::SettingsError;
@@ -27,7 +28,7 @@ use crate::node::member::Record;
 use crate::node::notes::Note;
 use crate::node::quota;
 use crate::node::recorder;
-use crate::node::server::{Server, ServerError, Settings};
+use crate::node::server::{Extras, Server, ServerError, Settings};
 use crate::node::tcp::Tcp;
 use crate::node::transport::rpc::{Introduction, JoinError, try_join};
 use crate::node::wal::SEGMENT_BYTES;
@@ -99,6 +100,8 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     listen_metrics_urls: Vec<String>,
     #[command(flatten)]
+    history: HistoryFlags,
+    #[command(flatten)]
     credentials: MemberTls,
     #[command(flatten)]
     log: log::LogOptions,
@@ -125,6 +128,8 @@ enum ConfigError {
     InitialCluster(#[from] InitialClusterError),
     #[error(transparent)]
     Tls(#[from] TlsFlagsError),
+    #[error(transparent)]
+    Retention(#[from] RetentionIsTime),
     #[error("--initial-cluster-state existing needs --initial-cluster, with at least one running member")]
     NothingToJoin,
     #[error("--initial-advertise-peer-urls is {advertised}, but --initial-cluster has {listed} for {name}")]
@@ -163,6 +168,8 @@ enum ServeError {
 struct Plan {
     name: String,
     settings: Settings,
+    extras: Extras,
+    progress_interval: Option<Duration>,
     /// Where it listens for other members.
     peers: String,
     /// How it connects with them.
@@ -316,6 +323,8 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         credentials,
         warnings,
         log: arguments.log,
+        extras: arguments.history.extras()?,
+        progress_interval: arguments.history.progress_interval(),
         settings: Settings {
             // One that joins does not know yet who it is.
             identity,
@@ -432,7 +441,7 @@ where
     // Others may take their time to answer.
     let begin = async {
         resolve_identity(&mut settings, &links, &directory, is_alone).await?;
-        Server::<R>::start_on(disk(directory), &settings, transport).await.map_err(failed)
+        Server::<R>::start_on_with(disk(directory), &settings, &plan.extras, transport).await.map_err(failed)
     };
     let server = tokio::select! {
         server = begin => server?,
