@@ -10,7 +10,9 @@
 //! | `connections`, `authority` | accept connections; repair the headers of old clients |
 //! | `grpc`, `call`, [`messages`], [`proto`], `errors` | decode requests, enforce deadlines, map errors |
 //! | `stream` | run long-lived calls |
-//! | `kv`, `txn`, `reads` | key-value requests, transactions and read consistency |
+//! | `watch` | deliver events to watchers |
+//! | `kv`, `reads`, `range_stream`, `writes` | key-value requests, read consistency and compaction |
+//! | `txn`, `txn_level_1` | transactions, and their form at feature level 1 |
 //! | `repeated`, `visits` | refuse requests that cost too much to decode or to apply |
 //! | `cluster`, `maintenance`, `health` | membership, operator calls and health checks |
 //! | `reply`, `sender`, `budget`, `estimate` | encode and send replies within a memory budget |
@@ -39,36 +41,34 @@ pub mod messages;
 mod metrics;
 pub mod page;
 pub mod proto;
+mod range_stream;
 mod reads;
 mod repeated;
 mod reply;
 mod sender;
 mod stream;
 mod txn;
+mod txn_level_1;
 mod visits;
+mod watch;
+mod writes;
 
 use std::sync::Arc;
 
 use ::http::{Request, Response, header};
 use hyper::body::Incoming;
-use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
 
-use self::budget::Share;
 use self::connections::Limits;
 pub use self::connections::{Port, serve};
 pub use self::diagnostics::read_refusal;
-use self::estimate::Footprint;
 use self::grpc::Intake;
-use self::messages::{
-    DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, StatusRequest, StatusResponse,
-};
+use self::messages::{ResponseHeader, StatusRequest, StatusResponse};
 use self::page::Reporter;
 use self::page::events::Viewers;
 pub use self::reads::LEAST_REVISION;
-use self::reply::Reply;
-use crate::kv::{Command, LeaseId, Op, Outcome, Revision, View};
+use crate::kv::{Revision, View};
 use crate::node::client::Client;
 use crate::node::links::Links;
 use crate::tls::Credentials;
@@ -83,7 +83,8 @@ pub struct Api {
     intake: Intake,
     connections: Limits,
     /// Whether nobody is served any more who connects.
-    closing: watch::Sender<bool>,
+    closing: tokio::sync::watch::Sender<bool>,
+    hub: watch::Hub,
     reporter: Reporter,
     viewers: Viewers,
     renewals: lease::Renewals,
@@ -99,8 +100,9 @@ impl Api {
     pub fn new(client: Client, cluster: u64) -> Api {
         let reporter = Reporter::new(client.clone());
         let (intake, viewers) = (Intake::default(), Viewers::default());
-        let closing = watch::Sender::new(false);
+        let closing = tokio::sync::watch::Sender::new(false);
         Api {
+            hub: watch::Hub::new(client.clone(), cluster),
             client,
             cluster,
             intake,
@@ -168,6 +170,15 @@ impl Api {
             "/etcdserverpb.Lease/LeaseLeases" => {
                 intake.reply(request, |(), share| self.lease_leases(share)).await
             }
+            "/etcdserverpb.Watch/Watch" => self.bidi_stream(request, Api::watch).await,
+            "/etcdserverpb.KV/Compact" => intake.unary(request, |request| self.compact(request)).await,
+            "/etcdserverpb.KV/RangeStream" => {
+                let least = reads::least_revision(request.headers());
+                let serve = |api: Arc<Api>, request, writer| async move {
+                    api.range_stream(request, least, writer).await
+                };
+                self.server_stream(request, serve).await
+            }
             "/etcdserverpb.Cluster/MemberList" => {
                 intake.unary(request, |request| self.member_list(request)).await
             }
@@ -217,56 +228,6 @@ impl Api {
             member_id: standing.id.0,
             revision: revision.0.cast_signed(),
             raft_term: standing.term.0,
-        }
-    }
-
-    async fn range(
-        &self,
-        request: RangeRequest,
-        least: Result<Revision, Status>,
-        share: Arc<Share>,
-    ) -> Result<Reply, Status> {
-        let read = kv::Read::of(&request)?;
-        let view = self.seen(request.serializable, least?).await?;
-        let revision = view.position().revision;
-        reads::is_kept(read.revision, revision)?;
-        reads::reply(view, read, self.header(revision), &share).await
-    }
-
-    async fn put(&self, request: PutRequest, share: Arc<Share>) -> Result<Reply, Status> {
-        let put = kv::put(request)?;
-        if put.lease != LeaseId::NONE {
-            return Err(errors::lease_not_found());
-        }
-        let reservation = self.reserve_for_write(Footprint::of_put(&put), &share).await?;
-        match self.propose(Op::Put(put)).await? {
-            (header, Outcome::Put(outcome), _) => {
-                Ok(kv::put_response(header, outcome.prev_kv).with_reservation(reservation))
-            }
-            (_, other, _) => unreachable!("unexpected outcome of a put: {other:?}"),
-        }
-    }
-
-    async fn delete_range(&self, request: DeleteRangeRequest, share: Arc<Share>) -> Result<Reply, Status> {
-        let delete = kv::delete(&request)?;
-        let reservation = self.reserve_for_write(Footprint::of_delete(&delete), &share).await?;
-        match self.propose(Op::Del(delete)).await? {
-            (header, Outcome::Deleted(outcome), size_bytes) => {
-                let reply = move || Ok(kv::delete_response(header, outcome.deleted, outcome.prev_kvs));
-                let reply = share.compute(size_bytes <= reads::SHORT_BYTES, reply).await?;
-                Ok(reply.with_reservation(reservation))
-            }
-            (_, other, _) => unreachable!("unexpected outcome of a delete: {other:?}"),
-        }
-    }
-
-    /// Has a command applied. Returns how many bytes there are in the outcome, too.
-    async fn propose(&self, op: Op) -> Result<(ResponseHeader, Outcome, u64), Status> {
-        let (_, response) = self.client.propose(&Command::new(op)).await.map_err(errors::failed)?;
-        let size_bytes = response.size_bytes();
-        match response.outcome {
-            Outcome::Refused(refusal) => Err(errors::refused(refusal)),
-            outcome => Ok((self.header(response.revision), outcome, size_bytes)),
         }
     }
 

@@ -15,7 +15,8 @@ use super::budget::{PIECE_BYTES, Permit};
 use super::kv::Filter;
 use super::reads::SHORT_KEYS;
 use super::{errors, messages};
-use crate::kv::{KeyRange, KeyValue, View};
+use crate::kv::{KeyRange, KeyValue, Revision};
+use crate::machine::{Visit, visits_at};
 use crate::node::SharedEngine;
 
 /// The largest reply, as in etcd.
@@ -43,9 +44,10 @@ enum Part {
     Scan(Field, Box<Scan>),
 }
 
-/// The first `count` keys of a range that pass a filter.
+/// The first `count` keys of a range at a revision that pass a filter.
 pub(super) struct Scan {
     pub(super) view: SharedEngine,
+    pub(super) revision: Revision,
     pub(super) keys: KeyRange,
     pub(super) filter: Filter,
     pub(super) count: usize,
@@ -66,6 +68,12 @@ impl Reply {
     /// A message that is already encoded.
     pub(super) fn encoded(bytes: Bytes) -> Reply {
         Reply { length: bytes.len(), parts: VecDeque::from([Part::Encoded(bytes)]), reservation: None }
+    }
+
+    /// Bytes that are already encoded, in several parts.
+    pub(super) fn joined(parts: Vec<Bytes>) -> Reply {
+        let length = parts.iter().map(Bytes::len).sum();
+        Reply { length, parts: parts.into_iter().map(Part::Encoded).collect(), reservation: None }
     }
 
     /// Appends keys from a list.
@@ -117,7 +125,7 @@ impl Reply {
         self.length
     }
 
-    /// Encodes up to [`PIECE_BYTES`]. The piece is shorter, or empty, after a filter has skipped many keys.
+    /// Encodes up to [`PIECE_BYTES`]. The piece is shorter, or empty, after many keys were skipped.
     pub(super) fn next_piece(&mut self) -> Result<Vec<u8>, Status> {
         let size = self.length.min(PIECE_BYTES);
         let mut piece =
@@ -151,23 +159,24 @@ impl Reply {
 impl Scan {
     /// Encodes keys until the piece is full or too many were skipped, and remembers where to continue.
     fn advance(&mut self, field: Field, piece: &mut Piece, skipped: &mut usize) -> Result<(), Status> {
-        let mut kvs = self.view.range(&self.keys);
+        let mut visits = visits_at(&self.view, &self.keys, self.revision);
         let next = loop {
-            let kv = kvs.next().expect("the view holds the keys that were counted")?;
+            let visit = visits.next().expect("the view holds the keys that were counted")?;
             if piece.is_full() || *skipped > SHORT_KEYS {
-                break kv.key.as_slice().into();
+                let (Visit::Found(KeyValue { key, .. }) | Visit::Skipped(key)) = visit;
+                break key.as_slice().into();
             }
-            if !self.filter.passes(&kv) {
+            let Some(kv) = visit.found().filter(|kv| self.filter.passes(kv)) else {
                 *skipped += 1;
                 continue;
-            }
+            };
             piece.put_kv(field, kv);
             self.count -= 1;
             if self.count == 0 {
                 return Ok(());
             }
         };
-        drop(kvs);
+        drop(visits);
         // The count ends the scan, so the range needs no end.
         self.keys = KeyRange::From(next);
         Ok(())
@@ -178,6 +187,18 @@ impl Field {
     /// The bytes that a key takes in a reply.
     pub(super) fn encoded_len(self, kv: &KeyValue) -> usize {
         field_len(self.content_len(kv))
+    }
+
+    /// Encodes a key at once, for bytes that several replies share.
+    pub(super) fn encode(self, kv: &KeyValue, out: &mut Vec<u8>) {
+        put_head(out, self.number, self.content_len(kv));
+        put_head(out, KEY, kv.key.len());
+        out.extend_from_slice(&kv.key);
+        numbers(kv).encode(out).expect("a vector grows");
+        if self.has_value(kv) {
+            put_head(out, VALUE, kv.record.value.len());
+            out.extend_from_slice(&kv.record.value);
+        }
     }
 
     fn content_len(self, kv: &KeyValue) -> usize {
@@ -202,12 +223,12 @@ fn numbers(KeyValue { record, .. }: &KeyValue) -> messages::KeyValue {
 }
 
 /// The length of a length-delimited field whose number is below 16.
-fn field_len(content: usize) -> usize {
+pub(super) fn field_len(content: usize) -> usize {
     1 + length_delimiter_len(content) + content
 }
 
 /// Writes the tag and the length of such a field.
-fn put_head(out: &mut Vec<u8>, number: u8, content: usize) {
+pub(super) fn put_head(out: &mut Vec<u8>, number: u8, content: usize) {
     const LENGTH_DELIMITED: u8 = 2;
     out.push(number << 3 | LENGTH_DELIMITED);
     encode_length_delimiter(content, out).expect("a vector grows");
@@ -280,7 +301,7 @@ impl<T: Deref<Target = [u8]>> AsRef<[u8]> for Shared<T> {
 mod tests {
     use super::*;
     use crate::api::messages::RangeResponse;
-    use crate::kv::{LeaseId, Record, Revision};
+    use crate::kv::{LeaseId, Record};
 
     const KVS: Field = Field { number: 2, keys_only: false };
 

@@ -101,7 +101,8 @@ impl Api {
             };
             let status = outcome.err().unwrap_or_else(|| Status::ok(""));
             call.end(status.code());
-            ending.send(status);
+            drop(api);
+            ending.send(status).await;
         });
         grpc::answered(Body::new(body))
     }

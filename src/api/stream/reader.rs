@@ -59,6 +59,11 @@ impl<I: Bounded> Reader<I> {
         self.held = Some(request.held);
         grpc::message(&request.bytes).map(Some)
     }
+
+    /// Takes the memory of the latest request, for a handler that passes the request on.
+    pub(in crate::api) fn take_memory(&mut self) -> Option<OwnedSemaphorePermit> {
+        self.held.take()
+    }
 }
 
 /// Moves messages from a body to a [`Reader`].

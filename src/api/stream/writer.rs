@@ -1,17 +1,19 @@
 //! Queues the replies of a stream and hands them to HTTP/2, one piece at a time.
 //!
-//! Only whole messages are queued, so the final status never cuts a message short. Small messages that queue up
-//! while a piece is being written share the next piece.
+//! Only whole messages are queued, so the final status cuts a message short only if the client has stopped
+//! reading. Small messages that queue up while a piece is being written share the next piece.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use hyper::body::{Body, Frame};
 use prost::Message;
 use prost::bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tonic::Status;
+use tokio::time::timeout;
+use tonic::{Code, Status};
 
 use crate::api::budget::{PIECE_BYTES, Permit, Share, acquire};
 use crate::api::metrics::Calls;
@@ -24,6 +26,9 @@ const QUEUE_BYTES: usize = PIECE_BYTES;
 /// Roughly what a reply in the queue costs besides its bytes.
 const OVERHEAD_BYTES: usize = 256;
 
+/// How long a stream that has failed keeps its queued replies for the client.
+const LINGER: Duration = Duration::from_secs(2);
+
 enum Item {
     /// A framed reply and its space in the queue.
     Message {
@@ -35,14 +40,16 @@ enum Item {
 
 pub(super) fn new(share: Arc<Share>, slot: Permit, calls: Arc<Calls>) -> (Writer, Ending, Outbox) {
     let (sender, queue) = mpsc::unbounded_channel();
-    let writer = Writer { queue: sender.clone(), space: Arc::new(Semaphore::new(QUEUE_BYTES)), share };
-    (writer, Ending(sender), Outbox { queue, current: None, written: None, calls, _slot: slot })
+    let unsent = Arc::new(Mutex::new(Unsent { queue, current: None, sent_bytes: 0 }));
+    let ending = Ending { queue: sender, unsent: Arc::downgrade(&unsent) };
+    let writer = Writer { ending: ending.clone(), space: Arc::new(Semaphore::new(QUEUE_BYTES)), share };
+    (writer, ending, Outbox { unsent, written: None, calls, _slot: slot })
 }
 
 /// Sends the replies of a stream. Each method waits while the queue is full, and sends nothing if it is
 /// cancelled.
 pub(in crate::api) struct Writer {
-    queue: mpsc::UnboundedSender<Item>,
+    ending: Ending,
     /// The free bytes of the queue.
     space: Arc<Semaphore>,
     share: Arc<Share>,
@@ -54,18 +61,36 @@ impl Writer {
         self.send_reply(Reply::of(message)).await
     }
 
-    /// Sends an encoded message without gRPC's prefix. Streams can share the bytes.
-    pub(in crate::api) async fn send_encoded(&self, message: Bytes) -> Result<(), Status> {
-        self.send_reply(Reply::encoded(message)).await
-    }
-
     /// Sends a message that is encoded as the client reads it. It must hold no reservation, because a stalled
     /// stream would keep that forever.
     pub(in crate::api) async fn send_reply(&self, reply: Reply) -> Result<(), Status> {
         debug_assert!(reply.reservation.is_none());
-        let reply = reply.framed()?;
+        self.enqueue(reply.framed()?).await
+    }
+
+    /// Sends whole messages that have their prefixes, and waits until HTTP/2 has taken them. Streams can share the
+    /// parts.
+    pub(in crate::api) async fn send_and_flush(&self, parts: Vec<Bytes>) -> Result<(), Status> {
+        if !parts.is_empty() {
+            self.enqueue(Reply::joined(parts)).await?;
+            drop(self.space.acquire_many(QUEUE_BYTES as u32).await);
+        }
+        Ok(())
+    }
+
+    async fn enqueue(&self, reply: Reply) -> Result<(), Status> {
         let _space = acquire(&self.space, (reply.remaining() + OVERHEAD_BYTES).min(QUEUE_BYTES) as u32).await;
-        self.queue.send(Item::Message { reply, _space }).map_err(|_| errors::request_cancelled())
+        self.ending.queue.send(Item::Message { reply, _space }).map_err(|_| errors::request_cancelled())
+    }
+
+    /// The bytes that HTTP/2 has taken. It is 0 after the client has gone.
+    pub(in crate::api) fn sent_bytes(&self) -> u64 {
+        self.ending.unsent.upgrade().map_or(0, |unsent| lock(&unsent).sent_bytes)
+    }
+
+    /// Frees the queued replies at once, and sends `status` in their place.
+    pub(in crate::api) fn abort(&self, status: Status) {
+        self.ending.abort(status);
     }
 
     /// The share of the stream's connection.
@@ -75,32 +100,70 @@ impl Writer {
 }
 
 /// Ends a stream.
-pub(super) struct Ending(mpsc::UnboundedSender<Item>);
+#[derive(Clone)]
+pub(super) struct Ending {
+    queue: mpsc::UnboundedSender<Item>,
+    unsent: Weak<Mutex<Unsent>>,
+}
 
 impl Ending {
     /// Returns when the client has cancelled the call or disconnected. hyper then drops the body.
     pub(super) async fn cancelled(&self) {
-        self.0.closed().await;
+        self.queue.closed().await;
     }
 
-    /// Sends the status after the queued replies.
-    pub(super) fn send(self, status: Status) {
-        drop(self.0.send(Item::End(status)));
+    /// Sends the status after the queued replies. After an error, the client has [`LINGER`] to read them.
+    pub(super) async fn send(self, status: Status) {
+        drop(self.queue.send(Item::End(status.clone())));
+        if status.code() != Code::Ok && timeout(LINGER, self.cancelled()).await.is_err() {
+            self.abort(status);
+        }
+    }
+
+    fn abort(&self, status: Status) {
+        if let Some(unsent) = self.unsent.upgrade() {
+            let mut unsent = lock(&unsent);
+            unsent.current = None;
+            while unsent.queue.try_recv().is_ok() {}
+        }
+        drop(self.queue.send(Item::End(status)));
     }
 }
 
 /// The response body of a stream.
 pub(super) struct Outbox {
-    queue: mpsc::UnboundedReceiver<Item>,
-    /// An item that has left the queue and is not completely sent.
-    current: Option<Item>,
+    /// hyper does not poll the body of a stalled stream, so the other end must be able to free this.
+    unsent: Arc<Mutex<Unsent>>,
     /// Closes when HTTP/2 has written the latest piece to the socket.
     written: Option<oneshot::Receiver<()>>,
     calls: Arc<Calls>,
     _slot: Permit,
 }
 
-impl Outbox {
+struct Unsent {
+    queue: mpsc::UnboundedReceiver<Item>,
+    /// An item that has left the queue and is not completely sent.
+    current: Option<Item>,
+    sent_bytes: u64,
+}
+
+fn lock(unsent: &Mutex<Unsent>) -> MutexGuard<'_, Unsent> {
+    unsent.lock().expect("the lock is not poisoned")
+}
+
+impl Unsent {
+    /// Waits for the next piece, or for the status that ends the stream.
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<u8>, Status>> {
+        if self.current.is_none() {
+            self.current = ready!(self.queue.poll_recv(cx));
+        }
+        Poll::Ready(match &self.current {
+            Some(Item::Message { .. }) => self.next_piece(),
+            Some(Item::End(status)) => Err(status.clone()),
+            None => Err(Status::internal("the handler of the stream has failed")),
+        })
+    }
+
     /// Encodes the next piece of the current message, and appends the following messages that fit.
     fn next_piece(&mut self) -> Result<Vec<u8>, Status> {
         let mut piece = Vec::new();
@@ -117,6 +180,7 @@ impl Outbox {
             }
             self.current = self.queue.try_recv().ok();
         }
+        self.sent_bytes += piece.len() as u64;
         Ok(piece)
     }
 }
@@ -133,14 +197,7 @@ impl Body for Outbox {
             _ = ready!(Pin::new(written).poll(cx));
             self.written = None;
         }
-        if self.current.is_none() {
-            self.current = ready!(self.queue.poll_recv(cx));
-        }
-        let piece = match &self.current {
-            Some(Item::Message { .. }) => self.next_piece(),
-            Some(Item::End(status)) => Err(status.clone()),
-            None => Err(Status::internal("the handler of the stream has failed")),
-        };
+        let piece = ready!(lock(&self.unsent).poll_piece(cx));
         let frame = match piece {
             Ok(bytes) if bytes.is_empty() => {
                 cx.waker().wake_by_ref();
@@ -199,7 +256,8 @@ mod tests {
     #[test]
     fn a_stalled_stream_holds_one_piece_and_a_full_queue() {
         let (writer, _ending, mut outbox) = stream();
-        let fill = || std::iter::from_fn(|| now(writer.send_encoded(vec![1; 763].into()))).count();
+        let fill =
+            || std::iter::from_fn(|| now(writer.send_reply(Reply::encoded(vec![1; 763].into())))).count();
         assert_eq!(fill(), 32);
         let piece = frame(&mut outbox).and_then(|frame| frame.into_data().ok()).expect("messages are queued");
         assert_eq!(piece.len(), 32 * 768, "the messages share a piece");
@@ -209,12 +267,12 @@ mod tests {
         assert!(frame(&mut outbox).is_some());
     }
 
-    #[test]
-    fn the_status_follows_a_whole_message() {
+    #[tokio::test]
+    async fn the_status_follows_a_whole_message() {
         let (writer, ending, mut outbox) = stream();
-        assert!(now(writer.send_encoded(vec![1; 100_000].into())).is_some());
+        assert!(now(writer.send_reply(Reply::encoded(vec![1; 100_000].into()))).is_some());
         assert!(now(writer.send(&())).is_none(), "a large message waits alone");
-        ending.send(errors::stopped());
+        assert!(now(ending.send(errors::stopped())).is_none(), "the client has time to read");
         let mut received = 0;
         let trailers = loop {
             match frame(&mut outbox).expect("the client reads").into_trailers() {
@@ -224,6 +282,28 @@ mod tests {
         };
         assert_eq!(received, 100_005);
         assert_eq!(trailers["grpc-status"], "14");
+    }
+
+    #[test]
+    fn a_flush_ends_when_the_last_piece_is_taken() {
+        let (writer, _ending, mut outbox) = stream();
+        let mut flush = pin!(writer.send_and_flush(vec![vec![1; PIECE_BYTES].into(); 2]));
+        for _ in 0..2 {
+            assert!(now(&mut flush).is_none());
+            assert!(frame(&mut outbox).is_some());
+        }
+        assert!(now(&mut flush).is_some());
+        assert_eq!(writer.sent_bytes(), 2 * PIECE_BYTES as u64);
+    }
+
+    #[test]
+    fn an_abort_frees_the_replies_of_a_stalled_stream() {
+        let ((writer, _ending, mut outbox), message) = (stream(), Bytes::from(vec![1; 100_000]));
+        assert!(now(writer.send_and_flush(vec![message.clone()])).is_none());
+        assert!(frame(&mut outbox).is_some() && !message.is_unique());
+        writer.abort(errors::stopped());
+        assert!(message.is_unique());
+        assert!(frame(&mut outbox).is_some_and(|frame| frame.is_trailers()));
     }
 
     #[test]

@@ -22,6 +22,7 @@ pub(super) struct Index {
     groups: BTreeMap<Key, Vec<Group>>,
     /// How many watchers of ranges have an anchor of each length.
     prefix_lengths: BTreeMap<usize, usize>,
+    len: usize,
 }
 
 /// The anchor of a range, and whether it is a prefix.
@@ -40,7 +41,13 @@ impl Index {
         self.groups.is_empty()
     }
 
+    /// The number of watchers.
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
     pub(super) fn insert(&mut self, selector: &Selector, watcher: (StreamId, WatchId)) {
+        self.len += 1;
         let (anchor, is_prefix) = anchor(&selector.keys);
         if is_prefix {
             *self.prefix_lengths.entry(anchor.len()).or_default() += 1;
@@ -54,6 +61,7 @@ impl Index {
 
     pub(super) fn remove(&mut self, selector: &Selector, watcher: (StreamId, WatchId)) {
         const FILED: &str = "the watcher is in this index";
+        self.len -= 1;
         let (anchor, is_prefix) = anchor(&selector.keys);
         if is_prefix {
             let count = self.prefix_lengths.get_mut(&anchor.len()).expect(FILED);

@@ -63,6 +63,8 @@ pub enum Rejection {
     EmptyRange,
     /// The member has reached its limit on watchers or on the size of their keys.
     TooMany,
+    /// The start revision is negative.
+    NegativeStart,
 }
 
 /// A message on a stream.

@@ -123,7 +123,7 @@ impl<R: Rules> Watchers<R> {
     /// The number of watchers that are behind.
     #[must_use]
     pub fn count_behind(&self) -> usize {
-        self.streams.values().map(|stream| stream.behind.len()).sum()
+        self.count - self.synced.len()
     }
 
     /// Opens a stream with this much credit.
@@ -194,6 +194,20 @@ impl<R: Rules> Watchers<R> {
         (self.count, self.key_bytes) = (self.count + 1, self.key_bytes + bytes);
         self.schedule(stream);
         Ok(())
+    }
+
+    /// Answers a create request that the caller refuses, in order with the answers to other requests.
+    pub fn reject(
+        &mut self,
+        stream: StreamId,
+        rejection: Rejection,
+        view: &impl Tables,
+        out: &mut Vec<Message>,
+    ) {
+        if let Some(open) = self.streams.get_mut(&stream) {
+            let message = Message::new(stream, None, view.position().revision, Body::Rejected(rejection));
+            send(&mut open.credit, message, out);
+        }
     }
 
     /// Ends a watcher. As in etcd, an unknown id gets no answer.

@@ -1,0 +1,385 @@
+//! The thread that owns the watchers of a member.
+//!
+//! In each round it takes commands from the streams, lets the watchers advance on the latest view, and gives each stream
+//! one batch of encoded messages. A round may be long, because a revision may have any number of events, so it does not
+//! run on the thread that serves the peers. The thread starts with the first stream, and ends with the API or the server.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use std::{io, thread};
+
+use prost::bytes::Bytes;
+use tokio::runtime;
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::task::yield_now;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::WatchStats;
+use super::backlog::{Backlog, Charge};
+use super::encode::Encoder;
+use crate::api::errors;
+use crate::api::messages::ResponseHeader;
+use crate::kv::{Revision, View};
+use crate::machine::Event;
+use crate::machine::watch::{Body, Create, Message, Rejection, StreamId, WatchId, Watchers};
+use crate::node::SharedEngine;
+use crate::node::client::Client;
+
+/// etcd's default interval between periodic progress reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
+
+/// A stream starts with this credit. Each create request adds as much, up to [`CREDIT_BYTES_MAX`], so that the
+/// watchers of a stream can share one reading of their events.
+pub(super) const CREDIT_BYTES: usize = 64 << 10;
+const CREDIT_BYTES_MAX: usize = 4 << 20;
+
+const COMMANDS_PER_ROUND: usize = 1024;
+
+/// Roughly what a part of a batch costs, without shared events.
+const PART_BYTES: usize = 96;
+
+/// How often the hub looks whether a full backlog has shrunk.
+const BACKLOG_POLL: Duration = Duration::from_millis(5);
+
+const IN_MEMORY: &str = "an engine in memory does not fail";
+
+/// A request of a client.
+pub(super) enum Request {
+    Create(Create),
+    /// A create request that is refused. Clients match the answers to their create requests by order.
+    NegativeStart,
+    Cancel(WatchId),
+    Progress,
+}
+
+/// Where the messages of a stream go.
+pub(super) enum Sink {
+    /// To a client. An error is the last item.
+    Client(mpsc::UnboundedSender<Result<Batch, Status>>),
+    /// To a task that waits for the first event of these watchers.
+    Once(Vec<Create>, oneshot::Sender<Result<Option<Arc<Event>>, Status>>),
+}
+
+/// Whole gRPC messages for one stream. The stream drops the batch when it has sent them.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) parts: Vec<Bytes>,
+    /// The credit that the messages have used.
+    pub(super) cost: usize,
+    /// The turns of the requests that the batch answers.
+    turns: Vec<OwnedSemaphorePermit>,
+    charges: Vec<Charge>,
+}
+
+impl Batch {
+    pub(super) fn append(&mut self, next: Batch) {
+        self.parts.extend(next.parts);
+        self.cost += next.cost;
+        self.turns.extend(next.turns);
+        self.charges.extend(next.charges);
+    }
+}
+
+enum Command {
+    Open(Sink),
+    Request { request: Request, turn: OwnedSemaphorePermit, _memory: Option<OwnedSemaphorePermit> },
+    Credit(usize),
+    Close,
+}
+
+type Commands = mpsc::UnboundedSender<(StreamId, Command)>;
+
+#[derive(Default)]
+struct Counters {
+    streams: AtomicU64,
+    watchers: AtomicU64,
+    slow_watchers: AtomicU64,
+    events_total: AtomicU64,
+}
+
+/// The handle of the hub.
+pub(in crate::api) struct Hub {
+    client: Client,
+    cluster: u64,
+    pub(super) progress_interval: Duration,
+    commands: OnceCell<Commands>,
+    next_stream: AtomicU64,
+    counters: Arc<Counters>,
+    backlog: Backlog,
+}
+
+impl Hub {
+    pub(in crate::api) fn new(client: Client, cluster: u64) -> Hub {
+        Hub {
+            client,
+            cluster,
+            progress_interval: PROGRESS_INTERVAL,
+            commands: OnceCell::new(),
+            next_stream: AtomicU64::new(0),
+            counters: Arc::default(),
+            backlog: Backlog::default(),
+        }
+    }
+
+    pub(super) fn stats(&self) -> WatchStats {
+        let Counters { streams, watchers, slow_watchers, events_total } = &*self.counters;
+        WatchStats {
+            streams: streams.load(Ordering::Relaxed),
+            watchers: watchers.load(Ordering::Relaxed),
+            slow_watchers: slow_watchers.load(Ordering::Relaxed),
+            events_total: events_total.load(Ordering::Relaxed),
+        }
+    }
+
+    pub(super) fn is_backlog_full(&self) -> bool {
+        self.backlog.is_full()
+    }
+
+    /// Opens a stream. If the hub has ended, the sink is dropped.
+    pub(super) async fn subscribe(&self, sink: Sink) -> Result<Subscription, Status> {
+        let commands = self.commands.get_or_try_init(|| self.start()).await;
+        let commands = commands
+            .map_err(|error| Status::unavailable(format!("cannot start the watch thread: {error}")))?;
+        let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
+        let subscription = Subscription { commands: commands.clone(), stream };
+        subscription.send(Command::Open(sink));
+        Ok(subscription)
+    }
+
+    async fn start(&self) -> io::Result<Commands> {
+        let (commands, inbox) = mpsc::unbounded_channel();
+        let worker = Worker {
+            client: self.client.clone(),
+            cluster: self.cluster,
+            counters: Arc::clone(&self.counters),
+            backlog: self.backlog.clone(),
+            watchers: Watchers::default(),
+            streams: BTreeMap::new(),
+            unencoded: Vec::new(),
+            filled: Vec::new(),
+        };
+        let work = worker.run(inbox, self.progress_interval);
+        thread::Builder::new().name("watch".to_owned()).spawn(move || {
+            let runtime = runtime::Builder::new_current_thread().enable_time().build();
+            runtime.expect("a runtime without I/O needs no resources").block_on(work);
+        })?;
+        Ok(commands)
+    }
+}
+
+/// A stream's link to the hub. Dropping it ends the stream's watchers.
+pub(super) struct Subscription {
+    commands: Commands,
+    stream: StreamId,
+}
+
+impl Subscription {
+    /// Passes a request on. `turn` is held until the reply is sent, and `memory` until the hub has taken the request.
+    pub(super) fn request(
+        &self,
+        request: Request,
+        turn: OwnedSemaphorePermit,
+        memory: Option<OwnedSemaphorePermit>,
+    ) {
+        self.send(Command::Request { request, turn, _memory: memory });
+    }
+
+    pub(super) fn add_credit(&self, bytes: usize) {
+        self.send(Command::Credit(bytes));
+    }
+
+    fn send(&self, command: Command) {
+        drop(self.commands.send((self.stream, command)));
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.send(Command::Close);
+    }
+}
+
+struct Stream {
+    sink: Sink,
+    /// The credit that the stream has when all its messages are sent.
+    credit_max: usize,
+    /// What the stream gets at the end of this round.
+    batch: Option<Batch>,
+}
+
+struct Worker {
+    client: Client,
+    cluster: u64,
+    counters: Arc<Counters>,
+    backlog: Backlog,
+    watchers: Watchers,
+    streams: BTreeMap<StreamId, Stream>,
+    /// The output of the watchers.
+    unencoded: Vec<Message>,
+    /// The streams that have a batch.
+    filled: Vec<StreamId>,
+}
+
+impl Worker {
+    async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<(StreamId, Command)>, interval: Duration) {
+        let (mut commands, mut progress_timer) = (Vec::new(), pin!(sleep(interval)));
+        let (mut revision, mut has_more) = (Revision(0), false);
+        loop {
+            let has_watchers = self.watchers.count() > 0;
+            let mut is_progress_due = false;
+            tokio::select! {
+                biased;
+                () = &mut progress_timer, if has_watchers => is_progress_due = true,
+                count = inbox.recv_many(&mut commands, COMMANDS_PER_ROUND) => if count == 0 { return },
+                () = yield_now(), if has_more => {}
+                view = self.client.view_where(|view| view.position().revision > revision), if has_watchers => {
+                    if view.is_none() {
+                        return;
+                    }
+                }
+            }
+            if is_progress_due || !has_watchers {
+                progress_timer.set(sleep(interval));
+            }
+            let view = self.client.view();
+            for (stream, command) in commands.drain(..) {
+                self.execute(stream, command, &view);
+            }
+            has_more = self.watchers.advance(&view, &mut self.unencoded).expect(IN_MEMORY);
+            revision = view.position().revision;
+            // An old view would keep replaced values alive.
+            drop(view);
+            if is_progress_due {
+                self.watchers.notify_progress(&mut self.unencoded);
+            }
+            self.publish_counters();
+            self.encode_within_backlog().await;
+            self.deliver();
+        }
+    }
+
+    fn header(&self) -> ResponseHeader {
+        let status = self.client.standing();
+        ResponseHeader {
+            cluster_id: self.cluster,
+            member_id: status.id.0,
+            revision: 0,
+            raft_term: status.term.0,
+        }
+    }
+
+    fn execute(&mut self, id: StreamId, command: Command, view: &SharedEngine) {
+        match command {
+            Command::Open(mut sink) => {
+                self.watchers.open(id, CREDIT_BYTES);
+                if let Sink::Once(watchers, _) = &mut sink {
+                    watchers.drain(..).for_each(|create| self.create(id, create, view));
+                }
+                self.streams.insert(id, Stream { sink, credit_max: CREDIT_BYTES, batch: None });
+            }
+            Command::Request { request, turn, .. } => {
+                let Some(stream) = self.streams.get_mut(&id) else { return };
+                match request {
+                    Request::Create(create) => {
+                        if stream.credit_max < CREDIT_BYTES_MAX {
+                            stream.credit_max += CREDIT_BYTES;
+                            self.watchers.add_credit(id, CREDIT_BYTES);
+                        }
+                        self.create(id, create, view);
+                    }
+                    Request::NegativeStart => {
+                        self.watchers.reject(id, Rejection::NegativeStart, view, &mut self.unencoded)
+                    }
+                    Request::Cancel(watch) => self.watchers.cancel(id, watch, view, &mut self.unencoded),
+                    Request::Progress => self.watchers.request_progress(id, view),
+                }
+                if let Some(batch) = self.batch(id) {
+                    batch.turns.push(turn);
+                }
+            }
+            Command::Credit(bytes) => self.watchers.add_credit(id, bytes),
+            Command::Close => drop(self.close(id)),
+        }
+    }
+
+    fn create(&mut self, id: StreamId, create: Create, view: &SharedEngine) {
+        let seen = self.client.highest_revision();
+        self.watchers.create(id, create, (view, seen), &mut self.unencoded).expect(IN_MEMORY);
+    }
+
+    fn close(&mut self, id: StreamId) -> Option<Sink> {
+        self.watchers.close(id);
+        self.streams.remove(&id).map(|stream| stream.sink)
+    }
+
+    /// The batch of a client's stream in this round.
+    fn batch(&mut self, id: StreamId) -> Option<&mut Batch> {
+        let stream = self.streams.get_mut(&id).filter(|stream| matches!(stream.sink, Sink::Client(_)))?;
+        Some(stream.batch.get_or_insert_with(|| {
+            self.filled.push(id);
+            Batch::default()
+        }))
+    }
+
+    /// Encodes the output of the watchers. While the backlog is full, it waits for the streams to send or to end.
+    async fn encode_within_backlog(&mut self) {
+        let backlog = self.backlog.clone();
+        let mut encoder = Encoder::new(self.header(), &backlog);
+        for message in std::mem::take(&mut self.unencoded) {
+            while backlog.is_full() {
+                self.deliver();
+                sleep(BACKLOG_POLL).await;
+            }
+            self.route(&message, &mut encoder);
+        }
+    }
+
+    fn route(&mut self, message: &Message, encoder: &mut Encoder<'_>) {
+        let Some(batch) = self.batch(message.stream) else { return self.wake(message) };
+        batch.cost += message.cost;
+        if let Err(status) = encoder.message(message, &mut batch.parts) {
+            self.deliver();
+            if let Some(Sink::Client(sink)) = self.close(message.stream) {
+                drop(sink.send(Err(status)));
+            }
+        } else if let Body::Events { events, .. } = &message.body {
+            self.counters.events_total.fetch_add(events.len() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Answers a task that waits for one event.
+    fn wake(&mut self, message: &Message) {
+        let outcome = match &message.body {
+            Body::Events { events, .. } => Ok(events.first().cloned()),
+            Body::Compacted(_) => Ok(None),
+            Body::Rejected(_) => Err(errors::too_many()),
+            Body::Created | Body::Progress | Body::Cancelled => return,
+        };
+        if let Some(Sink::Once(_, sink)) = self.close(message.stream) {
+            drop(sink.send(outcome));
+        }
+    }
+
+    /// Gives each stream its batch.
+    fn deliver(&mut self) {
+        for id in self.filled.drain(..) {
+            if let Some(Stream { sink: Sink::Client(sink), batch, .. }) = self.streams.get_mut(&id)
+                && let Some(mut batch) = batch.take()
+            {
+                batch.charges.push(self.backlog.charge(batch.parts.len() * PART_BYTES));
+                drop(sink.send(Ok(batch)));
+            }
+        }
+    }
+
+    fn publish_counters(&self) {
+        let Counters { streams, watchers, slow_watchers, .. } = &*self.counters;
+        streams.store(self.streams.len() as u64, Ordering::Relaxed);
+        watchers.store(self.watchers.count() as u64, Ordering::Relaxed);
+        slow_watchers.store(self.watchers.count_behind() as u64, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,181 @@
+//! etcd's `Watch` service: a shell around [`Watchers`](crate::machine::watch::Watchers), which decides what to send.
+//!
+//! | file | job |
+//! |---|---|
+//! | this one | the task of a stream: it passes requests to the hub, and batches of replies to HTTP/2 |
+//! | `hub` | the thread that owns all watchers, follows the store and fills the batches |
+//! | `encode` | turns messages into bytes |
+//! | `backlog` | counts the memory of unsent batches |
+//!
+//! # A client that does not read
+//!
+//! Its stream runs out of credit, so its watchers fall behind and later continue from the history. Its requests are
+//! no longer read once [`UNANSWERED_MAX`] replies are unsent. If all unsent batches together fill the backlog, the
+//! stalled streams end with `Unavailable`, and their clients resume from the last revision that they received.
+
+mod backlog;
+mod encode;
+mod hub;
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+use tonic::Status;
+
+pub(super) use self::hub::Hub;
+use self::hub::{Batch, Request, Sink, Subscription};
+use super::budget::acquire;
+use super::proto::watch_create_request::FilterType;
+use super::proto::watch_request::RequestUnion;
+use super::proto::{WatchCreateRequest, WatchRequest};
+use super::stream::{Reader, Writer};
+use super::{Api, errors};
+use crate::kv::{KeyRange, Revision};
+use crate::machine::Event;
+use crate::machine::watch::Create;
+
+/// The shortest interval between periodic progress reports, as in etcd.
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The requests of a stream whose replies may be unsent.
+const UNANSWERED_MAX: usize = 256;
+
+/// A stream returns credit in amounts of at least this size, so that small messages do not wake the hub.
+const CREDIT_STEP_BYTES: usize = hub::CREDIT_BYTES / 4;
+
+/// While the backlog is full, a stream must send [`STALL_BYTES`] in each such period.
+const STALL_PERIOD: Duration = Duration::from_secs(1);
+const STALL_BYTES: u64 = 1 << 20;
+
+/// The counters of a member's watches. Waiting locks and elections use watchers too.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WatchStats {
+    /// The open streams.
+    pub(super) streams: u64,
+    /// The watchers of all streams.
+    pub(super) watchers: u64,
+    /// The watchers that read from the history.
+    pub(super) slow_watchers: u64,
+    /// The events that were queued for clients, counted once for each watcher.
+    pub(super) events_total: u64,
+}
+
+impl Api {
+    /// Sets how often an idle watcher with `progress_notify` is told the revision. The default is 10 minutes, and the
+    /// minimum is 100 ms.
+    #[must_use]
+    pub fn with_progress_interval(mut self, interval: Duration) -> Api {
+        self.hub.progress_interval = interval.max(PROGRESS_INTERVAL_MIN);
+        self
+    }
+
+    pub(super) fn watch_stats(&self) -> WatchStats {
+        self.hub.stats()
+    }
+
+    /// Serves one stream.
+    pub(super) async fn watch(
+        self: Arc<Api>,
+        reader: Reader<WatchRequest>,
+        writer: Writer,
+    ) -> Result<(), Status> {
+        self.require_history("Watch").await?;
+        let (sink, batches) = mpsc::unbounded_channel();
+        let subscription = self.hub.subscribe(Sink::Client(sink)).await?;
+        tokio::select! {
+            outcome = self.pass_requests(reader, &subscription) => outcome,
+            outcome = self.pass_batches(batches, &writer, &subscription) => outcome,
+        }
+    }
+
+    /// Waits for the first event of any of these watchers. Returns `None` if a compaction has ended one.
+    pub(super) async fn first_event(&self, watchers: Vec<Create>) -> Result<Option<Arc<Event>>, Status> {
+        let (sink, event) = tokio::sync::oneshot::channel();
+        let _subscription = self.hub.subscribe(Sink::Once(watchers, sink)).await?;
+        event.await.map_err(|_| errors::stopped())?
+    }
+
+    async fn pass_requests(
+        &self,
+        mut reader: Reader<WatchRequest>,
+        subscription: &Subscription,
+    ) -> Result<(), Status> {
+        let turns = Arc::new(Semaphore::new(UNANSWERED_MAX));
+        loop {
+            let turn = acquire(&turns, 1).await;
+            // A client that has closed its side still gets its events.
+            let Some(WatchRequest { request_union }) = reader.next().await? else { return pending().await };
+            let request = match request_union {
+                Some(RequestUnion::CreateRequest(request)) => create(&request),
+                Some(RequestUnion::CancelRequest(request)) => Request::Cancel(request.watch_id),
+                Some(RequestUnion::ProgressRequest(_)) => {
+                    // The report should cover a write that this member has forwarded and acknowledged.
+                    drop(self.client.view_after(self.client.highest_revision()).await);
+                    Request::Progress
+                }
+                None => continue,
+            };
+            subscription.request(request, turn, reader.take_memory());
+        }
+    }
+
+    async fn pass_batches(
+        &self,
+        mut batches: mpsc::UnboundedReceiver<Result<Batch, Status>>,
+        writer: &Writer,
+        subscription: &Subscription,
+    ) -> Result<(), Status> {
+        let mut credit = 0;
+        loop {
+            let mut batch = batches.recv().await.ok_or_else(errors::stopped)??;
+            let mut end = Ok(());
+            while let Ok(next) = batches.try_recv() {
+                end = next.map(|next| batch.append(next));
+            }
+            self.send_unless_stalled(&mut batch, writer).await?;
+            end?;
+            credit += batch.cost;
+            if credit >= CREDIT_STEP_BYTES {
+                subscription.add_credit(std::mem::take(&mut credit));
+            }
+        }
+    }
+
+    /// Hands a batch to HTTP/2. Gives it up if the client does not read while other streams need the memory.
+    async fn send_unless_stalled(&self, batch: &mut Batch, writer: &Writer) -> Result<(), Status> {
+        let mut sending = pin!(writer.send_and_flush(std::mem::take(&mut batch.parts)));
+        loop {
+            let before = writer.sent_bytes();
+            if let Ok(outcome) = timeout(STALL_PERIOD, &mut sending).await {
+                return outcome;
+            }
+            if self.hub.is_backlog_full() && writer.sent_bytes().saturating_sub(before) < STALL_BYTES {
+                let status = Status::unavailable(
+                    "the client reads this watch stream too slowly, and the member needs its memory: watch again \
+                     after the last revision received",
+                );
+                writer.abort(status.clone());
+                return Err(status);
+            }
+        }
+    }
+}
+
+fn create(request: &WatchCreateRequest) -> Request {
+    let Ok(start) = u64::try_from(request.start_revision) else { return Request::NegativeStart };
+    // No key is empty, so etcd takes the smallest key instead.
+    let key = if request.key.is_empty() { &[0][..] } else { &request.key };
+    let mut create = Create::new(KeyRange::of_pair(key.into(), request.range_end.as_slice().into()));
+    create.id = Some(request.watch_id).filter(|id| *id != 0);
+    create.start = (start > 0).then_some(Revision(start));
+    create.progress_notify = request.progress_notify;
+    create.fragment = request.fragment;
+    create.selector.prev_kv = request.prev_kv;
+    create.selector.no_put = request.filters.contains(&FilterType::Noput.into());
+    create.selector.no_delete = request.filters.contains(&FilterType::Nodelete.into());
+    Request::Create(create)
+}
