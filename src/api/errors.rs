@@ -65,6 +65,11 @@ pub(super) fn request_late() -> Status {
     Status::deadline_exceeded("timed out receiving the request")
 }
 
+/// The client has read nothing of a reply for too long.
+pub(super) fn reply_unread() -> Status {
+    Status::deadline_exceeded("the client has stopped reading the reply")
+}
+
 /// The client has cancelled the call or disconnected.
 pub(super) fn request_cancelled() -> Status {
     Status::cancelled("the client has cancelled the call")
@@ -158,11 +163,6 @@ impl From<EngineError> for Status {
     fn from(error: EngineError) -> Status {
         Status::internal(error.to_string())
     }
-}
-
-/// A transaction in a transaction in a transaction.
-pub(super) fn nested_too_deep() -> Status {
-    Status::unimplemented("transactions can be nested only one level deep")
 }
 
 /// URLs of a member that are none.

@@ -10,7 +10,8 @@ use super::budget::{CONNECTION_RESERVED_BYTES, Permit, Share};
 use super::grpc::REQUEST_BYTES_MAX;
 use super::reads::{LISTED_KEY_BYTES, SHORT_KEYS};
 use super::{Api, errors};
-use crate::kv::{Delete, KeyRange, Put, Range, SimpleOp, Txn, TxnOp, View};
+use crate::kv::{Delete, KeyRange, Put, Range, Revision, View};
+use crate::machine::{Meta, Op, Txn, for_each_op, visits_at};
 use crate::node::SharedEngine;
 use crate::raft::Bytes;
 
@@ -20,8 +21,8 @@ pub(super) const WRITE_REPLY_BYTES_MAX: usize = 64 << 20;
 /// The parts of a command that decide the size of its response.
 #[derive(Default)]
 pub(super) struct Footprint {
-    /// The ranges whose keys the response holds.
-    returned: Vec<Range>,
+    /// The ranges whose keys the response holds, each with the revision that it names.
+    returned: Vec<(Range, Option<Revision>)>,
     /// The key and the length of the value of each put in a transaction.
     puts: Vec<(Bytes, usize)>,
     deletes: Vec<KeyRange>,
@@ -44,37 +45,32 @@ impl Footprint {
 
     pub(super) fn of_txn(txn: &Txn) -> Footprint {
         let mut footprint = Footprint::default();
-        txn.then.iter().chain(&txn.otherwise).for_each(|op| match op {
-            TxnOp::Simple(op) => footprint.add(op),
-            TxnOp::Txn(txn) => txn.then.iter().chain(&txn.otherwise).for_each(|op| footprint.add(op)),
+        for_each_op(txn, &mut |op| match op {
+            Op::Range(range, revision) if !range.count_only => {
+                footprint.returned.push((range.clone(), *revision))
+            }
+            Op::Put(put) => {
+                footprint.puts.push((put.key.clone(), put.value.len()));
+                footprint.add_previous(put);
+            }
+            Op::Delete(delete) => footprint.add_delete(delete),
+            Op::Range(..) | Op::Txn(_) => {}
         });
         footprint
     }
 
-    fn add(&mut self, op: &SimpleOp) {
-        match op {
-            SimpleOp::Range(range) if range.count_only => {}
-            SimpleOp::Range(range) => self.returned.push(range.clone()),
-            SimpleOp::Put(put) => {
-                self.puts.push((put.key.clone(), put.value.len()));
-                self.add_previous(put);
-            }
-            SimpleOp::Delete(delete) => self.add_delete(delete),
-        }
-    }
-
     fn add_previous(&mut self, put: &Put) {
-        self.returned.extend(put.prev_kv.then(|| Range::new(KeyRange::One(put.key.clone()))));
+        self.returned.extend(put.prev_kv.then(|| (Range::new(KeyRange::One(put.key.clone())), None)));
     }
 
     fn add_delete(&mut self, delete: &Delete) {
         self.deletes.push(delete.keys.clone());
-        self.returned.extend(delete.prev_kv.then(|| Range::new(delete.keys.clone())));
+        self.returned.extend(delete.prev_kv.then(|| (Range::new(delete.keys.clone()), None)));
     }
 
     /// Whether the response is within the limit whatever the store holds.
     fn always_fits(&self) -> bool {
-        let keys = self.returned.iter().map(|range| match (&range.keys, range.limit) {
+        let keys = self.returned.iter().map(|(range, _)| match (&range.keys, range.limit) {
             (KeyRange::One(_), _) => 1,
             (_, 0) => u64::MAX,
             (_, limit) => limit,
@@ -88,26 +84,33 @@ impl Footprint {
 
     /// The size of the response, or some size above the limit. Returns nothing if that takes more than `visits` keys.
     fn size(&self, view: &SharedEngine, mut visits: usize) -> Result<Option<usize>, Status> {
-        let mut bytes = 0;
-        for range in &self.returned {
+        let (latest, mut bytes) = (view.position().revision, 0);
+        for (range, named) in &self.returned {
+            if named.is_some() && *named < Meta::of(view)?.compacted {
+                continue;
+            }
+            // A read at a revision does not see the transaction's own changes.
+            let (puts, deletes) =
+                if named.is_some() { (&[][..], &[][..]) } else { (&self.puts[..], &self.deletes[..]) };
             let size = |key: usize, value: usize| match (self.is_read, range.keys_only) {
                 (true, _) => LISTED_KEY_BYTES,
                 (false, true) => LISTED_KEY_BYTES + key,
                 (false, false) => LISTED_KEY_BYTES + key + value,
             };
-            let puts = self.puts.iter().filter(|(key, _)| range.keys.contains(key));
+            let puts = puts.iter().filter(|(key, _)| range.keys.contains(key));
             bytes += puts.map(|(key, value)| size(key.len(), *value)).sum::<usize>();
             let mut kept = 0;
-            for kv in view.range(&range.keys) {
-                let kv = kv?;
+            // The store may reach a future revision before the entry.
+            for visit in visits_at(view, &range.keys, named.map_or(latest, |named| named.min(latest))) {
                 let Some(left) = visits.checked_sub(1) else { return Ok(None) };
                 visits = left;
+                let Some(kv) = visit?.found() else { continue };
                 bytes += size(kv.key.len(), kv.record.value.len());
                 if bytes > self.bytes_max() {
                     return Ok(Some(bytes));
                 }
                 // A key that the transaction deletes first leaves its place within the limit to a later one.
-                if range.limit > 0 && !self.deletes.iter().any(|keys| keys.contains(&kv.key)) {
+                if range.limit > 0 && !deletes.iter().any(|keys| keys.contains(&kv.key)) {
                     kept += 1;
                     if kept == range.limit {
                         break;

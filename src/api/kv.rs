@@ -1,10 +1,8 @@
-//! Translates etcd's KV requests into operations of the [store](crate::kv), and their outcomes into
+//! Translates etcd's KV requests into operations of the [state machine](crate::machine), and their outcomes into
 //! responses.
 //!
 //! The store reads in key order and has no filters. This module filters, sorts and limits a range, in that
 //! order. The count always covers the whole range.
-//!
-//! Left out: reads at earlier revisions, which the store does not keep.
 
 use tonic::Status;
 
@@ -16,9 +14,10 @@ use super::messages::{
 };
 use super::reply::{Field, Reply};
 use crate::kv::{
-    Compare, Delete, KeyRange, KeyValue, LeaseId, Put, Range, RangeOutcome, Refusal, Relation, SimpleOp,
-    SimpleOutcome, TXN_OPS_MAX, Target, Txn, TxnOp, TxnOpOutcome, TxnOutcome,
+    Compare, Delete, KeyRange, KeyValue, LeaseId, Put, Range, RangeOutcome, Refusal, Relation, Revision,
+    TXN_OPS_MAX, Target,
 };
+use crate::machine::{Op, OpOutcome, Txn, TxnOutcome, check_txn};
 use crate::raft::Bytes;
 
 fn keys(key: &[u8], range_end: &[u8]) -> Result<KeyRange, Status> {
@@ -27,6 +26,11 @@ fn keys(key: &[u8], range_end: &[u8]) -> Result<KeyRange, Status> {
     } else {
         Ok(KeyRange::of_pair(key.into(), range_end.into()))
     }
+}
+
+/// The revision that a request names. Zero and negative numbers mean the latest one.
+pub(super) fn revision(number: i64) -> Option<Revision> {
+    (number > 0).then_some(Revision(number.cast_unsigned()))
 }
 
 /// The field numbers of the keys in [`RangeResponse`], [`PutResponse`] and [`DeleteRangeResponse`].
@@ -48,8 +52,8 @@ const TXN: u8 = 4;
 pub(super) struct Read {
     /// What to ask of the store.
     pub(super) range: Range,
-    /// 0 for the present.
-    pub(super) revision: i64,
+    /// `None` for the latest revision.
+    pub(super) revision: Option<Revision>,
     pub(super) shape: Shape,
 }
 
@@ -103,16 +107,7 @@ impl Read {
             count_only: request.count_only,
             keys_only: request.keys_only && is_plain,
         };
-        Ok(Read { range, revision: request.revision.max(0), shape })
-    }
-
-    /// The reply, from what the store found.
-    fn answer(&self, found: RangeOutcome, header: ResponseHeader) -> Reply {
-        let RangeOutcome { mut kvs, mut more, count } = found;
-        kvs.retain(|kv| self.shape.filter.passes(kv));
-        more |= kvs.len() > self.shape.limit;
-        self.shape.sort_and_limit(&mut kvs);
-        range_response(header, more, count).with_list(self.shape.field, kvs)
+        Ok(Read { range, revision: revision(request.revision), shape })
     }
 }
 
@@ -123,12 +118,21 @@ pub(super) fn range_response(header: ResponseHeader, more: bool, count: u64) -> 
 
 impl Shape {
     /// Whether the store's own order and limit are what is asked for.
-    fn is_plain(self) -> bool {
+    pub(super) fn is_plain(self) -> bool {
         self.order.is_none() && !self.is_filtered()
     }
 
     fn is_filtered(self) -> bool {
         self.filter.modified != (0, 0) || self.filter.created != (0, 0)
+    }
+
+    /// The reply, from what the store found.
+    fn answer(self, found: RangeOutcome, header: ResponseHeader) -> Reply {
+        let RangeOutcome { mut kvs, mut more, count } = found;
+        kvs.retain(|kv| self.filter.passes(kv));
+        more |= kvs.len() > self.limit;
+        self.sort_and_limit(&mut kvs);
+        range_response(header, more, count).with_list(self.field, kvs)
     }
 
     /// Sorts in place, with ties in the order of their keys, and drops the keys beyond the limit.
@@ -193,80 +197,54 @@ pub(super) fn delete_response(header: ResponseHeader, deleted: u64, prev_kvs: Ve
 
 // --- transactions --------------------------------------------------------------------------------
 
-/// A transaction, and what is to be made of the reads in it.
-pub(super) struct Transaction {
-    /// What to propose.
-    pub(super) txn: Txn,
-    /// What its answer is read with.
-    pub(super) reads: Reads,
-}
-
-/// The reads of both lists, in the order of the steps.
-pub(super) struct Reads {
+/// The shapes of the reads in both branches of a transaction, in the order of its operations.
+pub(super) struct Shapes {
     then: Vec<Step>,
     otherwise: Vec<Step>,
 }
 
-pub(super) enum Step {
-    Read(Read),
+enum Step {
+    Read(Shape),
     Write,
-    Txn(Reads),
+    Txn(Shapes),
 }
 
-impl Reads {
-    pub(super) fn taken(&self, succeeded: bool) -> &[Step] {
-        if succeeded { &self.then } else { &self.otherwise }
-    }
+/// Validates a request. Returns the transaction, and what turns its outcome into the reply.
+pub(super) fn transaction(request: TxnRequest) -> Result<(Txn, Shapes), Status> {
+    let (txn, shapes) = nested(request, TXN_OPS_MAX)?;
+    check_txn(&txn).map_err(errors::refused)?;
+    Ok((txn, shapes))
 }
 
-/// What a transaction leaves of the number of operations that it may have, for those nested in it. Looked at first, as in
-/// etcd.
-fn room(request: &TxnRequest, room: usize) -> Result<usize, Status> {
+/// As in etcd, the longest list uses up a part of the `budget` of operations, and that is checked first.
+fn nested(request: TxnRequest, budget: usize) -> Result<(Txn, Shapes), Status> {
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
-    room.checked_sub(longest).ok_or_else(|| errors::refused(Refusal::TooManyOperations))
-}
-
-pub(super) fn transaction(request: TxnRequest) -> Result<Transaction, Status> {
-    let room = room(&request, TXN_OPS_MAX)?;
-    let step = |request| step(request, room);
+    let left = budget.checked_sub(longest).ok_or_else(|| errors::refused(Refusal::TooManyOperations))?;
     let compares = compares(request.compare)?;
-    let (then, then_reads) = steps(request.success, step)?;
-    let (otherwise, otherwise_reads) = steps(request.failure, step)?;
-    let txn = Txn { compares, then, otherwise };
-    txn.check().map_err(errors::refused)?;
-    Ok(Transaction { txn, reads: Reads { then: then_reads, otherwise: otherwise_reads } })
+    let (then, then_steps) = branch(request.success, left)?;
+    let (otherwise, otherwise_steps) = branch(request.failure, left)?;
+    Ok((Txn { compares, then, otherwise }, Shapes { then: then_steps, otherwise: otherwise_steps }))
 }
 
-fn steps<O>(
-    ops: Vec<RequestOp>,
-    step: impl Fn(Request) -> Result<(O, Step), Status>,
-) -> Result<(Vec<O>, Vec<Step>), Status> {
-    let missing = || errors::refused(Refusal::KeyNotFound);
-    ops.into_iter().map(|op| step(op.request.ok_or_else(missing)?)).collect()
-}
-
-fn step(request: Request, left: usize) -> Result<(TxnOp, Step), Status> {
-    let Request::Txn(nested) = request else {
-        return simple_step(request).map(|(op, step)| (TxnOp::Simple(op), step));
-    };
-    room(&nested, left)?;
-    let compares = compares(nested.compare)?;
-    let (then, then_reads) = steps(nested.success, simple_step)?;
-    let (otherwise, otherwise_reads) = steps(nested.failure, simple_step)?;
-    let reads = Reads { then: then_reads, otherwise: otherwise_reads };
-    Ok((TxnOp::Txn(Txn { compares, then, otherwise }), Step::Txn(reads)))
-}
-
-fn simple_step(request: Request) -> Result<(SimpleOp, Step), Status> {
-    Ok(match request {
-        Request::Range(request) => {
-            let read = Read::of(&request)?;
-            (SimpleOp::Range(read.range.clone()), Step::Read(read))
-        }
-        Request::Put(request) => (SimpleOp::Put(put(request)?), Step::Write),
-        Request::DeleteRange(request) => (SimpleOp::Delete(delete(&request)?), Step::Write),
-        Request::Txn(_) => return Err(errors::nested_too_deep()),
-    })
+fn branch(requests: Vec<RequestOp>, budget: usize) -> Result<(Vec<Op>, Vec<Step>), Status> {
+    let (mut ops, mut steps) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+    for RequestOp { request } in requests {
+        let (op, step) = match request.ok_or_else(|| errors::refused(Refusal::KeyNotFound))? {
+            Request::Range(request) => {
+                let Read { range, revision, shape } = Read::of(&request)?;
+                (Op::Range(range, revision), Step::Read(shape))
+            }
+            Request::Put(request) => (Op::Put(put(request)?), Step::Write),
+            Request::DeleteRange(request) => (Op::Delete(delete(&request)?), Step::Write),
+            Request::Txn(request) => {
+                let (txn, shapes) = nested(request, budget)?;
+                (Op::Txn(txn), Step::Txn(shapes))
+            }
+        };
+        ops.push(op);
+        steps.push(step);
+    }
+    Ok((ops, steps))
 }
 
 fn compares(compares: Vec<messages::Compare>) -> Result<Vec<Compare>, Status> {
@@ -299,75 +277,47 @@ fn compare(compare: messages::Compare) -> Result<Compare, Status> {
     Ok(Compare { keys: keys(&compare.key, &compare.range_end)?, relation, target })
 }
 
-impl Reads {
-    /// The answer to the whole, whose header has the revision after it.
+impl Shapes {
+    /// The reply to a transaction. `header` has the revision after it.
     pub(super) fn answer(&self, outcome: TxnOutcome, header: ResponseHeader) -> Reply {
-        let succeeded = outcome.succeeded;
-        let has_changed = outcome.outcomes.iter().any(|outcome| match outcome {
-            TxnOpOutcome::Simple(outcome) => changes(outcome),
-            TxnOpOutcome::Txn(nested) => nested.outcomes.iter().any(changes),
-        });
-        // Each step tells the revision as it was when its turn came.
-        let mut at = At { revision: header.revision - i64::from(has_changed), has_changed: false };
-        let steps = self.taken(succeeded).iter().zip(outcome.outcomes);
-        let responses = steps.map(|(step, outcome)| match (step, outcome) {
-            (Step::Txn(reads), TxnOpOutcome::Txn(nested)) => {
-                let steps = reads.taken(nested.succeeded).iter().zip(nested.outcomes);
-                let responses = steps.map(|(step, outcome)| at.response(step, outcome));
+        let after = header.revision;
+        let mut current = after - i64::from(outcome.outcomes.iter().any(changes));
+        self.respond(outcome, header, &mut current, after)
+    }
+
+    /// Each operation reports the `current` revision, which becomes the one `after` the transaction at the first change.
+    fn respond(&self, outcome: TxnOutcome, header: ResponseHeader, current: &mut i64, after: i64) -> Reply {
+        let TxnOutcome { succeeded, outcomes } = outcome;
+        let mut reply = Reply::of(&TxnResponse { header: Some(header), succeeded, responses: Vec::new() });
+        for (step, outcome) in if succeeded { &self.then } else { &self.otherwise }.iter().zip(outcomes) {
+            if matches!(step, Step::Write) && changes(&outcome) {
+                *current = after;
+            }
+            let header = ResponseHeader { revision: *current, ..ResponseHeader::default() };
+            let (variant, response) = match (step, outcome) {
+                (Step::Read(shape), OpOutcome::Range(found)) => (RANGE, shape.answer(found, header)),
+                (Step::Write, OpOutcome::Put(put)) => (PUT, put_response(header, put.prev_kv)),
+                (Step::Write, OpOutcome::Deleted(delete)) => {
+                    (DELETE_RANGE, delete_response(header, delete.deleted, delete.prev_kvs))
+                }
                 // etcd leaves the header of a nested transaction empty.
-                (TXN, txn_response(ResponseHeader::default(), nested.succeeded, responses))
-            }
-            (step, TxnOpOutcome::Simple(outcome)) => at.response(step, outcome),
-            (_, TxnOpOutcome::Txn(_)) => unreachable!("outcomes mirror the steps"),
-        });
-        txn_response(header, succeeded, responses)
-    }
-}
-
-/// Each response comes with the field number of its variant.
-fn txn_response(
-    header: ResponseHeader,
-    succeeded: bool,
-    responses: impl Iterator<Item = (u8, Reply)>,
-) -> Reply {
-    let empty = Reply::of(&TxnResponse { header: Some(header), succeeded, responses: Vec::new() });
-    responses.fold(empty, |txn, (variant, response)| {
-        txn.with_nested(RESPONSES, Reply::of(&()).with_nested(variant, response))
-    })
-}
-
-/// Whether a step changed a key.
-fn changes(outcome: &SimpleOutcome) -> bool {
-    match outcome {
-        SimpleOutcome::Range(_) => false,
-        SimpleOutcome::Put(_) => true,
-        SimpleOutcome::Deleted(outcome) => outcome.deleted > 0,
-    }
-}
-
-/// Where in a transaction a step is.
-struct At {
-    /// Before the transaction.
-    revision: i64,
-    has_changed: bool,
-}
-
-impl At {
-    /// Steps know the revision alone.
-    fn header(&self) -> ResponseHeader {
-        ResponseHeader { revision: self.revision + i64::from(self.has_changed), ..ResponseHeader::default() }
-    }
-
-    fn response(&mut self, step: &Step, outcome: SimpleOutcome) -> (u8, Reply) {
-        self.has_changed |= changes(&outcome);
-        let header = self.header();
-        match (step, outcome) {
-            (Step::Read(read), SimpleOutcome::Range(found)) => (RANGE, read.answer(found, header)),
-            (_, SimpleOutcome::Put(outcome)) => (PUT, put_response(header, outcome.prev_kv)),
-            (_, SimpleOutcome::Deleted(outcome)) => {
-                (DELETE_RANGE, delete_response(header, outcome.deleted, outcome.prev_kvs))
-            }
-            (_, SimpleOutcome::Range(_)) => unreachable!("outcomes mirror the steps"),
+                (Step::Txn(shapes), OpOutcome::Txn(nested)) => {
+                    (TXN, shapes.respond(nested, ResponseHeader::default(), current, after))
+                }
+                _ => unreachable!("outcomes mirror the steps"),
+            };
+            reply = reply.with_nested(RESPONSES, Reply::of(&()).with_nested(variant, response));
         }
+        reply
+    }
+}
+
+/// Whether an operation changed a key.
+fn changes(outcome: &OpOutcome) -> bool {
+    match outcome {
+        OpOutcome::Range(_) => false,
+        OpOutcome::Put(_) => true,
+        OpOutcome::Deleted(delete) => delete.deleted > 0,
+        OpOutcome::Txn(nested) => nested.outcomes.iter().any(changes),
     }
 }

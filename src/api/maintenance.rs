@@ -17,8 +17,9 @@ use super::messages::{
     HashKvRequest, HashKvResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
 };
 use super::page::events::{Contact, StatusError};
-use super::{Api, ETCD_VERSION, errors, reads};
-use crate::kv::View;
+use super::{Api, ETCD_VERSION, errors, kv, reads};
+use crate::kv::{KeyRange, Revision, View};
+use crate::machine::{Meta, range_at};
 use crate::node::backup;
 use crate::node::quota::Filling;
 use crate::tls::HandshakeError;
@@ -55,24 +56,27 @@ pub(super) struct HashResponse {
 }
 
 impl Api {
-    /// The hash of the whole store. The store has no history, so this is the hash of its latest revision.
+    /// The hash of the latest revision.
     pub(super) async fn hash(&self) -> Result<HashResponse, Status> {
         let HashKvResponse { header, hash, .. } = self.hash_kv(HashKvRequest::default()).await?;
         Ok(HashResponse { header, hash })
     }
 
-    /// A number that members have in common if they hold the same keys at the same revision.
+    /// A hash of the keys at one revision. Unlike etcd's, it leaves out the history, so a compaction does not change it
+    /// and release 0.1.0 computes the same one.
     pub(super) async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Status> {
-        let view = self.client.view();
-        let revision = view.position().revision;
-        reads::is_kept(request.revision, revision)?;
-        // It takes as long as there are keys, and others want to be served meanwhile.
-        let hash = spawn_blocking(move || backup::hash(&view)).await;
+        let named = kv::revision(request.revision);
+        let view = self.seen(true, Revision::FIRST, named).await?;
+        let (revision, header) = (reads::readable(&view, named)?, self.header(view.position().revision));
+        let compact_revision = Meta::of(&view)?.compacted.map_or(-1, |compacted| compacted.0.cast_signed());
+        let hash = spawn_blocking(move || backup::hash_of(range_at(&view, &KeyRange::all(), revision))).await;
         let hash = hash.map_err(|error| Status::internal(error.to_string()))??;
-        let hash_revision = revision.0.cast_signed();
-        // Nothing before the latest revision is kept.
-        let compact_revision = hash_revision;
-        Ok(HashKvResponse { header: Some(self.header(revision)), hash, compact_revision, hash_revision })
+        Ok(HashKvResponse {
+            header: Some(header),
+            hash,
+            compact_revision,
+            hash_revision: revision.0.cast_signed(),
+        })
     }
 
     /// Whether the disk or the store of this member is full: it does not lead then, or refuses puts.

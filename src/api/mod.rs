@@ -1,9 +1,8 @@
 //! The etcd v3 API, for unmodified etcd clients. gRPC and HTTP share a port.
 //!
-//! It serves `KV` (except `Compact`), `Cluster`, `Maintenance` and gRPC's health service. Other methods
-//! return `Unimplemented`. A follower forwards what needs the leader. The store keeps only the latest
-//! revision, so it behaves like an etcd that is compacted after every write. `docs/limits.md` lists the
-//! limits.
+//! It serves `KV`, `Watch`, `Lease`, `Cluster`, `Maintenance`, `Lock`, `Election` and gRPC's health service. Other
+//! methods return `Unimplemented`. A follower forwards what needs the leader. At feature level 1 the store keeps only
+//! the latest revision, like an etcd that is compacted after every write. `docs/limits.md` lists the limits.
 //!
 //! | modules | job |
 //! |---|---|
@@ -19,7 +18,7 @@
 //! | `http`, `metrics`, `log`, [`page`] | probes, Prometheus, the request log and the status page |
 //! | `diagnostics` | dkv's own service, which reports problems to `dkv doctor` |
 //!
-//! Left out: watches, leases, compaction, authentication and the JSON gateway.
+//! Left out: authentication and the JSON gateway.
 
 mod authority;
 mod budget;
@@ -234,7 +233,7 @@ impl Api {
     async fn status(&self, _request: StatusRequest) -> Result<StatusResponse, Status> {
         let (standing, view) = (self.client.standing(), self.client.view());
         let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
-        let (position, size_bytes) = (view.position(), bytes(view.size_bytes()));
+        let position = view.position();
         Ok(StatusResponse {
             header: Some(self.header(position.revision)),
             version: ETCD_VERSION.to_owned(),
@@ -245,8 +244,8 @@ impl Api {
             raft_applied_index: position.applied.index.0,
             errors: self.status_errors(),
             is_learner: !standing.configuration.is_voter(standing.id),
-            db_size: size_bytes,
-            db_size_in_use: size_bytes,
+            db_size: bytes(view.size_bytes()),
+            db_size_in_use: bytes(self.client.used_bytes(&view)),
             db_size_quota: bytes(self.client.quota_bytes()),
         })
     }

@@ -20,7 +20,7 @@ use super::errors;
 use super::reply::Reply;
 
 /// A reply ends when its client has read nothing of it for this long.
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The same for a reply that holds a reservation while another request waits for one.
 const CONTENDED_READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -121,7 +121,7 @@ async fn wait<T>(
             return Ok(done);
         }
         if since.elapsed() >= READ_TIMEOUT || (has_reservation && share.is_contended()) {
-            return Err(Status::deadline_exceeded("the client has stopped reading the reply"));
+            return Err(errors::reply_unread());
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Limits the keys that a transaction visits when it is applied, before it is proposed.
 //!
 //! Every member applies the entry on its apply thread, and again after a restart. No member can refuse at that
-//! point. A compare, a read and a delete each walk their whole range, whatever their `limit` or `count_only`.
+//! point. A compare, a read and a delete may each walk their whole range, whatever their `limit` or `count_only`.
+//! A read at a revision also walks the deleted keys that the history still has.
+//!
 //! The limit is on repeated visits, so it does not depend on the size of the store, and a transaction whose
 //! ranges hardly overlap is accepted without a look at the store.
 //!
@@ -11,7 +13,8 @@ use tonic::Status;
 
 use super::budget::Share;
 use super::{Api, errors};
-use crate::kv::{KeyRange, SimpleOp, Txn, TxnOp, View};
+use crate::kv::{KeyRange, Revision, View};
+use crate::machine::{Op, Tables, Txn, for_each_op, visits_at};
 use crate::raft::Bytes;
 
 /// How many ranges of a transaction may cover any key: enough to compare, read and delete the whole store.
@@ -19,14 +22,6 @@ pub(super) const FREE_VISITS: usize = 3;
 
 /// The limit on all further visits together. The check itself visits no more keys than this.
 pub(super) const EXTRA_VISITS_MAX: usize = 1_000_000;
-
-/// Calls `visit` with every operation in every branch.
-fn for_each_op<'a>(txn: &'a Txn, mut visit: impl FnMut(&'a SimpleOp)) {
-    txn.then.iter().chain(&txn.otherwise).for_each(|op| match op {
-        TxnOp::Simple(op) => visit(op),
-        TxnOp::Txn(nested) => nested.then.iter().chain(&nested.otherwise).for_each(&mut visit),
-    });
-}
 
 /// The disjoint intervals that more than [`FREE_VISITS`] ranges cover, each with the number of extra ranges.
 fn overlaps(txn: &Txn) -> Vec<(KeyRange, usize)> {
@@ -39,15 +34,12 @@ fn overlaps(txn: &Txn) -> Vec<(KeyRange, usize)> {
         KeyRange::From(from) => edges.push((from.clone(), true)),
         KeyRange::One(_) | KeyRange::Between(..) => {}
     };
-    let nested_compares = txn.then.iter().chain(&txn.otherwise).flat_map(|op| match op {
-        TxnOp::Simple(_) => &[][..],
-        TxnOp::Txn(nested) => &nested.compares[..],
-    });
-    txn.compares.iter().chain(nested_compares).for_each(|compare| add(&compare.keys));
-    for_each_op(txn, |op| match op {
-        SimpleOp::Range(range) => add(&range.keys),
-        SimpleOp::Delete(delete) => add(&delete.keys),
-        SimpleOp::Put(_) => {}
+    txn.compares.iter().for_each(|compare| add(&compare.keys));
+    for_each_op(txn, &mut |op| match op {
+        Op::Range(range, _) => add(&range.keys),
+        Op::Delete(delete) => add(&delete.keys),
+        Op::Txn(nested) => nested.compares.iter().for_each(|compare| add(&compare.keys)),
+        Op::Put(_) => {}
     });
     edges.sort_unstable();
 
@@ -66,15 +58,20 @@ fn overlaps(txn: &Txn) -> Vec<(KeyRange, usize)> {
     overlaps
 }
 
-/// Checks the extra visits to the keys of `view`, and to the keys that the transaction itself puts.
-fn check(overlaps: &[(KeyRange, usize)], mut puts: Vec<Bytes>, view: &impl View) -> Result<(), Status> {
+/// Checks the extra visits to the keys that a walk at `revision` meets, and to the keys that the transaction itself puts.
+fn check(
+    overlaps: &[(KeyRange, usize)],
+    mut puts: Vec<Bytes>,
+    view: &impl Tables,
+    revision: Revision,
+) -> Result<(), Status> {
     puts.sort_unstable();
     let (mut puts, mut left) = (&puts[..], EXTRA_VISITS_MAX);
     for (keys, extra) in overlaps {
         let (KeyRange::One(from) | KeyRange::Between(from, _) | KeyRange::From(from)) = keys;
         puts = &puts[puts.partition_point(|key| key < from)..];
         let own = puts.partition_point(|key| keys.contains(key));
-        let stored = view.range(keys).take(left / extra + 1).count();
+        let stored = visits_at(view, keys, revision).take(left / extra + 1).count();
         left = left.checked_sub((own + stored) * extra).ok_or_else(errors::too_many_visits)?;
     }
     Ok(())
@@ -87,15 +84,17 @@ impl Api {
         if overlaps.is_empty() {
             return Ok(());
         }
-        let mut puts = Vec::new();
-        for_each_op(txn, |op| {
-            if let SimpleOp::Put(put) = op {
-                puts.push(put.key.clone());
-            }
+        let (mut puts, mut walks_history) = (Vec::new(), false);
+        for_each_op(txn, &mut |op| match op {
+            Op::Put(put) => puts.push(put.key.clone()),
+            Op::Range(range, Some(_)) => walks_history |= !matches!(range.keys, KeyRange::One(_)),
+            _ => {}
         });
         // The view of a member that is behind would give too low a count.
         let view = self.client.read().await.map_err(errors::failed)?;
-        share.compute(false, move || check(&overlaps, puts, &view)).await
+        // A walk at revision 0 meets every key that is live or has history, once.
+        let revision = if walks_history { Revision(0) } else { view.position().revision };
+        share.compute(false, move || check(&overlaps, puts, &view, revision)).await
     }
 }
 
@@ -106,7 +105,7 @@ mod tests {
     use crate::kv::fixture::{between, one};
 
     fn reads(ranges: impl IntoIterator<Item = KeyRange>) -> Txn {
-        let then = ranges.into_iter().map(|keys| SimpleOp::Range(Range::new(keys)).into()).collect();
+        let then = ranges.into_iter().map(|keys| Op::Range(Range::new(keys), None)).collect();
         Txn { compares: Vec::new(), then, otherwise: Vec::new() }
     }
 

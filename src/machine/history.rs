@@ -227,56 +227,76 @@ fn replaced_after(
     })
 }
 
+/// One step of a walk over a range at a revision.
+pub(crate) enum Visit {
+    /// A key as it was at the revision.
+    Found(KeyValue),
+    /// A key whose live record or history belongs to other revisions. The next step may still find this key.
+    Skipped(Key),
+}
+
+impl Visit {
+    pub(crate) fn found(self) -> Option<KeyValue> {
+        if let Visit::Found(kv) = self { Some(kv) } else { None }
+    }
+}
+
 /// Iterates over a range as it was at `revision`, which [must be readable](Meta::check_read). Stop after an error.
 pub fn range_at(
     view: &impl Tables,
     keys: &KeyRange,
     revision: Revision,
 ) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
+    visits_at(view, keys, revision).filter_map(|visit| visit.map(Visit::found).transpose())
+}
+
+/// As [`range_at`], in steps of bounded cost. Any number of keys may be skipped between two that are found.
+pub(crate) fn visits_at(
+    view: &impl Tables,
+    keys: &KeyRange,
+    revision: Revision,
+) -> impl Iterator<Item = Result<Visit, EngineError>> {
     let mut live = view.range(keys);
     let mut merge = (revision < view.position().revision)
         .then(|| alloc::boxed::Box::new((live.next(), replaced_after(view, keys, revision).peekable())));
     iter::from_fn(move || {
-        let Some((next_live, past)) = merge.as_deref_mut() else { return live.next() };
-        loop {
-            let takes_past = match (&*next_live, past.peek()) {
-                (Some(Err(_)), _) | (_, None) => false,
-                (Some(Ok(current)), Some(Ok((key, _)))) => *key <= current.key,
-                (_, Some(_)) => true,
-            };
-            let found = if takes_past {
-                match past.next()? {
-                    Ok((_, None)) => continue,
-                    Ok((key, Some(record))) => {
-                        if matches!(next_live, Some(Ok(current)) if current.key == key) {
-                            *next_live = live.next();
-                        }
-                        Ok(KeyValue { key, record })
+        let Some((next_live, past)) = merge.as_deref_mut() else {
+            return Some(live.next()?.map(Visit::Found));
+        };
+        let takes_past = match (&*next_live, past.peek()) {
+            (Some(Err(_)), _) | (_, None) => false,
+            (Some(Ok(current)), Some(Ok((key, _)))) => *key <= current.key,
+            (_, Some(_)) => true,
+        };
+        let found = if takes_past {
+            match past.next()? {
+                Ok((key, None)) => return Some(Ok(Visit::Skipped(key))),
+                Ok((key, Some(record))) => {
+                    if matches!(next_live, Some(Ok(current)) if current.key == key) {
+                        *next_live = live.next();
                     }
-                    Err(error) => Err(error),
+                    Ok(KeyValue { key, record })
                 }
-            } else {
-                let current = next_live.take()?;
-                *next_live = live.next();
-                current
-            };
-            if !found.as_ref().is_ok_and(|kv| kv.record.mod_revision > revision) {
-                return Some(found);
+                Err(error) => Err(error),
             }
-        }
+        } else {
+            let current = next_live.take()?;
+            *next_live = live.next();
+            current
+        };
+        Some(found.map(|kv| {
+            if kv.record.mod_revision > revision { Visit::Skipped(kv.key) } else { Visit::Found(kv) }
+        }))
     })
 }
 
-/// The number of keys in a range at `revision`. It walks the range or the later events, whichever is shorter.
+/// The number of keys in a range at `revision`. It walks the range and the later events in step, until either ends.
 pub fn count_at(view: &impl Tables, keys: &KeyRange, revision: Revision) -> Result<u64, EngineError> {
-    let later = view.position().revision.0.saturating_sub(revision.0);
-    let mut walked = range_at(view, keys, revision).take(later as usize);
-    let walked = walked.try_fold(0, |count, found| found.map(|_| count + 1))?;
-    if walked < later {
-        return Ok(walked);
-    }
-    let (mut created, mut deleted) = (0, 0);
+    let mut visits = visits_at(view, keys, revision);
+    let (mut walked, mut created, mut deleted) = (0, 0, 0);
     for change in changes(view, ChangeId::first_of(revision.next())) {
+        let Some(visit) = visits.next() else { return Ok(walked) };
+        walked += u64::from(visit?.found().is_some());
         let Logged { kind, key, .. } = change?;
         created += u64::from(kind == Kind::Created && keys.contains(&key));
         deleted += u64::from(kind == Kind::Deleted && keys.contains(&key));

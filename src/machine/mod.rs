@@ -47,6 +47,8 @@ use self::evaluate::{Effects, Evaluation};
 pub use self::evaluate::{Halt, evaluate_txn};
 use self::history::ChangeId;
 pub use self::history::{Event, count_at, range_at, read_at};
+#[cfg(feature = "std")]
+pub(crate) use self::history::{Visit, visits_at};
 use self::journal::Journaled;
 pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
 pub use self::meta::{Level, Meta, members_digest};

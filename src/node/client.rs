@@ -231,9 +231,12 @@ impl Client {
     /// How much of its quota this member uses. History that is compacted automatically gives way, so it does not count.
     #[must_use]
     pub fn filling(&self) -> Filling {
-        let usage = self.view().usage();
-        let used_bytes = if self.retention.bytes.is_some() { usage.live_bytes } else { usage.total_bytes() };
-        Filling::of(used_bytes, self.quota_bytes)
+        Filling::of(self.used_bytes(&self.view()), self.quota_bytes)
+    }
+
+    /// The bytes of a view that count for [`filling`](Client::filling).
+    pub(crate) fn used_bytes(&self, view: &SharedEngine) -> u64 {
+        if self.retention.bytes.is_some() { view.usage().live_bytes } else { view.usage().total_bytes() }
     }
 
     /// The quota for this member's keys and values, in bytes.

@@ -149,8 +149,15 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
 /// # Errors
 /// The engine failed.
 pub fn hash(view: &impl View) -> Result<u32, EngineError> {
+    hash_of(view.range(&KeyRange::all()))
+}
+
+/// The [`hash`] of a store with these keys.
+pub(crate) fn hash_of(
+    kvs: impl Iterator<Item = Result<crate::kv::KeyValue, EngineError>>,
+) -> Result<u32, EngineError> {
     let (mut hash, mut bytes) = (Crc32c::new(), Vec::new());
-    for kv in view.range(&KeyRange::all()) {
+    for kv in kvs {
         bytes.clear();
         kv?.encode(&mut bytes);
         hash = hash.update(&bytes);
