@@ -24,8 +24,10 @@ use prometheus_client::registry::Registry;
 use tonic::Code;
 
 use super::errors::code_name;
+use super::watch::WatchStats;
 use super::{Api, ETCD_VERSION};
 use crate::kv::View;
+use crate::machine::{Meta, Tables};
 use crate::node::client::Client;
 use crate::node::metrics::{Counter, DROPPED_LOG_LINES, Times};
 use crate::raft::NodeId;
@@ -33,13 +35,14 @@ use crate::raft::NodeId;
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The methods whose series exist from the start, so that `rate` sees their first call and their first failure.
-const METHODS: [&str; 23] = [
+const METHODS: [&str; 24] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.KV/Put",
     "/etcdserverpb.KV/DeleteRange",
     "/etcdserverpb.KV/Txn",
     "/etcdserverpb.KV/Compact",
     "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.Watch/Watch",
     "/etcdserverpb.Lease/LeaseGrant",
     "/etcdserverpb.Lease/LeaseRevoke",
     "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -113,7 +116,11 @@ impl Api {
     pub(super) async fn metrics(&self) -> String {
         static SCRAPES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let turn = SCRAPES.lock().await;
-        let metrics = MemberMetrics { client: self.client.clone(), calls: Arc::clone(&self.intake.calls) };
+        let metrics = MemberMetrics {
+            client: self.client.clone(),
+            calls: Arc::clone(&self.intake.calls),
+            watches: self.watch_stats(),
+        };
         let scrape = tokio::task::spawn_blocking(move || (render(Box::new(metrics)), turn));
         scrape.await.map(|(body, _turn)| body).unwrap_or_default()
     }
@@ -195,6 +202,7 @@ impl Exporter<'_> {
 struct MemberMetrics {
     client: Client,
     calls: Arc<Calls>,
+    watches: WatchStats,
 }
 
 impl fmt::Debug for MemberMetrics {
@@ -208,6 +216,9 @@ impl Collector for MemberMetrics {
         let out = &mut Exporter(encoder);
         self.consensus(out)?;
         self.storage(out)?;
+        self.history(out)?;
+        self.watches(out)?;
+        self.leases(out)?;
         self.peers(out)?;
         self.grpc(out)?;
         process(out, self.calls.start)
@@ -252,9 +263,9 @@ impl MemberMetrics {
         let revision = view.position().revision;
         out.gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", revision.0)?;
         for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
-            out.gauge(name, "Memory used by keys and values.", view.size_bytes())?;
+            out.gauge(name, "Memory used by keys, values, leases and history.", view.size_bytes())?;
         }
-        out.gauge("etcd_server_quota_backend_bytes", "The quota for keys and values.", client.quota_bytes())?;
+        out.gauge("etcd_server_quota_backend_bytes", "The quota for the store.", client.quota_bytes())?;
         out.gauge(
             "dkv_disk_has_room",
             "Whether the disk has free space for writes.",
@@ -272,6 +283,39 @@ impl MemberMetrics {
             "The latency of one fsync of the write-ahead log.",
             vec![(Labels::new(), &client.metrics().log_syncs)],
         )
+    }
+
+    fn history(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let view = self.client.view();
+        let meta = Meta::of(&view).map_err(|_| fmt::Error)?;
+        out.gauge("dkv_feature_level", "The cluster's feature level.", u64::from(meta.level.number()))?;
+        let highest = u64::from(self.client.max_level().number());
+        out.gauge("dkv_max_feature_level", "The highest feature level that this member agrees to.", highest)?;
+        out.gauge("etcd_debugging_mvcc_keys_total", "Live keys.", view.key_count() as u64)?;
+        let compacted = meta.compacted.map_or(0, |revision| revision.0);
+        out.gauge("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction.", compacted)?;
+        out.gauge("dkv_history_bytes", "Memory used by history.", view.usage().history_bytes)
+    }
+
+    fn watches(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let WatchStats { streams, watchers, slow_watchers, events_total } = self.watches;
+        out.gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", streams)?;
+        out.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watchers)?;
+        out.gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that are catching up.", slow_watchers)?;
+        out.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", events_total)
+    }
+
+    fn leases(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let counts = &self.client.metrics().leases;
+        out.gauge("dkv_leases", "Live leases.", self.client.view().lease_count() as u64)?;
+        out.counter("etcd_debugging_lease_granted_total", "Leases granted.", counts.granted.get())?;
+        out.counter("etcd_debugging_lease_renewed_total", "Lease renewals.", counts.renewed.get())?;
+        out.counter(
+            "etcd_debugging_lease_revoked_total",
+            "Leases revoked or expired.",
+            counts.revoked.get(),
+        )?;
+        out.counter("etcd_debugging_server_lease_expired_total", "Leases expired.", counts.expired.get())
     }
 
     fn peers(&self, out: &mut Exporter<'_>) -> fmt::Result {

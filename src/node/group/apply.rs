@@ -9,13 +9,14 @@ use crate::handoff::{Publisher, Receiver, Sender, block_on};
 use crate::host::metadata::Roster;
 use crate::host::{ApplyWork, Input, ReplicaInput};
 use crate::kv::{Engine, SESSION_TTL_ENTRIES, View};
-use crate::machine::{Machine, Snapshot};
+use crate::machine::{Machine, Response, Snapshot};
 use crate::node::error::ServerError;
+use crate::node::monitor::metrics::Metrics;
 use crate::node::storage::applied_hint::AppliedHint;
 use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::engine::SharedEngine;
 use crate::node::storage::snapshots::Snapshots;
-use crate::raft::{Bytes, Configuration, Durable, EntryId, Index, Payload, SnapshotMeta};
+use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, Index, Payload, SnapshotMeta};
 
 /// The host learns of the store's size whenever that crosses a multiple of this.
 const SIZE_STEP_BYTES: u64 = 1 << 20;
@@ -66,6 +67,7 @@ pub(super) struct Applier<D: Disk, F> {
     pub(super) rosters: Publisher<Index, Roster>,
     pub(super) jobs: Sender<Job>,
     pub(super) report: Sender<Input>,
+    pub(super) metrics: Arc<Metrics>,
 }
 
 impl<D: Disk, F: DiskFile> Applier<D, F> {
@@ -96,7 +98,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
                         let mut responses = Vec::new();
                         for entry in &entries {
                             pulse.beat();
-                            let response = self.store.apply_entry(entry)?.filter(|_| wants_responses);
+                            let response = self.apply(entry)?.filter(|_| wants_responses);
                             responses.extend(response.map(|response| (entry.id, response)));
                             if let Payload::Configuration(next) = &entry.payload {
                                 configuration = Some(next.clone());
@@ -126,6 +128,16 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         Ok(())
     }
 
+    /// Applies an entry, and counts what it does to leases.
+    fn apply(&mut self, entry: &Entry<Bytes>) -> Result<Option<Response>, ApplyError> {
+        let before = self.store.engine().lease_count();
+        let response = self.store.apply_entry(entry)?;
+        if let (Payload::Command(command), Some(response)) = (&entry.payload, &response) {
+            self.metrics.leases.add(command, &response.outcome, before, self.store.engine().lease_count());
+        }
+        Ok(response)
+    }
+
     /// Publishes the roster, then the view. A client that is told of an applied entry finds it in both.
     fn publish(&mut self, configuration: Option<Arc<Configuration>>) {
         let applied = self.store.applied();
@@ -145,7 +157,7 @@ mod tests {
     use super::*;
     use crate::handoff::{queue, watch};
     use crate::node::storage::disk::simulated::SimulatedDisk;
-    use crate::raft::{Entry, Term};
+    use crate::raft::Term;
 
     fn count<T>(mut queue: Receiver<T>) -> usize {
         let mut all = Vec::new();
@@ -164,8 +176,9 @@ mod tests {
             (watch(Index::ZERO, store.engine().clone()).0, watch(Index::ZERO, Roster::default()).0);
         let (hint, _) = AppliedHint::open(&disk, 1).expect("the disk works");
         let (files, roster) = (Snapshots::new(disk), Roster::default());
-        let ended = Applier { store, hint, roster, files, views, rosters, jobs, report }
-            .run(batch, &Pulse::default());
+        let ended =
+            Applier { store, hint, roster, files, views, rosters, jobs, report, metrics: Arc::default() }
+                .run(batch, &Pulse::default());
         (ended.is_ok(), count(reports), count(snapshots))
     }
 

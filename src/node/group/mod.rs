@@ -201,7 +201,9 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         let (views, view) = watch(applied, store.engine().clone());
         let (rosters, latest_roster) = watch(applied, roster.clone());
         let (files, jobs) = (apply_files, snapshots.clone());
-        let applier = Applier { store, hint, roster: roster.clone(), files, views, rosters, jobs, report };
+        let metrics = Arc::clone(&process.metrics);
+        let applier =
+            Applier { store, hint, roster: roster.clone(), files, views, rosters, jobs, report, metrics };
         process.spawn("apply", move || applier.run(work, &apply_pulse))?;
 
         let (call, calls) = queue(WAITING_REQUESTS_MAX);

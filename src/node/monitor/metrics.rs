@@ -15,6 +15,8 @@ use std::time::Duration;
 use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 
 use super::snapshot_faults::SnapshotFaults;
+use crate::codec::from_bytes;
+use crate::machine::{Command, Outcome};
 use crate::raft::NodeId;
 
 /// How many log lines this process has dropped.
@@ -119,6 +121,33 @@ impl Default for Traffic {
     }
 }
 
+/// The changes of leases that this member has applied.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseCounts {
+    pub(crate) granted: Counter,
+    pub(crate) renewed: Counter,
+    /// As in etcd, this includes the leases that expired.
+    pub(crate) revoked: Counter,
+    pub(crate) expired: Counter,
+}
+
+impl LeaseCounts {
+    /// Counts an applied command, given the numbers of leases before and after it.
+    pub(crate) fn add(&self, command: &[u8], outcome: &Outcome, before: usize, after: usize) {
+        if let Outcome::Renewed(ttls) = outcome {
+            self.renewed.add(ttls.iter().filter(|ttl| **ttl > 0).count() as u64);
+        } else if after > before {
+            self.granted.add((after - before) as u64);
+        } else if after < before {
+            let ended = (before - after) as u64;
+            self.revoked.add(ended);
+            if let Ok(Command::Expire { .. }) = from_bytes(command) {
+                self.expired.add(ended);
+            }
+        }
+    }
+}
+
 /// All counters of one server.
 #[derive(Debug)]
 pub struct Metrics {
@@ -133,6 +162,7 @@ pub struct Metrics {
     /// The time to sync one batch of the log. Buckets range from 1 ms to 8.2 s, as in etcd.
     pub log_syncs: Times,
     pub(crate) snapshot_faults: SnapshotFaults,
+    pub(crate) leases: LeaseCounts,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
     send_failures: Mutex<BTreeMap<NodeId, u64>>,
 }
@@ -146,6 +176,7 @@ impl Default for Metrics {
             proposals_failed: Counter::default(),
             log_syncs: Times::new(Duration::from_millis(1), 14),
             snapshot_faults: SnapshotFaults::default(),
+            leases: LeaseCounts::default(),
             traffic: Mutex::default(),
             send_failures: Mutex::default(),
         }

@@ -24,6 +24,9 @@ struct MemberStatus {
     applied: u64,
     snapshot: u64,
     revision: u64,
+    /// The cluster's feature level, and the highest one that this member agrees to.
+    level: u8,
+    max_level: u8,
     /// The terms of the last entries, up to index `last`.
     terms: Vec<u64>,
     /// By member id. Empty unless this member leads.
@@ -79,6 +82,8 @@ impl Reporter {
             applied: position.applied.index.0,
             snapshot: status.snapshot.0,
             revision: position.revision.0,
+            level: self.client.level().number(),
+            max_level: self.client.max_level().number(),
             terms: status.listed.iter().map(|id| id.term.0).collect(),
             followers: followers.collect(),
             has_room: self.client.has_room(),

@@ -49,6 +49,16 @@ impl SharedEngine {
         self.usage.total_bytes()
     }
 
+    /// The number of live keys.
+    pub(crate) fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// The number of leases.
+    pub(crate) fn lease_count(&self) -> usize {
+        self.tables[Table::Leases as usize].len()
+    }
+
     /// The same store without member metadata, for a new cluster.
     #[must_use]
     pub(crate) fn without_members(&self) -> SharedEngine {
