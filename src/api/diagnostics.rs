@@ -4,10 +4,13 @@
 //! the doctor of release 0.1.0, which parses them: their wording must not change. etcd and dkv 0.1.0 answer
 //! this method with `Unimplemented`, and a client then uses [`Problems::parse_legacy_status`].
 
+use std::collections::BTreeMap;
+
 use prost::{Enumeration, Message};
 
 use super::Api;
 use super::messages::StatusResponse;
+use crate::machine::Level;
 use crate::node::quota::Filling;
 use crate::node::{OTHER_CLUSTER, PeerRefusal};
 
@@ -36,6 +39,23 @@ pub(crate) struct Problems {
     /// Why snapshots cannot be written, read or received, for people.
     #[prost(string, repeated, tag = "8")]
     pub(crate) snapshot_faults: Vec<String>,
+    /// The feature levels, which explain a call that is refused as unimplemented.
+    #[prost(message, optional, tag = "11")]
+    pub(crate) levels: Option<Levels>,
+}
+
+/// The feature levels that one member knows.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Levels {
+    /// The cluster's level, as far as the member has applied it.
+    #[prost(uint32, tag = "1")]
+    pub(crate) cluster: u32,
+    /// The highest level that the member agrees to.
+    #[prost(uint32, tag = "2")]
+    pub(crate) highest: u32,
+    /// The highest level that each member has advertised, by id.
+    #[prost(btree_map = "uint64, uint32", tag = "3")]
+    pub(crate) advertised: BTreeMap<u64, u32>,
 }
 
 /// A peer whose connections the member refuses.
@@ -109,7 +129,15 @@ impl Api {
             };
             RefusedPeer { member_id: member.0, kind: kind.into(), message: refusal.to_string() }
         });
+        let number = |level: Level| u32::from(level.number());
+        let advertised = self.client.advertised_levels().into_iter();
+        let levels = Levels {
+            cluster: number(self.client.level()),
+            highest: number(self.client.max_level()),
+            advertised: advertised.map(|(member, level)| (member.0, number(level))).collect(),
+        };
         Problems {
+            levels: Some(levels),
             is_disk_full: !self.client.has_room(),
             stalls: self.client.stalls().iter().map(ToString::to_string).collect(),
             is_store_full: self.client.filling() == Filling::Full,

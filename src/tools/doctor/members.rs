@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use super::certificate::RENEW;
+use super::levels::LevelReport;
 use super::{Finding, Problem};
 use crate::api::diagnostics::{self, Problems, RefusalKind};
 use crate::api::messages::{
@@ -65,6 +66,7 @@ pub(super) struct RunningCluster {
     pub(super) cluster: u64,
     /// The ids of its members.
     pub(super) members: BTreeSet<u64>,
+    pub(super) levels: LevelReport,
 }
 
 /// The answer from each address.
@@ -118,10 +120,14 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
         if !is_transient || Instant::now() >= end {
             findings.extend(found);
             let furthest =
-                answers.into_values().flatten().max_by_key(|answer| answer.status.raft_applied_index);
-            return furthest.map(|answer| RunningCluster {
-                cluster: answer.cluster(),
-                members: answer.members.iter().map(|member| member.id).collect(),
+                answers.values().flatten().max_by_key(|answer| answer.status.raft_applied_index)?;
+            let own = answers.values().flatten().filter(|answer| answer.cluster() == furthest.cluster());
+            let levels: Vec<_> =
+                own.map(|answer| (answer.member(), answer.problems.levels.as_ref())).collect();
+            return Some(RunningCluster {
+                cluster: furthest.cluster(),
+                members: furthest.members.iter().map(|member| member.id).collect(),
+                levels: LevelReport::of(&furthest.members, &levels),
             });
         }
         sleep(PAUSE).await;

@@ -6,6 +6,7 @@
 //! ```text
 //! directory      one member's log, snapshot and identity, and the disk and clock under them
 //! members        the status of running members, and which members do not answer
+//! levels         the feature level, and the members that keep it from rising
 //! certificate    the validity period of a certificate
 //! ```
 //!
@@ -14,6 +15,7 @@
 
 mod certificate;
 mod directory;
+mod levels;
 mod members;
 
 use std::path::Path;
@@ -22,6 +24,7 @@ use std::{fmt, io};
 use serde::Serialize;
 
 use self::directory::{DataDirectory, DirectoryJson};
+use self::levels::LevelReport;
 use super::up::kept_in;
 use crate::client::{ClientTls, EndpointError, Endpoints};
 
@@ -145,6 +148,7 @@ struct DiagnosisJson<'a> {
     findings: Vec<FindingJson<'a>>,
     directories: Vec<DirectoryJson<'a>>,
     furthest: Option<&'a str>,
+    levels: Option<&'a LevelReport>,
 }
 
 /// Why the doctor cannot examine what the arguments name.
@@ -166,6 +170,8 @@ pub(crate) struct Diagnosis {
     pub(crate) directories: Vec<DataDirectory>,
     /// The directory with the most up-to-date log, which is the best one for `dkv recover`.
     pub(crate) furthest: Option<String>,
+    /// The feature levels, if a running member has answered.
+    pub(crate) levels: Option<LevelReport>,
 }
 
 impl Diagnosis {
@@ -181,6 +187,7 @@ impl Diagnosis {
             findings: self.findings.iter().map(Finding::json).collect(),
             directories: self.directories.iter().map(DataDirectory::json).collect(),
             furthest: self.furthest.as_deref(),
+            levels: self.levels.as_ref(),
         }
     }
 }
@@ -232,5 +239,5 @@ pub(crate) fn examine(targets: &[String], credentials: &ClientTls) -> Result<Dia
     }
     directory::compare(&examined, running.as_ref(), &mut findings);
     let furthest = directory::furthest(&examined, running.as_ref()).map(|examined| examined.place.clone());
-    Ok(Diagnosis { findings, directories: examined, furthest })
+    Ok(Diagnosis { findings, directories: examined, furthest, levels: running.map(|running| running.levels) })
 }
