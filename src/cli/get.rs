@@ -20,6 +20,9 @@ pub(super) struct Get {
     /// Read the member's local state once it has reached this revision, such as that of your last write
     #[arg(long, value_name = "REVISION")]
     at_least: Option<u64>,
+    /// Read the keys as they were at this revision [default: the latest one]
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(0..))]
+    rev: Option<i64>,
 }
 
 #[derive(Serialize)]
@@ -28,12 +31,17 @@ struct GetJson<'a> {
     revision: i64,
 }
 
-pub(super) fn get(Get { keys, serializable, at_least }: &Get) -> ExitCode {
+pub(super) fn get(Get { keys, serializable, at_least, rev }: &Get) -> ExitCode {
     run(async {
         let (key, range_end) = keys.range();
         let serializable = *serializable || at_least.is_some();
-        let mut request =
-            Request::new(RangeRequest { key, range_end, serializable, ..RangeRequest::default() });
+        let mut request = Request::new(RangeRequest {
+            key,
+            range_end,
+            serializable,
+            revision: rev.unwrap_or(0),
+            ..RangeRequest::default()
+        });
         if let Some(revision) = at_least {
             request.metadata_mut().insert(LEAST_REVISION, (*revision).into());
         }

@@ -5,14 +5,17 @@
 
 mod bench;
 mod cert;
+mod compact;
 mod credentials;
 mod del;
 mod demo;
 mod doctor;
+mod entries;
 mod environment;
 mod get;
 mod history_flags;
 mod initial_cluster;
+mod lease;
 mod listen;
 mod log;
 mod member;
@@ -33,6 +36,7 @@ mod torture;
 mod txn;
 mod up;
 mod wal;
+mod watch;
 mod workload;
 
 use std::io::{self, Write};
@@ -77,6 +81,12 @@ enum Command {
     Del(request::Keys),
     /// Run an atomic if/then/else transaction
     Txn(txn::Arguments),
+    /// Print the changes of a key, or of all keys with a prefix, as they happen
+    Watch(watch::Watch),
+    /// Grant, renew, inspect or revoke leases, which delete their keys when they expire
+    Lease(lease::Arguments),
+    /// Discard the history before a revision
+    Compact(compact::Compact),
     /// Print each endpoint's leader, term, applied index and revision
     Status(request::RequestOptions),
     /// List, add, promote, remove or update members
@@ -114,6 +124,9 @@ pub fn run() -> ExitCode {
         Command::Get(arguments) => get::get(&arguments),
         Command::Del(arguments) => del::del(&arguments),
         Command::Txn(arguments) => txn::txn(&arguments),
+        Command::Watch(arguments) => watch::watch(&arguments),
+        Command::Lease(arguments) => lease::lease(&arguments),
+        Command::Compact(arguments) => compact::compact(&arguments),
         Command::Status(arguments) => status::status(&arguments),
         Command::Member(arguments) => member::member(&arguments),
         Command::MoveLeader(arguments) => member::move_leader(&arguments),
@@ -133,9 +146,9 @@ fn sha256(bytes: &[u8]) -> String {
 
 /// Writes to standard output. Whoever closed it has seen enough; anything else that goes wrong there is a
 /// failure.
-fn print(text: &str) -> Result<(), ExitCode> {
+fn print(text: &(impl AsRef<[u8]> + ?Sized)) -> Result<(), ExitCode> {
     let mut out = io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+    match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(ExitCode::SUCCESS),
         Err(error) => Err(fail(FAILED, &format_args!("cannot write the output: {error}"))),

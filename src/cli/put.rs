@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use super::request::{RequestOptions, revision, run};
+use super::request::{HexLease, RequestOptions, revision, run};
 use super::{FAILED, fail};
 use crate::api::messages::{PutRequest, PutResponse};
 use crate::client::{ClientError, submit};
@@ -16,6 +16,9 @@ pub(super) struct Put {
     key: String,
     /// The value [default: standard input]
     value: Option<String>,
+    /// Attach the key to this lease, which deletes the key when it ends
+    #[arg(long, value_name = "ID")]
+    lease: Option<HexLease>,
     #[command(flatten)]
     options: RequestOptions,
 }
@@ -29,7 +32,7 @@ struct PutJson {
 /// never stored.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
 
-pub(super) fn put(Put { key, value: argument, options }: &Put) -> ExitCode {
+pub(super) fn put(Put { key, value: argument, lease, options }: &Put) -> ExitCode {
     let mut value = argument.clone().unwrap_or_default().into_bytes();
     if argument.is_none()
         && let Err(error) = io::stdin().lock().take(VALUE_BYTES_MAX).read_to_end(&mut value)
@@ -37,7 +40,8 @@ pub(super) fn put(Put { key, value: argument, options }: &Put) -> ExitCode {
         return fail(FAILED, &format_args!("cannot read standard input: {error}"));
     }
     run(async {
-        let request = PutRequest { key: key.clone().into_bytes(), value, ..PutRequest::default() };
+        let lease = lease.map_or(0, |lease| lease.0);
+        let request = PutRequest { key: key.clone().into_bytes(), value, lease, ..PutRequest::default() };
         let put: PutResponse = submit(&options.endpoints, "/etcdserverpb.KV/Put", request).await?;
         Ok::<_, ClientError>(options.output(&PutJson { revision: revision(put.header.as_ref()) }, "OK\n"))
     })

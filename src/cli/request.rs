@@ -1,12 +1,12 @@
 //! The arguments, runtime and output that the single-request commands share.
 
-use std::fmt::Display;
-use std::io::{self, Write};
+use std::fmt::{self, Display};
 use std::process::ExitCode;
+use std::str::FromStr;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
-use super::{FAILED, fail};
+use super::{FAILED, fail, print};
 use crate::api::messages::{KeyValue, ResponseHeader};
 use crate::client::{Endpoints, prefix_range};
 use crate::tools::json;
@@ -16,7 +16,7 @@ use crate::tools::json;
 pub(super) struct RequestOptions {
     #[command(flatten)]
     pub(super) endpoints: Endpoints,
-    /// Print one JSON object; keys and values that are not UTF-8 become byte arrays
+    /// Print JSON, one object per line; keys and values that are not UTF-8 become byte arrays
     #[arg(long)]
     pub(super) json: bool,
 }
@@ -48,26 +48,60 @@ pub(super) struct KeyValueJson<'a> {
     version: i64,
     create_revision: i64,
     mod_revision: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<HexLease>,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum TextOrBytes<'a> {
+pub(super) enum TextOrBytes<'a> {
     Text(&'a str),
     Bytes(&'a [u8]),
 }
 
+impl TextOrBytes<'_> {
+    pub(super) fn of(bytes: &[u8]) -> TextOrBytes<'_> {
+        std::str::from_utf8(bytes).map_or(TextOrBytes::Bytes(bytes), TextOrBytes::Text)
+    }
+}
+
 impl<'a> From<&'a KeyValue> for KeyValueJson<'a> {
     fn from(kv: &'a KeyValue) -> Self {
-        let content = |bytes| std::str::from_utf8(bytes).map_or(TextOrBytes::Bytes(bytes), TextOrBytes::Text);
         let KeyValue { version, create_revision, mod_revision, .. } = *kv;
         KeyValueJson {
-            key: content(&kv.key),
-            value: content(&kv.value),
+            key: TextOrBytes::of(&kv.key),
+            value: TextOrBytes::of(&kv.value),
             version,
             create_revision,
             mod_revision,
+            lease: (kv.lease != 0).then_some(HexLease(kv.lease)),
         }
+    }
+}
+
+/// A lease id, which is written in hexadecimal as in `etcdctl`. JSON has it as a string.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HexLease(pub(super) i64);
+
+impl FromStr for HexLease {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<HexLease, Self::Err> {
+        let id = u64::from_str_radix(text, 16)
+            .map_err(|_| "expected a lease id of up to 16 hexadecimal digits")?;
+        Ok(HexLease(id.cast_signed()))
+    }
+}
+
+impl Display for HexLease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl Serialize for HexLease {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
@@ -85,15 +119,18 @@ impl RequestOptions {
 
 /// Runs a request on a runtime of its own, and prints what it returns.
 pub(super) fn run(request: impl Future<Output = Result<Vec<u8>, impl Display>>) -> ExitCode {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(FAILED, &error),
-    };
-    match runtime.block_on(request) {
-        Ok(output) => match io::stdout().lock().write_all(&output) {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => fail(FAILED, &error),
-            _ => ExitCode::SUCCESS,
-        },
+    block_on(async {
+        match request.await {
+            Ok(output) => print(&output).err().unwrap_or(ExitCode::SUCCESS),
+            Err(error) => fail(FAILED, &error),
+        }
+    })
+}
+
+/// Runs a command on a runtime of its own.
+pub(super) fn block_on(command: impl Future<Output = ExitCode>) -> ExitCode {
+    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(command),
         Err(error) => fail(FAILED, &error),
     }
 }

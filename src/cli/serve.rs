@@ -40,7 +40,7 @@ use crate::tools::supervisor::Event;
 pub(super) use crate::tools::up::DEFAULT_TOKEN;
 
 /// How many entries behind a snapshot stay in the log, for members that lag a little; as many as etcd keeps.
-const KEEP_ENTRIES: u64 = 5_000;
+pub(super) const KEEP_ENTRIES: u64 = 5_000;
 
 /// However few they are, so many bytes of entries are followed by a snapshot, and no more stay behind one: all are in memory.
 const LOG_BYTES: u64 = 64 << 20;
@@ -450,7 +450,10 @@ where
     let api = Api::new(server.client.clone(), settings.identity.cluster)
         .with_credentials(credentials)
         .with_links(links);
-    let api = Arc::new(api);
+    let api = Arc::new(match plan.progress_interval {
+        Some(interval) => api.with_progress_interval(interval),
+        None => api,
+    });
     for (listener, port) in listeners {
         tokio::spawn(api::serve(listener, port, Arc::clone(&api)));
     }

@@ -17,7 +17,8 @@ use super::revision_bump::{BumpError, RevisionBump};
 use super::{FAILED, USAGE, fail, print};
 use crate::api::messages::{SnapshotResponse, StatusRequest, StatusResponse};
 use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, stream, submit};
-use crate::kv::{EngineError, KeyRange, View};
+use crate::kv::{EngineError, KeyRange, Revision, View};
+use crate::machine::{Level, Meta};
 use crate::node::SharedEngine;
 use crate::node::backup::{self, Backup};
 use crate::node::disk::{Directory, create_for_owner, missing_directories, sync_parent};
@@ -40,7 +41,7 @@ pub(super) struct Arguments {
 enum Command {
     /// Save a backup of one member's store; the file appears only once it is complete
     Save(Save),
-    /// Check a backup's integrity, and print its revision, key count and hash
+    /// Check a backup's integrity, and print its revision, key count, hash, history and leases
     Verify(Verify),
     /// Create a data directory for a new cluster from a backup; run it once for each member
     Restore(Restore),
@@ -126,6 +127,9 @@ enum VerifyJson {
         term: u64,
         cluster: String,
         members: Vec<String>,
+        level: u8,
+        oldest_revision: u64,
+        leases: usize,
     },
     Invalid {
         file: String,
@@ -211,9 +215,9 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
     let read = open(file).and_then(|found| {
         let keys = found.state.range(&KeyRange::all()).count();
         let hash = backup::hash(&found.state)?;
-        Ok((found, keys, hash))
+        Ok((Meta::of(&found.state)?, found, keys, hash))
     });
-    let (found, keys, hash) = match read {
+    let (meta, found, keys, hash) = match read {
         Ok(read) => read,
         Err(reason) => {
             if *json {
@@ -229,6 +233,8 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
     };
     let Backup { cluster, configuration, state } = found;
     let (position, place) = (state.position(), file.display());
+    let (level, leases) = (meta.level, state.lease_count());
+    let oldest_revision = meta.compacted.unwrap_or_default().max(Revision::FIRST).0;
     let text = if *json {
         json::line(&VerifyJson::Valid {
             file: place.to_string(),
@@ -240,11 +246,19 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
             term: position.applied.term.0,
             cluster: format!("{cluster:016x}"),
             members: configuration.members().map(|member| format!("{member:x}")).collect(),
+            level: level.number(),
+            oldest_revision,
+            leases,
         })
     } else {
+        let history = if level >= Level::HISTORY {
+            format!(", history from revision {oldest_revision}, {leases} leases")
+        } else {
+            String::new()
+        };
         format!(
             "{place} is valid\n  revision {}, {keys} keys, hash {hash}\n  from cluster {cluster:016x} with \
-             members {configuration}, up to entry {}\n",
+             members {configuration}, up to entry {}\n  feature level {level}{history}\n",
             position.revision.0, position.applied
         )
     };

@@ -11,15 +11,14 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
+use super::entries::describe;
 use super::{FAILED, USAGE, fail, print};
-use crate::codec::from_bytes;
-use crate::kv::{self, KeyRange, Op};
 use crate::node::damage::{Corruption, Kind, REPLACE};
 use crate::node::disk::Directory;
 use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
 use crate::node::wal::{self, Batch, OpenError};
-use crate::raft::{Bytes, Entry, Index, Payload, Write};
+use crate::raft::{Bytes, Entry, Index, Write};
 use crate::tools::inspect::{Content, read, retry_until_stable};
 use crate::tools::json::{self, EntryJson};
 
@@ -356,36 +355,6 @@ fn batch_json<'a>(batch: &'a Batch<'_>) -> BatchJson<'a> {
         batch: batch.number,
         writes: writes.collect(),
         purpose: batch.writes.is_empty().then(|| purpose(batch)),
-    }
-}
-
-fn describe(payload: &Payload<Bytes>) -> String {
-    match payload {
-        Payload::Noop => "no-op".to_owned(),
-        Payload::Configuration(members) => format!("members {members}"),
-        Payload::Command(command) => match from_bytes::<kv::Command>(command) {
-            Ok(command) => describe_op(&command.op),
-            Err(error) => format!("invalid command of {} bytes: {error}", command.len()),
-        },
-    }
-}
-
-fn describe_op(op: &Op) -> String {
-    match op {
-        Op::NoOp => "empty command".to_owned(),
-        Op::Put(put) => format!("put {:?}, {} bytes", put.key, put.value.len()),
-        Op::Del(delete) => match &delete.keys {
-            KeyRange::One(key) => format!("delete {key:?}"),
-            KeyRange::Between(from, until) => format!("delete {from:?} to {until:?}"),
-            KeyRange::From(from) => format!("delete {from:?} and all later keys"),
-        },
-        Op::Txn(txn) => {
-            let (compares, then, otherwise) = (txn.compares.len(), txn.then.len(), txn.otherwise.len());
-            format!("transaction: {compares} conditions, {then} then operations, {otherwise} else operations")
-        }
-        Op::OpenSession => "open a session".to_owned(),
-        Op::CloseSession { client } => format!("close session {}", client.0),
-        Op::Note(note) => format!("metadata of member {:x}", note.member),
     }
 }
 

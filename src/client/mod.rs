@@ -2,6 +2,7 @@
 
 mod credentials;
 mod error;
+mod failover;
 
 use std::error::Error;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use tonic_prost::ProstCodec;
 
 pub(crate) use self::credentials::ClientTls;
 pub(crate) use self::error::{ClientError, EndpointError, Unreachable};
+pub(crate) use self::failover::{Failover, requiring_leader};
 use crate::api::messages::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse};
 
 #[derive(clap::Args, Debug)]
@@ -61,13 +63,25 @@ where
     client.unary(request.into_request(), PathAndQuery::from_static(method), codec).await
 }
 
-/// Starts streaming a backup from a member.
-pub(crate) async fn stream(channel: Channel) -> Result<Streaming<SnapshotResponse>, Status> {
+/// Makes a call with one request and any number of responses.
+pub(crate) async fn call_streaming<I, O>(
+    channel: Channel,
+    method: &'static str,
+    request: Request<I>,
+) -> Result<Streaming<O>, Status>
+where
+    I: Message + 'static,
+    O: Message + Default + 'static,
+{
     let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
     client.ready().await.map_err(|error| Status::from_error(error.into()))?;
-    let codec: ProstCodec<SnapshotRequest, SnapshotResponse> = ProstCodec::default();
-    let method = PathAndQuery::from_static("/etcdserverpb.Maintenance/Snapshot");
-    client.server_streaming(Request::new(SnapshotRequest {}), method, codec).await.map(Response::into_inner)
+    let codec: ProstCodec<I, O> = ProstCodec::default();
+    client.server_streaming(request, PathAndQuery::from_static(method), codec).await.map(Response::into_inner)
+}
+
+/// Starts streaming a backup from a member.
+pub(crate) async fn stream(channel: Channel) -> Result<Streaming<SnapshotResponse>, Status> {
+    call_streaming(channel, "/etcdserverpb.Maintenance/Snapshot", Request::new(SnapshotRequest {})).await
 }
 
 impl Endpoints {
@@ -79,6 +93,17 @@ impl Endpoints {
     /// One address, with the same TLS flags.
     pub(crate) fn only(&self, address: &str) -> Endpoints {
         Endpoints { endpoints: vec![address.to_owned()], credentials: self.credentials.clone() }
+    }
+
+    /// The error for a failed call: the member's answer, or a failure of the connection.
+    pub(crate) fn failed(&self, source: Status) -> ClientError {
+        match source.source() {
+            None => ClientError::Rejected(source),
+            Some(_) => ClientError::Transport {
+                source,
+                may_need_certificate: self.credentials.may_need_certificate(),
+            },
+        }
     }
 
     /// The connection settings for `address`. An address without a scheme uses TLS if `--cacert` is set.
@@ -97,8 +122,10 @@ impl Endpoints {
 }
 
 /// The read-only methods, which are safe to retry at another member.
-const READS: [&str; 4] = [
+const READS: [&str; 6] = [
     "/etcdserverpb.KV/Range",
+    "/etcdserverpb.Lease/LeaseTimeToLive",
+    "/etcdserverpb.Lease/LeaseLeases",
     "/etcdserverpb.Cluster/MemberList",
     "/etcdserverpb.Maintenance/Status",
     "/etcdserverpb.Maintenance/HashKV",
@@ -168,15 +195,8 @@ where
     loop {
         let (address, channel) = reachable.next().await?;
         let request = Request::from_parts(metadata.clone(), extensions.clone(), message.clone());
-        let failed = |source: Status| match source.source() {
-            None => ClientError::Rejected(source),
-            Some(_) => ClientError::Transport {
-                source,
-                may_need_certificate: members.credentials.may_need_certificate(),
-            },
-        };
         match timeout(TIMEOUT, call::<I, O>(channel, method, request)).await {
-            Ok(answer) => return answer.map_err(failed),
+            Ok(answer) => return answer.map_err(|status| members.failed(status)),
             Err(_) if READS.contains(&method) => reachable.skip(address),
             Err(_) => return Err(ClientError::OutcomeUnknown { address: address.clone() }),
         }

@@ -8,8 +8,9 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use super::{Arguments, Panic, clock, guarded, source};
-use crate::cli::{FAILED, fail};
+use crate::cli::{FAILED, entries, fail};
 use crate::raft::{Bytes, Durable, Raft};
+use crate::recording::Effects;
 use crate::recording::format::{End, Recording, Source, Start, Unreadable};
 use crate::recording::replay::{Difference, Replay, Story, describe};
 
@@ -92,7 +93,9 @@ fn replay(
         let stepped = guarded(|| replay.step(step));
         if let Some((time, event)) = line {
             let node = if stepped.is_ok() { replay.replica().node().to_string() } else { "panicked".into() };
-            if let Err(error) = writeln!(out, "{number:>8} {time} {event:<28} {node}") {
+            let effects = stepped.as_ref().ok().and_then(|step| step.as_ref().ok());
+            let appended = effects.map(appended).unwrap_or_default();
+            if let Err(error) = writeln!(out, "{number:>8} {time} {event:<28} {node}{appended}") {
                 break Err(Stopped::Output(error));
             }
         }
@@ -107,6 +110,16 @@ fn replay(
     drop(out.flush());
     outcome.story = Some(story);
     outcome
+}
+
+/// The entries that a step appends to the log, for the end of its line.
+fn appended(effects: &Effects) -> String {
+    const SHOWN_MAX: usize = 3;
+    let all = effects.write.as_ref().map_or(&[][..], |write| &write.entries);
+    let shown = all.iter().take(SHOWN_MAX);
+    let shown = shown.map(|entry| format!("; appends {} {}", entry.id, entries::describe(&entry.payload)));
+    let others = (all.len() > SHOWN_MAX).then(|| format!("; appends {} more", all.len() - SHOWN_MAX));
+    shown.chain(others).collect()
 }
 
 impl Outcome {

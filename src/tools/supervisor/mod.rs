@@ -42,14 +42,19 @@ pub(super) fn current_exe() -> Result<PathBuf, Error> {
 
 /// The user's settings that members inherit. They tune a member, and do not affect its identity, addresses or TLS.
 const INHERITED: &[&str] = &[
+    "DKV_AUTO_COMPACTION",
+    "DKV_AUTO_COMPACTION_MODE",
+    "DKV_AUTO_COMPACTION_RETENTION",
     "DKV_ELECTION_TIMEOUT",
     "DKV_HEARTBEAT_INTERVAL",
     "DKV_LOG_FORMAT",
     "DKV_LOG_LEVEL",
+    "DKV_MAX_LEVEL",
     "DKV_QUOTA_BACKEND_BYTES",
     "DKV_RECORD",
     "DKV_RECORD_BYTES",
     "DKV_SNAPSHOT_COUNT",
+    "DKV_WATCH_PROGRESS_NOTIFY_INTERVAL",
 ];
 
 /// A command without the variables that the user's environment may hold for another server.

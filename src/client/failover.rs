@@ -1,0 +1,119 @@
+//! Moves a long-running command from member to member. Its calls must be safe to repeat.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+use tonic::{Code, Request};
+
+use super::{CONNECT_TIMEOUT, ClientError, Endpoints, Unreachable};
+
+/// How long a connection may be silent before it is tested with a ping. etcd refuses pings more often than every
+/// five seconds.
+const PING_INTERVAL: Duration = Duration::from_secs(6);
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The pause after each endpoint has failed once.
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
+
+/// The member that a command uses. It stays the same until it fails.
+pub(crate) struct Failover<'a> {
+    members: &'a Endpoints,
+    /// The position of the current endpoint.
+    current: usize,
+    channel: Option<Channel>,
+    /// The failures since the last success.
+    failures: usize,
+    /// Why each endpoint was unreachable. `None` once any has served the command.
+    unreachable: Option<Vec<(String, Unreachable)>>,
+}
+
+impl<'a> Failover<'a> {
+    pub(crate) fn new(members: &'a Endpoints) -> Failover<'a> {
+        Failover { members, current: 0, channel: None, failures: 0, unreachable: Some(Vec::new()) }
+    }
+
+    /// The address of the current member.
+    pub(crate) fn address(&self) -> &'a str {
+        &self.members.endpoints[self.current]
+    }
+
+    /// The connection to the current member.
+    pub(crate) async fn channel(&mut self) -> Result<Channel, ClientError> {
+        if let Some(channel) = &self.channel {
+            return Ok(channel.clone());
+        }
+        let endpoint = self.members.endpoint(self.address())?;
+        let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+        let connected = timeout(CONNECT_TIMEOUT, endpoint.connect()).await.map_err(|_| self.timed_out())?;
+        let channel = connected.map_err(|error| self.unreachable(error.into()))?;
+        Ok(self.channel.insert(channel).clone())
+    }
+
+    /// The error for a call that the current member has not answered in time.
+    pub(crate) fn timed_out(&self) -> ClientError {
+        self.unreachable(Unreachable::Timeout)
+    }
+
+    fn unreachable(&self, reason: Unreachable) -> ClientError {
+        ClientError::Unreachable(vec![(self.address().to_owned(), reason)])
+    }
+
+    /// Records that the current member serves the command.
+    pub(crate) fn succeeded(&mut self) {
+        (self.failures, self.unreachable) = (0, None);
+    }
+
+    /// Moves on to the next member. Returns the error if it begins an outage, for a message to the user.
+    ///
+    /// # Errors
+    /// Every member would give the same error, or all have failed before the first success.
+    pub(crate) async fn recover(
+        &mut self,
+        mut error: ClientError,
+    ) -> Result<Option<ClientError>, ClientError> {
+        if is_permanent(&error) {
+            return Err(error);
+        }
+        let count = self.members.endpoints.len();
+        (self.current, self.channel, self.failures) = ((self.current + 1) % count, None, self.failures + 1);
+        let Some(earlier) = &mut self.unreachable else {
+            if self.failures.is_multiple_of(count) {
+                sleep(ROUND_PAUSE).await;
+            }
+            return Ok((self.failures == 1).then_some(error));
+        };
+        if let ClientError::Unreachable(latest) = &mut error {
+            earlier.append(latest);
+            if self.failures == count {
+                std::mem::swap(earlier, latest);
+            }
+        }
+        if self.failures == count { Err(error) } else { Ok(None) }
+    }
+}
+
+fn is_permanent(error: &ClientError) -> bool {
+    match error {
+        ClientError::Endpoint(_) => true,
+        ClientError::Rejected(status) => matches!(
+            status.code(),
+            Code::InvalidArgument
+                | Code::OutOfRange
+                | Code::FailedPrecondition
+                | Code::Unimplemented
+                | Code::PermissionDenied
+                | Code::Unauthenticated
+        ),
+        ClientError::Unreachable(_) | ClientError::Transport { .. } | ClientError::OutcomeUnknown { .. } => {
+            false
+        }
+    }
+}
+
+/// A request that a member refuses or ends when it has no leader, and so may be cut off from the others.
+pub(crate) fn requiring_leader<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
+    request
+}
