@@ -9,7 +9,7 @@
 //! | `connections`, `authority` | accept connections; repair the headers of old clients |
 //! | `grpc`, `call`, [`messages`], [`proto`], `errors` | decode requests, enforce deadlines, map errors |
 //! | `stream` | run long-lived calls |
-//! | `watch` | deliver events to watchers |
+//! | `watch`, `locks` | deliver events to watchers; serve locks and elections |
 //! | `kv`, `reads`, `range_stream`, `writes` | key-value requests, read consistency and compaction |
 //! | `txn`, `txn_level_1` | transactions, and their form at feature level 1 |
 //! | `repeated`, `visits` | refuse requests that cost too much to decode or to apply |
@@ -34,6 +34,7 @@ mod http;
 mod kv;
 mod lease;
 mod levels;
+mod locks;
 mod log;
 mod maintenance;
 pub mod messages;
@@ -84,6 +85,8 @@ pub struct Api {
     /// Whether nobody is served any more who connects.
     closing: tokio::sync::watch::Sender<bool>,
     hub: watch::Hub,
+    /// Has a receiver for each key of a lock or an election that a call may still have to give up.
+    unsettled: tokio::sync::watch::Sender<()>,
     reporter: Reporter,
     viewers: Viewers,
     renewals: lease::Renewals,
@@ -107,6 +110,7 @@ impl Api {
             intake,
             connections: Limits::of_process(),
             closing,
+            unsettled: tokio::sync::watch::Sender::new(()),
             reporter,
             viewers,
             renewals: lease::Renewals::default(),
@@ -119,6 +123,7 @@ impl Api {
     pub async fn close(&self) {
         self.closing.send_replace(true);
         self.connections.all_closed().await;
+        self.unsettled.closed().await;
     }
 
     /// Sets the credentials for querying other members whose client ports use TLS.
@@ -178,6 +183,17 @@ impl Api {
                 };
                 self.server_stream(request, serve).await
             }
+            "/v3lockpb.Lock/Lock" => self.waiting_stream(request, Api::lock).await,
+            "/v3lockpb.Lock/Unlock" => intake.unary(request, |request| self.unlock(request)).await,
+            "/v3electionpb.Election/Campaign" => self.waiting_stream(request, Api::campaign).await,
+            "/v3electionpb.Election/Proclaim" => {
+                intake.unary(request, |request| self.proclaim(request)).await
+            }
+            "/v3electionpb.Election/Resign" => intake.unary(request, |request| self.resign(request)).await,
+            "/v3electionpb.Election/Leader" => {
+                intake.reply(request, |request, share| self.leader(request, share)).await
+            }
+            "/v3electionpb.Election/Observe" => self.waiting_stream(request, Api::observe).await,
             "/etcdserverpb.Cluster/MemberList" => {
                 intake.unary(request, |request| self.member_list(request)).await
             }
@@ -210,7 +226,7 @@ impl Api {
             }
             "/grpc.health.v1.Health/Check" => intake.unary(request, health::check).await,
             "/grpc.health.v1.Health/Watch" => {
-                self.server_stream(request, |_, request, writer| health::watch(request, writer)).await
+                self.waiting_stream(request, |_, request, _, writer| health::watch(request, writer)).await
             }
             "/etcdserverpb.Auth/Authenticate" => {
                 intake.unary(request, |()| async { Err::<(), _>(errors::auth_not_enabled()) }).await

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use http::{Request, Response};
 use hyper::body::Incoming;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
 use tonic::Status;
 use tonic::body::Body;
@@ -63,12 +64,30 @@ impl Api {
         handle: impl FnOnce(Arc<Api>, I, Writer) -> F + Send + 'static,
     ) -> Response<Body>
     where
+        I: Bounded + 'static,
+        F: Future<Output = Result<(), Status>> + Send + 'static,
+    {
+        let holding = |api, message, memory, writer| async move {
+            let _memory = memory;
+            handle(api, message, writer).await
+        };
+        self.waiting_stream(request, holding).await
+    }
+
+    /// Like [`server_stream`](Api::server_stream), for a handler that may wait for any time. It gets the request's part
+    /// of the member's memory for requests, and must drop that before it waits.
+    pub(super) async fn waiting_stream<I, F>(
+        self: &Arc<Api>,
+        request: Request<Incoming>,
+        handle: impl FnOnce(Arc<Api>, I, OwnedSemaphorePermit, Writer) -> F + Send + 'static,
+    ) -> Response<Body>
+    where
         I: Bounded,
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
         let run = |api: Arc<Api>, body, writer| async move {
-            let (message, _held) = api.intake.read_in_time(body).await?;
-            handle(api, message, writer).await
+            let (message, memory) = api.intake.read_in_time(body).await?;
+            handle(api, message, memory, writer).await
         };
         self.open_stream(request, run).await
     }
