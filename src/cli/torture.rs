@@ -45,6 +45,9 @@ pub(super) struct Arguments {
     /// Program to run as `PROGRAM serve` for each member [default: this one]
     #[arg(long, value_name = "PROGRAM")]
     server: Option<PathBuf>,
+    /// Start the members on this program of release 0.1.0, upgrade and roll them back one at a time, and then upgrade all
+    #[arg(long, value_name = "PROGRAM")]
+    upgrade_from: Option<PathBuf>,
 }
 
 fn minutes(text: &str) -> Result<f64, &'static str> {
@@ -70,9 +73,11 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         clients: arguments.clients,
         faults: arguments.faults.clone(),
         snapshot_count: arguments.snapshot_count,
+        kept_entries: super::serve::KEEP_ENTRIES,
         record: arguments.record,
         out,
         server: arguments.server.clone(),
+        upgrade_from: arguments.upgrade_from.clone(),
         progress_bar: !arguments.json,
     };
     let summary = match torture::run(&options) {
@@ -93,10 +98,11 @@ fn text(summary: &Summary) -> String {
     let faults: Vec<_> = summary.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
     let mut text = format!(
         "{answered} operations answered, {per_second:.0} per second, {refused} refused, {unknown} of unknown outcome\n\
-         latency  p50 {:.1} ms  p99 {:.1} ms  max {:.1} ms\nfaults   {}\n",
+         latency  p50 {:.1} ms  p99 {:.1} ms  max {:.1} ms\nchecked  {}\nfaults   {}\n",
         latency_ms.p50,
         latency_ms.p99,
         latency_ms.max,
+        summary.checked,
         if faults.is_empty() { "none".to_owned() } else { faults.join(", ") },
     );
     for finding in findings {

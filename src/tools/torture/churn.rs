@@ -122,9 +122,9 @@ impl Nemesis<'_> {
     pub(super) async fn replace_member(&mut self) -> Result<String, Error> {
         let occupied = self.members.occupied();
         let free = (0..self.members.slots.len()).find(|slot| !occupied.contains(slot));
-        // The first member stays if it has the small disk.
-        let removable: Vec<_> =
-            occupied.iter().copied().filter(|slot| self.disk.is_none() || *slot > 0).collect();
+        // The first member stays if it has the small disk or holds the feature level.
+        let first_stays = self.disk.is_some() || self.upgrade_at.is_some();
+        let removable: Vec<_> = occupied.iter().copied().filter(|slot| !first_stays || *slot > 0).collect();
         let (Some(joining), false) = (free, removable.is_empty()) else { return Ok(String::new()) };
         let leaving = *self.random.pick(&removable);
         let mut cluster = vec![self.members.name_next(joining)];
@@ -134,7 +134,9 @@ impl Nemesis<'_> {
 
         let peer_url = &format!("http://{}", self.members.slots[joining].peer_address);
         let id = self.change(joining, Change::Add { peer_url }).await?;
-        self.members.occupy(joining, id, &cluster.join(","), "existing", self.proxy)?;
+        self.members.occupy(joining, id, (cluster.join(","), "existing"), self.proxy);
+        let release = self.random_release(joining, None);
+        self.members.install(joining, release)?;
         self.members.spawn(joining)?;
         self.maybe_restart_one().await?;
         self.members.wait_until_serving(joining).await?;

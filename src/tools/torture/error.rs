@@ -65,6 +65,21 @@ pub(crate) enum ClusterError {
         last.as_ref().map_or("none", |status| status.message())
     )]
     Membership { name: String, change: &'static str, timeout: Duration, last: Option<Box<Status>> },
+    #[error("a member accepted a watch or a lease before {name} was upgraded")]
+    EarlyRaise { name: String },
+    #[error("no member accepts a watch or a lease {0:?} after all members were upgraded")]
+    NoRaise(Duration),
+}
+
+impl ClusterError {
+    /// The title of the finding.
+    pub(super) fn what(&self) -> &'static str {
+        match self {
+            ClusterError::Member { .. } | ClusterError::Membership { .. } => "a member failed",
+            ClusterError::EarlyRaise { .. } => "the feature level rose too early",
+            ClusterError::NoRaise(_) => "the feature level does not rise",
+        }
+    }
 }
 
 /// What a member's process did wrong.

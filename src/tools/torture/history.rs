@@ -11,9 +11,13 @@ use serde::Serialize;
 
 use super::error::HarnessError;
 use super::lines::{FaultLine, Header, OperationLine};
+use super::streams::Observed;
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Operation, Return};
 use crate::tools::json;
+
+/// The client number of the operations that stand for the ends of leases.
+pub(super) const LEASE_END: usize = usize::MAX - 1;
 
 /// An operation, with its client and its member.
 #[derive(Clone, Debug)]
@@ -54,6 +58,7 @@ pub(super) struct History {
     pub(super) entries: Vec<Entry>,
     pub(super) faults: Vec<Fault>,
     pub(super) seconds: Vec<Second>,
+    pub(super) observed: Observed,
 }
 
 /// A handle through which all tasks record into one history.
@@ -131,9 +136,7 @@ impl Recorder {
 
     /// Records that a client begins an operation.
     pub(super) fn invoke(&self, call: Call) -> Invocation {
-        let mut state = self.state();
-        state.clock += 1;
-        Invocation { clock: state.clock, at: self.now(), call }
+        Invocation { clock: self.tick(), at: self.now(), call }
     }
 
     /// Records that an operation was answered or given up.
@@ -171,6 +174,31 @@ impl Recorder {
         if is_checked {
             state.history.entries.push(entry);
         }
+    }
+
+    /// Returns a new logical time.
+    pub(super) fn tick(&self) -> u64 {
+        let mut state = self.state();
+        state.clock += 1;
+        state.clock
+    }
+
+    /// Records that the keys of leases were deleted after the logical time `granted`. Without an answer it is unknown
+    /// whether they were. No client waited for this, so it counts in no figure.
+    pub(super) fn lease_end(&self, granted: u64, call: Call, answer: Option<Return>, member: usize) {
+        let unknown = answer.is_none().then_some("no watcher saw the end");
+        let returned = answer.map(|answer| (self.tick(), answer));
+        let (operation, invoked, took) =
+            (Operation { call, invoked: granted, returned }, self.now(), Duration::ZERO);
+        let entry = Entry { operation, invoked, took, client: LEASE_END, member, serializable: None };
+        let mut state = self.state();
+        state.write(&OperationLine::new(&entry, None, unknown));
+        state.history.entries.push(entry);
+    }
+
+    /// Gives access to the observations of watchers and lease clients.
+    pub(super) fn observe<T>(&self, access: impl FnOnce(&mut Observed) -> T) -> T {
+        access(&mut self.state().history.observed)
     }
 
     /// Records a fault that lasted from `from` until now.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 
-use super::history::{Entry, Fault};
+use super::history::{Entry, Fault, LEASE_END};
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Found, Return, Step};
 
@@ -53,6 +53,8 @@ pub(super) struct OperationLine<'a> {
     call: CallJson<'a>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     serializable: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    lease_end: bool,
     invoked: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     returned: Option<u64>,
@@ -79,6 +81,7 @@ impl<'a> OperationLine<'a> {
             took_us: entry.took.as_micros(),
             call: CallJson::new(&entry.operation.call),
             serializable: entry.serializable.is_some(),
+            lease_end: entry.client == LEASE_END,
             invoked: entry.operation.invoked,
             returned: returned.map(|(time, _)| *time),
             answer: returned.map(|(_, answer)| Answer::new(answer)),

@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::timeout;
 
 use super::error::{ClusterError, Error, HarnessError, MemberFailure};
+use super::upgrade::Release;
 use crate::node::recorder::is_recording;
 use crate::node::storage::layout::{LOCK, is_member_file};
 use crate::tools::proxy::Proxy;
@@ -54,6 +55,9 @@ pub(super) struct Slot {
     pub(super) peer_address: String,
     /// The address on which the member listens behind the proxy.
     proxied_address: String,
+    /// The member's `--initial-cluster` and `--initial-cluster-state`.
+    initial: (String, &'static str),
+    pub(super) release: Release,
     /// `None` until the first member occupies the slot.
     process: Option<Process>,
     /// These sockets reserve the member's ports while it is down.
@@ -73,10 +77,13 @@ pub(super) struct Members {
 pub(super) struct Settings {
     /// The server binary.
     pub(super) program: PathBuf,
+    /// The binary of an older release, on which the cluster starts.
+    pub(super) old_program: Option<PathBuf>,
     /// The directory that holds the members' data directories and logs.
     pub(super) out: PathBuf,
     pub(super) nodes: usize,
     pub(super) snapshot_count: u64,
+    pub(super) kept_entries: u64,
     /// Whether members record their consensus inputs.
     pub(super) record: bool,
 }
@@ -159,6 +166,8 @@ impl Slot {
             client_address,
             peer_address,
             proxied_address,
+            initial: Default::default(),
+            release: Release::New,
             process: None,
             _reserved: [peer_socket, client_socket],
         })
@@ -178,11 +187,13 @@ impl Members {
             slots.push(Slot::new(number, proxy).await.map_err(HarnessError::Port)?);
         }
         let generations = Generations(Arc::new(slots.iter().map(|_| AtomicU64::new(0)).collect()));
+        let release = if settings.old_program.is_some() { Release::Old } else { Release::New };
         let mut members = Members { slots, generations, settings, named: 0 };
         let cluster = (0..nodes).map(|slot| members.name_next(slot)).collect::<Vec<_>>().join(",");
         for slot in 0..nodes {
             // The initial members get the ids from 1 on, in the order of their names.
-            members.occupy(slot, slot as u64 + 1, &cluster, "new", proxy)?;
+            members.occupy(slot, slot as u64 + 1, (cluster.clone(), "new"), proxy);
+            members.install(slot, release)?;
         }
         Ok(members)
     }
@@ -194,22 +205,25 @@ impl Members {
         self.slots[slot].cluster_entry()
     }
 
-    /// Gives a slot to the member with this id, and prepares its process.
-    pub(super) fn occupy(
-        &mut self,
-        slot: usize,
-        id: u64,
-        initial_cluster: &str,
-        initial_cluster_state: &str,
-        proxy: &Proxy,
-    ) -> Result<(), HarnessError> {
+    /// Gives a slot to the member with this id, initial cluster and initial cluster state.
+    pub(super) fn occupy(&mut self, slot: usize, id: u64, initial: (String, &'static str), proxy: &Proxy) {
         proxy.assign(id, slot);
         self.generations.0[slot].fetch_add(1, Ordering::Relaxed);
+        (self.slots[slot].id, self.slots[slot].initial) = (Some(id), initial);
+    }
+
+    /// Prepares the process of a member that is down, with this release.
+    pub(super) fn install(&mut self, slot: usize, release: Release) -> Result<(), HarnessError> {
         let (settings, slot) = (&self.settings, &mut self.slots[slot]);
+        let (initial_cluster, initial_cluster_state) = &slot.initial;
         let (name, data_dir) = (&slot.name, &settings.out.join(&slot.name));
         let flags = MemberFlags { name, client_url: &slot.client_address, initial_cluster, data_dir };
-        let mut process = Process::dkv(&settings.program, &flags);
+        let old_program = settings.old_program.as_ref().filter(|_| release == Release::Old);
+        let mut process = Process::dkv(old_program.unwrap_or(&settings.program), &flags);
         let command = process.command();
+        if release == Release::Held {
+            command.args(["--max-level", "1"]);
+        }
         command.args(["--initial-cluster-state", initial_cluster_state]);
         command.args(["--listen-peer-urls", &slot.proxied_address]);
         command.args(["--heartbeat-interval", &HEARTBEAT_MS.to_string()]);
@@ -223,9 +237,12 @@ impl Members {
             .stderr(File::options().create(true).append(true).open(&log).map_err(HarnessError::write(&log))?);
         // A backtrace would push the panic message out of the reported lines.
         command.env("RUST_BACKTRACE", "0");
+        // The checker must know every compaction. These two are variables, because release 0.1.0 lacks the flags.
+        command.env("DKV_AUTO_COMPACTION", "off").env("DKV_WATCH_PROGRESS_NOTIFY_INTERVAL", "500ms");
+        command.env_remove("DKV_AUTO_COMPACTION_RETENTION").env_remove("DKV_MAX_LEVEL");
         // Ctrl-C must reach only the harness.
         command.process_group(0);
-        (slot.id, slot.process) = (Some(id), Some(process));
+        (slot.release, slot.process) = (release, Some(process));
         Ok(())
     }
 
@@ -238,8 +255,9 @@ impl Members {
         self.settings.out.join(&self.slots[slot].name)
     }
 
-    pub(super) fn snapshot_count(&self) -> u64 {
-        self.settings.snapshot_count
+    /// How many entries a member's log holds just before a snapshot.
+    pub(super) fn log_entries_max(&self) -> u64 {
+        self.settings.kept_entries + self.settings.snapshot_count
     }
 
     /// The process of a slot that holds or held a member.

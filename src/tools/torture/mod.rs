@@ -8,6 +8,8 @@
 //!   history ──► checker ──► report
 //! ```
 //!
+//! Beside the clients run watchers, lease clients and a compactor, which are in [`streams`] with their checks.
+//!
 //! A violated guarantee is a [`Finding`]. A failure of this machine is a [`HarnessError`] and says nothing about the cluster.
 //!
 //! Left out: machine crashes (only processes die, so unsynced writes survive), and partitions between clients and members.
@@ -25,8 +27,10 @@ mod nemesis;
 mod report;
 mod requests;
 mod snapshots;
+mod streams;
 mod summary;
 mod thread;
+mod upgrade;
 
 use std::fs;
 use std::io::{self, IsTerminal};
@@ -47,6 +51,7 @@ use self::lines::Header;
 use self::members::Members;
 pub(crate) use self::nemesis::Kind;
 use self::nemesis::Nemesis;
+use self::streams::{Checked, Streams};
 pub(crate) use self::summary::Summary;
 use super::proxy::Proxy;
 use super::supervisor;
@@ -57,6 +62,8 @@ pub(crate) const INTERRUPTED: u8 = 130;
 
 /// How long a client may take to finish its last operation.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+const NO_STREAMS: &str = "watches and leases: the server does not offer them";
 
 /// The files of a run, in its output directory.
 const HISTORY: &str = "history.jsonl";
@@ -72,12 +79,16 @@ pub(crate) struct Options {
     /// The faults to choose from. Empty means all.
     pub(crate) faults: Vec<Kind>,
     pub(crate) snapshot_count: u64,
+    /// How many entries a member keeps in its log behind a snapshot.
+    pub(crate) kept_entries: u64,
     /// Whether members record their consensus inputs.
     pub(crate) record: bool,
     /// A directory from [`prepare_output`].
     pub(crate) out: PathBuf,
     /// The server binary, if it is not this program.
     pub(crate) server: Option<PathBuf>,
+    /// The binary of release 0.1.0, if the cluster starts on that and is upgraded.
+    pub(crate) upgrade_from: Option<PathBuf>,
     /// Whether to draw a progress bar if standard error is a terminal.
     pub(crate) progress_bar: bool,
 }
@@ -86,10 +97,11 @@ pub(crate) struct Options {
 struct Run {
     /// The faults that could be chosen.
     kinds: Vec<Kind>,
-    /// The requested faults that this machine cannot inject, and why.
+    /// The faults and checks that were left out, and why.
     skipped: Option<String>,
     history: History,
     findings: Vec<Finding>,
+    checked: Checked,
     is_interrupted: bool,
     elapsed: Duration,
 }
@@ -127,13 +139,16 @@ pub(crate) fn run(options: &Options) -> Result<Summary, HarnessError> {
 }
 
 async fn torture(options: &Options) -> Result<Run, HarnessError> {
-    let Options { seed, nodes, clients, snapshot_count, record, ref out, .. } = *options;
+    let Options { seed, nodes, clients, snapshot_count, kept_entries, record, duration, ref out, .. } =
+        *options;
+    let (old_program, is_upgrade) = (options.upgrade_from.clone(), options.upgrade_from.is_some());
     let program = options.server.clone().map_or_else(supervisor::current_exe, Ok)?;
     let mut random = Random::new(seed);
-    let mut kinds = match &options.faults[..] {
-        [] => <Kind as clap::ValueEnum>::value_variants().to_vec(),
-        some => some.to_vec(),
-    };
+    let mut kinds = options.faults.clone();
+    if kinds.is_empty() {
+        let all = <Kind as clap::ValueEnum>::value_variants().iter();
+        kinds.extend(all.filter(|kind| !(is_upgrade && kind.breaks_old_release())));
+    }
     let progress = Progress::new(options);
     progress.log(&format!("seed {seed}, {nodes} members, output in {}", out.display()));
 
@@ -150,13 +165,22 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         kinds.retain(|kind| kind != skipped);
         progress.log(&format!("SKIPPED {reason}"));
     }
-    let skipped = skipped.into_iter().map(|(_, reason)| reason.to_owned()).reduce(|a, b| format!("{a}; {b}"));
-    let faults = kinds.iter().map(|kind| kind.name()).collect();
+    let mut skipped: Vec<_> = skipped.into_iter().map(|(_, reason)| reason).collect();
+    let all_kinds: Vec<_> = kinds.iter().copied().chain(is_upgrade.then_some(Kind::SwitchRelease)).collect();
+    let faults = all_kinds.iter().map(|kind| kind.name()).collect();
     let header = Header { version: lines::VERSION, seed, members: nodes, clients, faults };
     let recorder = Recorder::new(&out.join(HISTORY), &header)?;
     // The extra slot is for a joining member.
     let proxy = Proxy::new(nodes + 1, random.next_u64(), false);
-    let settings = members::Settings { program, out: out.clone(), nodes, snapshot_count, record };
+    let settings = members::Settings {
+        program,
+        old_program,
+        out: out.clone(),
+        nodes,
+        snapshot_count,
+        kept_entries,
+        record,
+    };
     let mut members = Members::new(settings, &proxy).await?;
     members.revive().await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
 
@@ -174,18 +198,20 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         members: &mut members,
         proxy: &proxy,
         disk: disk.as_ref(),
-        kinds: kinds.clone(),
+        kinds,
+        upgrade_at: is_upgrade.then(|| recorder.now() + duration * 2 / 3),
         random: Random::new(random.next_u64()),
         recorder: recorder.clone(),
         log: &log,
         stop: stop_nemesis.subscribe(),
     };
-    let (result, is_interrupted) =
-        inject_faults(&mut nemesis, &stop_nemesis, options.duration, &progress).await;
+    let stop = (&stop_clients, recorder.now() + duration);
+    let streams = Streams::start(addresses.clone(), recorder.clone(), random, &mut tasks, stop);
+    let (result, is_interrupted) = inject_faults(&mut nemesis, &stop_nemesis, duration, &progress).await;
     let elapsed = recorder.now();
     let mut findings = match result {
         Ok(()) => Vec::new(),
-        Err(Error::Cluster(error)) => vec![Finding::new("a member failed", error.to_string())],
+        Err(Error::Cluster(error)) => vec![Finding::new(error.what(), error.to_string())],
         Err(Error::Harness(error)) => return Err(error),
     };
     stop_clients.send_replace(true);
@@ -194,18 +220,45 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     if findings.is_empty() {
         log("all faults are healed; comparing the members");
         let addresses: Vec<_> = members.occupied().iter().map(|slot| addresses[*slot].clone()).collect();
-        findings.extend(convergence::check(&addresses, &recorder).await);
+        let may_be_old = options.server.is_some() && !is_upgrade;
+        match check_recovery(&addresses, &recorder, &streams, may_be_old).await {
+            Ok(true) => {}
+            Ok(false) => {
+                progress.log(&format!("SKIPPED {NO_STREAMS}"));
+                skipped.push(NO_STREAMS);
+            }
+            Err(finding) => findings.push(finding),
+        }
     }
+    streams.finish();
     progress.finish();
     members.kill_all().await;
     let history = recorder.finish()?;
     progress.log(&format!("checking {} operations", history.entries.len()));
     let (violations, is_undecided) = checker::check(&history.entries);
-    findings.extend(violations);
+    let (stream_violations, checked) = streams::check(&history.entries, &history.observed);
+    findings.extend(violations.into_iter().chain(stream_violations));
     if is_undecided && findings.is_empty() {
         return Err(HarnessError::Undecided);
     }
-    Ok(Run { kinds, skipped, history, findings, is_interrupted, elapsed })
+    let skipped = (!skipped.is_empty()).then(|| skipped.join("; "));
+    Ok(Run { kinds: all_kinds, skipped, history, findings, checked, is_interrupted, elapsed })
+}
+
+/// Checks that the leases end, the members converge and the watchers catch up. Returns whether the members have watches
+/// and leases, which they may lack only if `may_be_old`.
+async fn check_recovery(
+    addresses: &[String],
+    recorder: &Recorder,
+    streams: &Streams,
+    may_be_old: bool,
+) -> Result<bool, Finding> {
+    let has_streams = streams.wait_for_leases(addresses, may_be_old).await?;
+    convergence::check(addresses, recorder).await.map_or(Ok(()), Err)?;
+    if has_streams {
+        streams.wait_for_watchers(&addresses[0]).await?;
+    }
+    Ok(has_streams)
 }
 
 /// Runs the nemesis for `duration` or until Ctrl-C, and lets it finish its current fault. Also returns whether Ctrl-C came.

@@ -60,9 +60,17 @@ pub(crate) enum Kind {
     BlockSnapshot,
     /// Swap the peer addresses of two members
     CrossAddresses,
+    /// Upgrade a member or roll it back. `--upgrade-from` selects this.
+    #[value(skip)]
+    SwitchRelease,
 }
 
 impl Kind {
+    /// Whether this fault triggers a known bug of release 0.1.0 (`docs/bugs-found.md`).
+    pub(super) fn breaks_old_release(self) -> bool {
+        matches!(self, Kind::Stall | Kind::DamageSnapshot | Kind::BlockSnapshot | Kind::CrossAddresses)
+    }
+
     /// The name on the command line.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -83,6 +91,7 @@ impl Kind {
             Kind::DamageSnapshot => "damage-snapshot",
             Kind::BlockSnapshot => "block-snapshot",
             Kind::CrossAddresses => "cross-addresses",
+            Kind::SwitchRelease => "switch-release",
         }
     }
 }
@@ -100,6 +109,8 @@ pub(super) struct Nemesis<'a> {
     /// The first member's disk, if it could be mounted.
     pub(super) disk: Option<&'a SmallDisk>,
     pub(super) kinds: Vec<Kind>,
+    /// When all members will be upgraded. Until then the cluster mixes releases.
+    pub(super) upgrade_at: Option<Duration>,
     pub(super) random: Random,
     pub(super) recorder: Recorder,
     /// Receives the description of each fault.
@@ -150,17 +161,29 @@ impl Nemesis<'_> {
     /// A member exits on its own or fails to restart, or the harness fails.
     pub(super) async fn run(&mut self) -> Result<(), Error> {
         self.wait(Duration::from_millis(500)).await?;
+        if let Some(upgrade_at) = self.upgrade_at {
+            while !self.is_stopped() && self.recorder.now() < upgrade_at {
+                let is_switch = self.kinds.is_empty() || self.random.chance(600);
+                let kind = if is_switch { Kind::SwitchRelease } else { *self.random.pick(&self.kinds) };
+                self.inject_and_heal(kind).await?;
+            }
+            self.finish_upgrade().await?;
+        }
         while !self.is_stopped() && !self.kinds.is_empty() {
             let kind = *self.random.pick(&self.kinds);
-            let from = self.recorder.now();
-            let what = self.inject(kind).await?;
-            self.proxy.heal();
-            self.members.revive().await?;
-            self.recorder.fault(kind.name(), what, from);
-            let recovery = self.between(100, 1500);
-            self.wait(recovery).await?;
+            self.inject_and_heal(kind).await?;
         }
         Ok(())
+    }
+
+    async fn inject_and_heal(&mut self, kind: Kind) -> Result<(), Error> {
+        let from = self.recorder.now();
+        let what = self.inject(kind).await?;
+        self.proxy.heal();
+        self.members.revive().await?;
+        self.recorder.fault(kind.name(), what, from);
+        let recovery = self.between(100, 1500);
+        self.wait(recovery).await
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -286,6 +309,7 @@ impl Nemesis<'_> {
             Kind::HuntLeaders => self.attack_leaders().await,
             Kind::RestlessVotes => self.restart_voters().await,
             Kind::ReplaceMember => self.replace_member().await,
+            Kind::SwitchRelease => self.switch_release().await,
             Kind::Stall => self.stall().await,
             Kind::DamageSnapshot => self.damage_snapshots().await,
             Kind::BlockSnapshot => self.block_snapshots().await,

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::convergence::FINAL_CLIENT;
-use super::history::{Entry, Second};
+use super::history::{Entry, LEASE_END, Second};
 use super::{Run, Summary};
 use crate::tools::bench::load::percentile_ms;
 
@@ -46,6 +46,7 @@ pub(super) fn html(run: &Run, summary: &Summary) -> String {
         summary.refused,
         summary.unknown,
     );
+    let _ = write!(page, "<p>Also checked: {}.</p>", summary.checked);
     if let Some(skipped) = &run.skipped {
         let _ = write!(page, "<p class=bad>Skipped: {}</p>", escape(skipped));
     }
@@ -163,8 +164,11 @@ fn lanes(entries: &[Entry], proof: &[usize]) -> String {
         format!("<svg viewBox=\"0 0 {} {}\">", LEFT + WIDTH + 10.0, (clients.len() as f64 + 1.0) * ROW);
     for (row, client) in clients.iter().enumerate() {
         let y = row as f64 * ROW;
-        let name =
-            if *client == FINAL_CLIENT { "final reads".to_owned() } else { format!("client {client}") };
+        let name = match *client {
+            FINAL_CLIENT => "final reads".to_owned(),
+            LEASE_END => "ends of leases".to_owned(),
+            client => format!("client {client}"),
+        };
         let _ = write!(drawing, "<text x=0 y={}>{name}</text>", y + 12.0);
         for at in shown.iter().filter(|at| entries[**at].client == *client) {
             let entry = &entries[*at];

@@ -36,7 +36,7 @@ pub(super) fn is_refusal(status: &Status) -> bool {
     REFUSALS.contains(&status.message())
 }
 
-fn found(kv: &KeyValue) -> Found {
+pub(super) fn found(kv: &KeyValue) -> Found {
     Found {
         value: Bytes::from(kv.value.as_slice()),
         create_revision: kv.create_revision.cast_unsigned(),
@@ -45,7 +45,7 @@ fn found(kv: &KeyValue) -> Found {
     }
 }
 
-fn revision(header: Option<ResponseHeader>) -> Option<u64> {
+pub(super) fn revision(header: Option<ResponseHeader>) -> Option<u64> {
     header.map(|header| header.revision.cast_unsigned())
 }
 

@@ -16,8 +16,8 @@ use super::nemesis::Nemesis;
 use crate::node::storage::layout::is_snapshot;
 use crate::node::storage::snapshots::{ARRIVING, WRITING};
 
-/// How many entries a member keeps in its log behind a snapshot, with a margin.
-const KEPT_ENTRIES: u64 = 5_200;
+/// How many entries a member falls behind beyond those that the others may still have.
+const MARGIN_ENTRIES: u64 = 200;
 
 /// How long a member stays down at most. On a slow machine it may then catch up from the log.
 const DOWN_MAX: Duration = Duration::from_secs(10);
@@ -117,7 +117,7 @@ impl Nemesis<'_> {
 
     /// Kills a member, and waits until the others have compacted the entries that it needs next.
     async fn fall_behind(&mut self, victim: usize) -> Result<(), Error> {
-        let needed = self.last_index().await + KEPT_ENTRIES + self.members.snapshot_count();
+        let needed = self.last_index().await + self.members.log_entries_max() + MARGIN_ENTRIES;
         self.members.process(victim).kill().await;
         let end = Instant::now() + DOWN_MAX;
         while Instant::now() < end && !self.is_stopped() && self.last_index().await < needed {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::streams::Checked;
 use super::{HISTORY, Options, REPORT, Run};
 use crate::tools::bench::load::percentile_ms;
 
@@ -22,6 +23,7 @@ pub(crate) struct Summary {
     pub(crate) unknown: u64,
     pub(crate) per_second: f64,
     pub(crate) latency_ms: Latencies,
+    pub(crate) checked: Checked,
     /// How often each kind of fault was injected.
     pub(crate) faults: BTreeMap<&'static str, u64>,
     skipped: Option<String>,
@@ -76,6 +78,7 @@ impl Summary {
             unknown: seconds.iter().map(|second| u64::from(second.unknown)).sum(),
             per_second: latencies.len() as f64 / run.elapsed.as_secs_f64().max(0.001),
             latency_ms: Latencies { p50, p99, max },
+            checked: run.checked,
             enough: is_enough(latencies.len(), &faults),
             faults,
             skipped: run.skipped.clone(),

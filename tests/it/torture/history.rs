@@ -77,7 +77,7 @@ pub(super) fn read(path: &Path) -> History {
             continue;
         }
         let returned = line.get("returned").map(|time| (number(time), answer(&line["answer"])));
-        history.answered += usize::from(returned.is_some());
+        history.answered += usize::from(returned.is_some() && line.get("lease_end").is_none());
         let operation = Operation { call: call(&line["call"]), invoked: number(&line["invoked"]), returned };
         let says_nothing = operation.returned.is_none()
             && (line.get("refused").is_some() || matches!(operation.call, Call::Read(_)));
