@@ -1,5 +1,5 @@
 //! The entries that a leader proposes by itself. Each kind has at most one proposal under way, and pauses for a heartbeat
-//! interval after it. The state machine fences them, so one that arrives late or twice is harmless.
+//! interval after it. The state machine fences them, so one that arrives late or twice has no effect.
 
 use core::time::Duration;
 
@@ -41,10 +41,14 @@ impl Chores {
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// Whether this member leads, and its state machine has all entries of earlier leaders.
+    pub(super) fn may_do_chores(&self) -> bool {
+        self.node().is_leader() && self.requests.has_applied(self.node().term())
+    }
+
     /// Proposes what is due. A leader takes a step at least once per heartbeat interval, so chores need no deadline.
     pub(super) fn advance_chores(&mut self) {
-        // Until then, the state machine may lack entries of earlier leaders.
-        if !self.node().is_leader() || !self.requests.has_applied(self.node().term()) {
+        if !self.may_do_chores() {
             return;
         }
         for chore in Chore::ALL {

@@ -3,13 +3,17 @@
 //! Each member advertises its highest level in its [metadata](super::metadata), and names it in every handshake. The
 //! leader raises the level when all members, learners too, have done both and are reachable. The metadata is what the
 //! entry is fenced by. The handshake covers a member that was rolled back and has not yet replaced its metadata.
+//!
+//! An older release stops at a `Raise` whether or not the fence lets it take effect. So the leader appends the entry only
+//! while its decision holds, and never forwards it to a successor.
 
 use alloc::collections::BTreeMap;
 
 use super::metadata::advertised_level;
 use super::{Host, Rules};
+use crate::codec::to_bytes;
 use crate::machine::{Command, Level, members_digest};
-use crate::raft::NodeId;
+use crate::raft::{NodeId, Term};
 use crate::replica;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -48,6 +52,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         H::may_raise(ready, counted().count()).then(|| Command::Raise { level, digest: digest() })
     }
 
+    /// Whether a `Raise` that this member decided on earlier may be appended now.
+    pub(super) fn may_append_raise(&self, command: &[u8]) -> bool {
+        let is_due = || self.due_raise().is_some_and(|due| to_bytes(&due) == command);
+        !H::rechecks_raise() || self.may_do_chores() && is_due()
+    }
+
     /// Whether clients' writes should wait for the level to rise, so that a new cluster's history is complete. They wait
     /// for at most one election timeout under the first leader, and not at all beside an older member.
     pub(super) fn awaits_first_raise(&mut self) -> bool {
@@ -55,7 +65,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         levels.is_new = levels.is_new
             && levels.current < wanted
             && levels.of_peers.values().all(|named| *named >= wanted)
-            && !self.requests.is_established(crate::raft::Term(1));
+            && !self.requests.is_established(Term(1));
         levels.is_new
     }
 

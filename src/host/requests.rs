@@ -14,6 +14,7 @@
 //! read whether it took effect. The host first waits one election timeout, in which the old leader may still reply.
 
 use alloc::collections::BTreeMap;
+use alloc::vec;
 use alloc::vec::Vec;
 use core::mem::take;
 use core::time::Duration;
@@ -167,12 +168,21 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             pending.leadership = leadership;
             pending.failure = H::failure_in_flight(pending.failure);
             let is_held = holds_writes && matches!(pending.caller, Caller::Client(_));
+            let is_raise = pending.caller == Caller::Chore(Chore::Raise);
             match pending.operation.clone() {
+                Operation::Propose(command) if is_raise && !self.may_append_raise(&command) => {
+                    self.finish(key, Err(Failure::Lost), out);
+                }
                 Operation::Propose(command) if self.lacks_space_for(&command) => {
                     self.finish(key, Err(Failure::Refused(Refusal::NoRoom)), out);
                 }
                 Operation::Propose(_) if is_held || self.cannot_apply() => {
                     self.park(key, Failure::Refused(Refusal::NotLeader { hint: None }));
+                }
+                // It must not wait for the batch, which a configuration change may overtake.
+                Operation::Propose(command) if is_raise => {
+                    let request = replica::Request::Propose(vec![(self.begin_attempt(key), command)]);
+                    self.step_replica(ReplicaInput::Request(request), out);
                 }
                 Operation::Propose(command) => proposals.push((self.begin_attempt(key), command)),
                 Operation::Read => self.reads.join::<H>(key),

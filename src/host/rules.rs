@@ -129,6 +129,12 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         true
     }
 
+    /// Whether a `Raise` is dropped unless it is still due when it is appended. An older release stops at any `Raise`, even
+    /// one that has no effect.
+    fn rechecks_raise() -> bool {
+        true
+    }
+
     /// How much of the time between two steps counts against leases. Nobody can renew at a paused member.
     fn lease_time(elapsed: Duration, election: Duration) -> Duration {
         elapsed.min(election)
