@@ -76,10 +76,7 @@ impl History {
     /// The revision to compact at if the history takes too much memory. Each round halves the number of revisions.
     fn over_size(&self, (history_bytes_max, quota_bytes): (u64, u64)) -> Option<Revision> {
         let Usage { live_bytes, history_bytes, .. } = self.usage;
-        // The usage is too high until the previous compaction is swept.
-        if self.swept != self.compacted
-            || history_bytes <= history_bytes_max.min(quota_bytes.saturating_sub(live_bytes) / 2)
-        {
+        if history_bytes <= history_bytes_max.min(quota_bytes.saturating_sub(live_bytes) / 2) {
             return None;
         }
         let half = (self.revision.0 - self.compacted.unwrap_or(Revision(0)).0) / 2;
@@ -112,36 +109,180 @@ impl History {
             self.samples.pop_front();
         }
     }
+
+    /// The revision to compact at, if a limit is exceeded.
+    fn due(&self, Retention { bytes, keep }: Retention, now: Duration) -> Option<Revision> {
+        // The usage is too high until the previous compaction is swept. The limit on age waits too: otherwise it could
+        // keep a sweep pending for ever, and the size would never be checked.
+        if self.swept != self.compacted {
+            return None;
+        }
+        let by_size = bytes.and_then(|limits| self.over_size(limits));
+        let revision = by_size.max(keep.and_then(|keep| self.over_age(keep, now)));
+        revision.filter(|revision| *revision > self.compacted.unwrap_or(Revision::FIRST))
+    }
+
+    /// Starts or continues the sweep, `delay` after a compaction, and answers the requests that waited for it.
+    fn sweep(&mut self, now: Duration, delay: Duration, effects: &mut Vec<Effect>) {
+        match self.sweep {
+            None if self.swept != self.compacted => {
+                self.sweep = self.compacted.map(|compacted| Sweep::Due(compacted, now + delay));
+            }
+            Some(Sweep::Due(compacted, at)) if at <= now => {
+                self.sweep = Some(Sweep::Running(compacted));
+                effects.push(Effect::Apply(ApplyWork::Sweep(compacted)));
+            }
+            None | Some(_) => {}
+        }
+        let done = self.waiting.extract_if(.., |(_, compacted)| *compacted <= self.swept);
+        effects.extend(done.map(|(ticket, _)| Effect::Reply(ticket, Ok(Reply::Done))));
+    }
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn due_compaction(&self) -> Option<Command> {
-        let (Retention { bytes, keep }, history) = (self.config.retention, &self.history);
-        let by_size = bytes.and_then(|limits| history.over_size(limits));
-        let revision = by_size.max(keep.and_then(|keep| history.over_age(keep, self.now)));
-        revision
-            .filter(|revision| *revision > history.compacted.unwrap_or(Revision::FIRST))
-            .map(Command::Compact)
+        self.history.due(self.config.retention, self.now).map(Command::Compact)
     }
 
     pub(super) fn advance_sweep(&mut self, out: &mut Output) {
-        let (history, now) = (&mut self.history, self.now);
         if let Some(Keep::Period(period)) = self.config.retention.keep {
+            self.history.sample(period, self.now);
+        }
+        self.history.sweep(self.now, self.config.timeouts.heartbeat, &mut out.effects);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DELAY: Duration = Duration::from_millis(100);
+    const BY_SIZE: Retention = Retention { bytes: Some((250, 1000)), keep: None };
+
+    /// A history whose latest compaction is swept.
+    fn history(compacted: Option<u64>, revision: u64) -> History {
+        let compacted = compacted.map(Revision);
+        History { revision: Revision(revision), compacted, swept: compacted, ..History::default() }
+    }
+
+    fn sized(history: History, live_bytes: u64, history_bytes: u64) -> History {
+        History { usage: Usage { live_bytes, history_bytes }, ..history }
+    }
+
+    fn due(history: &History, retention: Retention) -> Option<u64> {
+        history.due(retention, Duration::ZERO).map(|revision| revision.0)
+    }
+
+    fn keeping(keep: Keep) -> Retention {
+        Retention { bytes: None, keep: Some(keep) }
+    }
+
+    /// The revision of the sweep that starts, and the requests that are answered.
+    fn sweep(history: &mut History, now: Duration) -> (Option<u64>, Vec<Ticket>) {
+        let (mut effects, mut started, mut answered) = (Vec::new(), None, Vec::new());
+        history.sweep(now, DELAY, &mut effects);
+        for effect in effects {
+            match effect {
+                Effect::Apply(ApplyWork::Sweep(compacted)) => started = Some(compacted.0),
+                Effect::Reply(ticket, Ok(Reply::Done)) => answered.push(ticket),
+                other => panic!("{other:?}"),
+            }
+        }
+        (started, answered)
+    }
+
+    #[test]
+    fn by_default_nothing_is_compacted() {
+        assert_eq!(due(&sized(history(None, 1 << 40), 0, 1 << 40), Retention::default()), None);
+    }
+
+    #[test]
+    fn too_large_a_history_loses_half_of_its_revisions() {
+        assert_eq!(due(&sized(history(Some(20), 100), 0, 250), BY_SIZE), None);
+        assert_eq!(due(&sized(history(Some(20), 100), 0, 251), BY_SIZE), Some(60));
+        assert_eq!(due(&sized(history(None, 100), 0, 251), BY_SIZE), Some(50));
+        assert_eq!(due(&sized(history(Some(99), 100), 0, 251), BY_SIZE), Some(100));
+        assert_eq!(due(&sized(history(Some(100), 100), 0, 251), BY_SIZE), None, "nothing is left to compact");
+    }
+
+    #[test]
+    fn history_yields_to_live_keys() {
+        assert_eq!(due(&sized(history(Some(20), 100), 800, 100), BY_SIZE), None);
+        assert_eq!(due(&sized(history(Some(20), 100), 800, 101), BY_SIZE), Some(60));
+        assert_eq!(due(&sized(history(Some(20), 100), 800, 200), BY_SIZE), Some(100), "the quota is reached");
+        assert_eq!(due(&sized(history(Some(20), 100), 2000, 1), BY_SIZE), Some(100));
+    }
+
+    #[test]
+    fn a_number_of_revisions_is_kept_with_a_tenth_to_spare() {
+        let hundred = keeping(Keep::Revisions(100));
+        assert_eq!(due(&history(None, 50), hundred), None);
+        assert_eq!(due(&history(Some(20), 130), hundred), None);
+        assert_eq!(due(&history(Some(20), 131), hundred), Some(31));
+        assert_eq!(due(&history(Some(20), 21), keeping(Keep::Revisions(0))), Some(21));
+        assert_eq!(due(&history(Some(20), 131), keeping(Keep::Revisions(u64::MAX))), None);
+    }
+
+    #[test]
+    fn a_period_is_kept_with_a_tenth_to_spare() {
+        let (period, mut history) = (Duration::from_secs(100), history(None, 1));
+        // There is one revision per second, until the writes stop.
+        for second in 2..=500 {
+            let now = Duration::from_secs(second);
+            history.revision = Revision(second.min(300));
             history.sample(period, now);
-        }
-        match history.sweep {
-            None if history.swept != history.compacted => {
-                history.sweep = history
-                    .compacted
-                    .map(|compacted| Sweep::Due(compacted, now + self.config.timeouts.heartbeat));
+            if let Some(revision) = history.due(keeping(Keep::Period(period)), now) {
+                assert!(revision.0 + 100 <= second, "{revision:?} at second {second}");
+                (history.compacted, history.swept) = (Some(revision), Some(revision));
             }
-            Some(Sweep::Due(compacted, at)) if at <= now => {
-                history.sweep = Some(Sweep::Running(compacted));
-                out.effects.push(Effect::Apply(ApplyWork::Sweep(compacted)));
-            }
-            None | Some(_) => {}
+            let oldest = history.compacted.unwrap_or(Revision::FIRST);
+            assert!(oldest.0 + 110 >= second || oldest == history.revision, "{oldest:?} at second {second}");
+            assert!(history.samples.len() <= 11);
         }
-        let done = history.waiting.extract_if(.., |(_, compacted)| *compacted <= history.swept);
-        out.effects.extend(done.map(|(ticket, _)| Effect::Reply(ticket, Ok(Reply::Done))));
+        assert_eq!(history.compacted, Some(Revision(300)));
+    }
+
+    #[test]
+    fn the_stricter_limit_wins() {
+        let both = |count| Retention { keep: Some(Keep::Revisions(count)), ..BY_SIZE };
+        let history = sized(history(Some(20), 100), 0, 251);
+        assert_eq!((due(&history, both(10)), due(&history, both(60))), (Some(90), Some(60)));
+    }
+
+    /// If compactions by age followed each other without a pause, the size would never be checked.
+    #[test]
+    fn every_limit_waits_for_the_previous_sweep() {
+        let unswept = History { swept: None, ..sized(history(Some(20), 100), 0, 251) };
+        assert_eq!((due(&unswept, BY_SIZE), due(&unswept, keeping(Keep::Revisions(10)))), (None, None));
+    }
+
+    #[test]
+    fn a_sweep_starts_late_and_then_goes_on_step_by_step() {
+        let mut history = History { swept: None, ..history(Some(20), 100) };
+        assert_eq!((sweep(&mut history, Duration::ZERO).0, history.deadline()), (None, Some(DELAY)));
+        assert_eq!(sweep(&mut history, DELAY).0, Some(20));
+        assert_eq!((sweep(&mut history, DELAY).0, history.deadline()), (None, None), "one step at a time");
+        history.take_swept(false, DELAY);
+        assert_eq!(sweep(&mut history, DELAY).0, Some(20));
+        history.take_swept(true, DELAY);
+        assert_eq!((sweep(&mut history, 9 * DELAY).0, history.deadline()), (None, None));
+    }
+
+    #[test]
+    fn a_request_waits_for_the_sweep_of_its_own_compaction() {
+        let mut history = history(None, 100);
+        history.await_sweep(1);
+        assert_eq!(sweep(&mut history, Duration::ZERO), (None, vec![1]));
+        history.compacted = Some(Revision(20));
+        history.await_sweep(2);
+        assert_eq!(sweep(&mut history, Duration::ZERO), (None, vec![]));
+        history.compacted = Some(Revision(30));
+        history.await_sweep(3);
+        assert_eq!(sweep(&mut history, DELAY), (Some(20), vec![]));
+        history.take_swept(true, DELAY);
+        assert_eq!(sweep(&mut history, DELAY), (None, vec![2]));
+        assert_eq!(sweep(&mut history, 2 * DELAY), (Some(30), vec![]));
+        history.take_swept(true, 2 * DELAY);
+        assert_eq!(sweep(&mut history, 2 * DELAY), (None, vec![3]));
     }
 }
