@@ -4,7 +4,7 @@
 //! knows the remaining times. Only a leader acts on them: it proposes the expiry, and the ticks of the replicated lease
 //! clock, which bound the remaining times after a restart.
 //!
-//! The timers run only while clients can renew. They stop without a leader, while the leader refuses writes, and while the
+//! The timers run only while clients can renew. They stop without a leader, while the leader refuses writes or has stalled, and while the
 //! process is paused. A new leader also waits one election timeout before it expires anything.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -91,7 +91,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             return;
         }
         let (leader, election) = (self.node().leader(), self.config.timeouts.election);
-        let refuses_writes = self.node().is_leader() && (self.full_disk.is_full || self.quorum_is_full());
+        let refuses_writes = self.node().is_leader()
+            && (self.full_disk.is_full || self.quorum_is_full() || self.cannot_apply());
         let timers = &mut self.lease_timers;
         if let Some(lost) = core::mem::replace(&mut timers.leader, leader).filter(|old| Some(*old) != leader)
         {
