@@ -53,7 +53,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let summary = if json {
         json::line(&TotalsJson { totals: &totals, interrupted })
     } else {
-        format!("{}{totals}\n", if interrupted { "interrupted: " } else { "" })
+        format!("{}{totals}\n{}", if interrupted { "interrupted: " } else { "" }, totals.situations())
     };
     match (&totals.failure, printed.and_then(|()| print(&summary))) {
         (Some(failure), _) => fail(FAILED, failure),

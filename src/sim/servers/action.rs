@@ -8,15 +8,48 @@ use super::Worker;
 use crate::cluster::links::Link;
 use crate::codec::to_bytes;
 use crate::host::{Request, Ticket};
-use crate::kv::{Command, Op, Put};
+use crate::kv::{self, Delete, KeyRange, LeaseId, Put};
+use crate::machine::{Command, Level, Op, Txn};
 use crate::raft::{Bytes, NodeId};
 
-/// What a client or an operator asks a member for.
+/// Names a client that watches.
+pub type WatchClient = u8;
+
+/// The program that a member runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Release {
+    /// A release that knows only level 1. It drops the levels from the initial members' metadata when it starts, and
+    /// stops at an entry or snapshot of level 2.
+    Old,
+    /// This release with `--max-level 1`.
+    Held,
+    /// This release.
+    Latest,
+}
+
+impl Release {
+    pub(super) fn max_level(self) -> Level {
+        if self == Release::Latest { Level::LATEST } else { Level::FIRST }
+    }
+}
+
+/// What a client or an operator asks a member for. A lease's id is the ticket of its grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Call {
     /// Put a value that no other write has.
     Write,
+    /// Put one key, and put or delete others, in one revision.
+    Txn,
+    /// Grant a lease for this many seconds.
+    Grant(u64),
+    /// Put a key with a lease.
+    Attach(Ticket),
+    /// Renew a lease.
+    Renew(Ticket),
+    /// Revoke a lease. A run does so at most once for each.
+    Revoke(Ticket),
     /// Read linearizably.
     Read,
     /// Add a member that becomes a voter.
@@ -38,16 +71,51 @@ pub enum Call {
 }
 
 impl Call {
-    /// The command of the write with this ticket.
-    pub(super) fn command(ticket: Ticket) -> Bytes {
-        let put = Put::new(format!("{}", ticket % 4).as_str(), format!("{ticket}").as_str());
-        Bytes::from(to_bytes(&Command::new(Op::Put(put))))
+    /// Whether the API refuses the call at level 1.
+    pub(super) fn needs_history(self) -> bool {
+        self != Call::Write && self.is_write()
+    }
+
+    pub(super) fn is_write(self) -> bool {
+        matches!(
+            self,
+            Call::Write | Call::Txn | Call::Grant(_) | Call::Attach(_) | Call::Renew(_) | Call::Revoke(_)
+        )
+    }
+
+    /// The command of a write. No two tickets have the same one.
+    pub(super) fn command(self, ticket: Ticket) -> Bytes {
+        let put = |key: u64| Put::new(format!("{key}").as_str(), format!("{ticket}").as_str());
+        let lease = |grant: Ticket| LeaseId(grant as i64);
+        let command = match self {
+            Call::Write => kv::Command::new(kv::Op::Put(put(ticket % 4))).into(),
+            Call::Txn => {
+                let second = match ticket % 3 {
+                    0 => Op::Delete(Delete::new(KeyRange::Between("2".into(), "5".into()))),
+                    step => Op::Put(put(1 + step)),
+                };
+                Command::Txn(Txn {
+                    compares: vec![],
+                    then: vec![Op::Put(put(ticket % 2)), second],
+                    otherwise: vec![],
+                })
+            }
+            Call::Grant(ttl_seconds) => Command::Grant { id: lease(ticket), ttl_seconds },
+            Call::Attach(grant) => Command::Put(Put { lease: lease(grant), ..put(3 + ticket % 5) }),
+            // The second lease does not exist, and makes the command unique.
+            Call::Renew(grant) => Command::Renew(vec![lease(grant), lease(ticket)]),
+            Call::Revoke(grant) => Command::Revoke(lease(grant)),
+            _ => unreachable!("only a write has a command"),
+        };
+        Bytes::from(to_bytes(&command))
     }
 
     pub(super) fn request(self, ticket: Ticket) -> Request {
         let peer_urls = || vec![format!("http://url-{ticket}")];
         match self {
-            Call::Write => Request::Propose(Call::command(ticket)),
+            Call::Write | Call::Txn | Call::Grant(_) | Call::Attach(_) | Call::Renew(_) | Call::Revoke(_) => {
+                Request::Propose(self.command(ticket))
+            }
             Call::Read => Request::Read,
             Call::AddVoter => Request::AddMember { peer_urls: peer_urls(), is_learner: false },
             Call::AddLearner => Request::AddMember { peer_urls: peer_urls(), is_learner: true },
@@ -77,7 +145,7 @@ pub enum Action {
     Work(NodeId, Worker),
     /// Advance a member's clock.
     Elapse(NodeId, Duration),
-    /// Send a request to a member. Tickets are unique and below 2⁶³.
+    /// Send a request to a member. Tickets are unique and below 2⁶².
     Call(NodeId, Ticket, Call),
     /// The client of a request goes away.
     Abandon(NodeId, Ticket),
@@ -101,6 +169,14 @@ pub enum Action {
     CrossAddresses(NodeId),
     /// A stopped member runs release 0.1.0 for a while, and forwards proposals with ids from this one on.
     RunOldRelease(NodeId, u64),
+    /// Choose the release that a member runs from its next start on.
+    Install(NodeId, Release),
+    /// A client starts its watch at a member, or resumes it there.
+    Watch(WatchClient, NodeId),
+    /// A client reads the messages of its watch. Until then they use up its credit.
+    ReadStream(WatchClient),
+    /// A client asks for a progress report.
+    RequestProgress(WatchClient),
 }
 
 impl fmt::Display for Action {
@@ -129,6 +205,10 @@ impl fmt::Display for Action {
             Action::StartFromCopy(id) => write!(f, "{id} tries to start from the copy"),
             Action::StartEmpty(id) => write!(f, "{id} tries to start with an empty directory"),
             Action::CrossAddresses(id) => write!(f, "{id} reaches another cluster with the same ids"),
+            Action::Install(id, release) => write!(f, "{id} gets the {release:?} release for its next start"),
+            Action::Watch(client, id) => write!(f, "watch {client} connects to {id}"),
+            Action::ReadStream(client) => write!(f, "watch {client} reads its messages"),
+            Action::RequestProgress(client) => write!(f, "watch {client} asks for progress"),
             Action::RunOldRelease(id, first) => {
                 write!(f, "{id} runs release 0.1.0, with ids from {first:#x}")
             }

@@ -1,23 +1,29 @@
 //! The properties of a cluster of servers, and the history that checking them needs.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
 
-use super::Call;
+use super::events::{Events, live_keys};
+use super::leases::Leases;
+use super::server::{content, level_2_command, meta};
+use super::{Call, Situation};
+use crate::codec::crc32c;
+use crate::host::metadata::advertised_level;
 use crate::host::{Outcome, Reply, Ticket};
-use crate::machine::{Machine, Response};
-use crate::raft::{Bytes, Entry, Index, NodeId, Payload};
+use crate::kv::{Members, Revision, View};
+use crate::machine::{Command, Level, Machine, ReferenceEngine, Response, Rules};
+use crate::raft::{Bytes, Configuration, Entry, Index, NodeId, Payload};
 use crate::replica::Failure;
 
 /// Something that must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Property {
-    /// All members apply the same entries, and their engines give the reference engine's responses.
+    /// All members apply the same entries, and their engines give the reference engine's responses and snapshots.
     StateMachineSafety,
     /// A write takes effect at most once, and gets at most one reply.
     ExactlyOnce,
@@ -43,7 +49,23 @@ pub enum Property {
     OwnDirectoryAdmitted,
     /// A member of another cluster is never admitted, and stops no member that can have a quorum.
     StrangerHarmless,
-    /// Once faults stop, the cluster converges, and requests succeed at every member.
+    /// A member at level 1 meets no entry or snapshot of level 2, unless it joined after the leader decided to raise the
+    /// level, or had advertised level 2 and was not yet connected to that leader after its rollback.
+    OldMemberSpared,
+    /// The level rises only in an entry at which every member's metadata advertises it.
+    LevelAdvertised,
+    /// A lease that is not revoked lasts for its time to live from the sending of its last acknowledged renewal.
+    LeaseLastsItsTtl,
+    /// The same holds if the pauses of processes do not count, beyond one election timeout each.
+    PauseSparesLeases,
+    /// An expiry takes effect only if the leader of its entry's term decided it.
+    ExpiryByLeader,
+    /// Neither a change of leader nor a restart gives a lease its whole time to live back.
+    LeaseKeepsItsAge,
+    /// A watch gets the reference's events once, in order and in whole revisions. Progress never overtakes an event.
+    WatchHistory,
+    /// Once faults stop, the cluster converges, and requests succeed at every member. The level rises if all members are
+    /// upgraded, leases expire, watches catch up, and compacted history is swept.
     Progress,
 }
 
@@ -65,6 +87,13 @@ impl Property {
             Property::StaleDirectoryRefused => "stale_directory_refused",
             Property::OwnDirectoryAdmitted => "own_directory_admitted",
             Property::StrangerHarmless => "stranger_harmless",
+            Property::OldMemberSpared => "old_member_spared",
+            Property::LevelAdvertised => "level_advertised",
+            Property::LeaseLastsItsTtl => "lease_lasts_its_ttl",
+            Property::PauseSparesLeases => "pause_spares_leases",
+            Property::ExpiryByLeader => "expiry_by_leader",
+            Property::LeaseKeepsItsAge => "lease_keeps_its_age",
+            Property::WatchHistory => "watch_history",
             Property::Progress => "progress",
         }
     }
@@ -119,22 +148,30 @@ enum Fate {
 
 /// Everything that was applied, and everything that clients asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Checker {
+pub(super) struct Checker<M> {
     /// The reference store, which applies each entry when the first member does.
-    reference: Machine,
+    reference: Machine<ReferenceEngine, M>,
     /// The entries since the last [`trim`](Checker::trim), with the reference responses.
     log: Vec<(Entry<Bytes>, Option<Response>)>,
     /// By command. Each write has a value of its own.
     writes: BTreeMap<Bytes, Fate>,
     open: BTreeMap<Ticket, Open>,
+    /// The checksum of the first snapshot of level 2 that was taken at each entry.
+    snapshots: BTreeMap<Index, u32>,
+    /// The members that were not ready for a `Raise` when it was appended, and have not been upgraded since.
+    pub(super) unready: BTreeSet<NodeId>,
+    pub(super) leases: Leases,
+    pub(super) events: Events,
+    /// The situations that have not been reported yet.
+    pub(super) seen: Vec<Situation>,
 }
 
-impl Checker {
+impl<M: Rules> Checker<M> {
     pub(super) fn applied(&self) -> Index {
         self.reference.applied().index
     }
 
-    pub(super) fn reference(&self) -> &Machine {
+    pub(super) fn reference(&self) -> &Machine<ReferenceEngine, M> {
         &self.reference
     }
 
@@ -143,10 +180,18 @@ impl Checker {
     }
 
     /// Forgets the history, unless a write still awaits its reply. One may, at a member that was removed.
-    pub(super) fn trim(&mut self) {
-        if self.open.values().all(|open| open.call != Call::Write) {
+    /// `watched` is the oldest revision that a watch needs.
+    pub(super) fn trim(&mut self, watched: Option<Revision>) {
+        if self.open.values().all(|open| !open.call.is_write()) {
             self.log.clear();
             self.writes.clear();
+            self.leases.trim();
+        }
+        self.snapshots.clear();
+        let bounds = meta(&self.reference);
+        self.events.forget_before(watched.map_or(bounds.first_event, |next| next.min(bounds.first_event)));
+        if let Some(compacted) = bounds.compacted.filter(|_| bounds.level > Level::FIRST) {
+            self.reference.sweep(compacted, usize::MAX).expect("the engine is in memory");
         }
     }
 
@@ -155,17 +200,58 @@ impl Checker {
         self.log.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
     }
 
-    /// A member has applied an entry.
+    /// Applies the next entry to the reference, and checks its effects.
+    fn advance(&mut self, entry: &Entry<Bytes>, configuration: &Configuration) -> Checked {
+        let (before, revision) = (meta(&self.reference), self.reference.engine().position().revision);
+        let keys = (before.level > Level::FIRST).then(|| live_keys(self.reference.engine()));
+        let expected = self.reference.apply_entry(entry).expect("simulated commands are valid");
+        self.log.push((entry.clone(), expected));
+        let (command, view) = (level_2_command(entry), self.reference.engine());
+        if let Some(keys) = keys {
+            self.events.record(revision.next(), command.as_ref(), (keys, live_keys(view)));
+        }
+        let Some(command) = command else { return Ok(()) };
+        let after = meta(&self.reference);
+        match command {
+            Command::Raise { .. } if after.level == before.level => self.seen.push(Situation::RaiseIgnored),
+            Command::Raise { .. } => {
+                check_advertised(after.level, configuration, view.members())?;
+                self.seen.push(Situation::LevelRaised);
+            }
+            Command::Compact(_) if after != before => self.seen.push(Situation::Compaction),
+            _ => {}
+        }
+        self.leases.follow((entry, &command), (before, view), &mut self.seen)
+    }
+
+    /// A member at level 1 has come to an entry or snapshot of level 2.
+    pub(super) fn meet_level_2(&self, member: NodeId) -> Checked {
+        Property::OldMemberSpared.require(!self.unready.contains(&member), || {
+            format!("{member} meets level 2, although the leader could know that it was not ready")
+        })
+    }
+
+    /// A member has taken a snapshot of level 2. It must equal any other of that entry, however far each has swept.
+    pub(super) fn compare_snapshot(&mut self, member: NodeId, last: Index, bytes: &[u8]) -> Checked {
+        let of_reference = || (last == self.applied()).then(|| crc32c(&content(&self.reference)));
+        let (expected, checksum) = (self.snapshots.get(&last).copied().or_else(of_reference), crc32c(bytes));
+        self.snapshots.insert(last, checksum);
+        self.seen.extend(expected.map(|_| Situation::SnapshotCompared));
+        Property::StateMachineSafety.require(expected.is_none_or(|expected| expected == checksum), || {
+            format!("the snapshot of {member} at entry {last} differs from another of that entry")
+        })
+    }
+
+    /// A member has applied an entry under a configuration.
     pub(super) fn apply(
         &mut self,
         member: NodeId,
-        entry: &Entry<Bytes>,
+        (entry, configuration): (&Entry<Bytes>, &Configuration),
         response: Option<&Response>,
     ) -> Checked {
         let index = entry.id.index;
         if index == self.applied().next() {
-            let expected = self.reference.apply_entry(entry).expect("simulated commands are valid");
-            self.log.push((entry.clone(), expected));
+            self.advance(entry, configuration)?;
             if let Payload::Command(command) = &entry.payload
                 && let Some(fate) = self.writes.get_mut(command)
             {
@@ -192,10 +278,13 @@ impl Checker {
     }
 
     pub(super) fn begin(&mut self, ticket: Ticket, at: NodeId, call: Call, deadline: Duration) {
-        if call == Call::Write {
-            self.writes.insert(Call::command(ticket), Fate::Possible);
+        if call.is_write() {
+            self.writes.insert(call.command(ticket), Fate::Possible);
         }
-        let deadline = matches!(call, Call::Write | Call::Read).then_some(deadline);
+        if matches!(call, Call::Grant(_) | Call::Renew(_)) {
+            self.leases.send(call.command(ticket));
+        }
+        let deadline = (call.is_write() || call == Call::Read).then_some(deadline);
         self.open.insert(ticket, Open { at, call, floor: self.applied(), deadline });
     }
 
@@ -206,14 +295,14 @@ impl Checker {
         };
         let describe = || format!("{at} answered {call:?} {ticket} with {outcome:?}");
         match (call, outcome) {
-            (Call::Write, Ok(Reply::Applied(id, response))) => {
-                let is_own = self.writes.get(&Call::command(ticket)) == Some(&Fate::AppliedAt(id.index));
+            (_, Ok(Reply::Applied(id, response))) if call.is_write() => {
+                let is_own = self.writes.get(&call.command(ticket)) == Some(&Fate::AppliedAt(id.index));
                 let expected = self.logged(id.index).and_then(|(_, expected)| expected.as_ref());
                 Property::Linearizable.require(is_own && id.index > floor && expected == Some(response), describe)
             }
-            (Call::Write, Ok(_)) => Err(Property::Linearizable.violated(describe())),
-            (Call::Write, Err(failure)) if *failure != Failure::Unknown => {
-                let before = self.writes.insert(Call::command(ticket), Fate::Refused(*failure));
+            (_, Ok(_)) if call.is_write() => Err(Property::Linearizable.violated(describe())),
+            (_, Err(failure)) if call.is_write() && *failure != Failure::Unknown => {
+                let before = self.writes.insert(call.command(ticket), Fate::Refused(*failure));
                 Property::RefusedHasNoEffect.require(before == Some(Fate::Possible), describe)
             }
             (Call::Read, Ok(_)) => Property::Linearizable.require(applied >= floor, || {
@@ -241,4 +330,13 @@ impl Checker {
     pub(super) fn abandon(&mut self, member: NodeId) {
         self.open.retain(|_, open| open.at != member);
     }
+}
+
+fn check_advertised(level: Level, configuration: &Configuration, members: &Members) -> Checked {
+    let silent =
+        configuration.members().find(|id| members.get(*id).is_none_or(|note| advertised_level(note) < level));
+    silent.map_or(Ok(()), |id| {
+        Err(Property::LevelAdvertised
+            .violated(format!("the level rises to {level}, which {id} does not advertise")))
+    })
 }

@@ -6,21 +6,26 @@
 //! [`Run`] draws the actions from a seed. The stateright model in `models/src/host` enumerates them instead.
 //!
 //! The cluster is generic over the store's engine. `dkv sim` gives it the server's own, and compares every response
-//! with that of the reference engine.
+//! with that of the reference engine. Both use the same [rules](crate::machine::Rules), so only a property can detect a
+//! bug that is injected there.
 //!
 //! Left out: sockets, the write-ahead log's bytes (`dkv sim logs` covers them) and the API layer.
 
 mod action;
 mod checker;
 mod cluster;
+mod coverage;
+mod events;
+mod leases;
 mod run;
 mod server;
 mod snapshots;
 #[cfg(test)]
 mod tests;
 
-pub use self::action::{Action, Call};
+pub use self::action::{Action, Call, Release, WatchClient};
 pub use self::checker::{Property, Violation};
 pub use self::cluster::{Cluster, Settings};
+pub use self::coverage::Situation;
 pub use self::run::{Report, Run};
 pub use self::server::Worker;

@@ -8,6 +8,7 @@ use super::server::{Process, SnapshotJob, Worked};
 use crate::cluster::disk::Disk;
 use crate::codec::crc32c;
 use crate::host::{Input, Packet, ReplicaInput, Rules, SnapshotFault, SnapshotWork};
+use crate::machine;
 use crate::raft::progress::Flow;
 use crate::raft::{Bytes, EntryId, Message};
 
@@ -25,7 +26,7 @@ pub(super) struct SnapshotFaults {
     advanced: Option<(Duration, (EntryId, u64))>,
 }
 
-impl<E, H: Rules> Process<E, H> {
+impl<E, H: Rules, M: machine::Rules> Process<E, H, M> {
     fn snapshot(&self) -> EntryId {
         self.host.replica().node().log().snapshot().last
     }

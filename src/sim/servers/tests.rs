@@ -1,6 +1,6 @@
 //! Regression tests for bugs of the host.
 
-use super::{Action, Call, Cluster, Settings, Worker};
+use super::{Action, Call, Cluster, Release, Settings, Worker};
 use crate::host::{MembershipError, Reply, Shipped, Timeouts};
 use crate::machine::ReferenceEngine;
 use crate::raft::NodeId;
@@ -100,8 +100,29 @@ fn two_members_that_both_leave_do_not_pass_leadership_back_and_forth() {
 
 #[test]
 fn the_checker_remembers_a_write_that_outlasts_a_recovery_phase() {
-    let mut checker = super::checker::Checker::default();
+    let mut checker = super::checker::Checker::<crate::machine::Shipped>::default();
     checker.begin(1, FOLLOWER, Call::Write, Timeouts::default().patience);
-    checker.trim();
+    checker.trim(None);
     assert_eq!(checker.cancel(1), Ok(()));
+}
+
+/// Nobody can renew at a leader whose store hangs, so that time must not count.
+#[test]
+fn a_lease_outlasts_a_stall_of_the_leader() {
+    let settings = Settings { release: Release::Latest, ..Settings::new(1) };
+    let mut cluster = Servers::new(settings, ReferenceEngine::default(), 1);
+    let pass_seconds = |cluster: &mut Servers, seconds, is_stalled| {
+        for _ in 0..10 * seconds {
+            cluster.perform(Action::Elapse(LEADER, Timeouts::default().heartbeat));
+            drain(cluster, |action| is_stalled && *action == Action::Work(LEADER, Worker::Apply));
+        }
+        cluster.leases().count()
+    };
+    pass_seconds(&mut cluster, 2, false);
+    cluster.perform(Action::Call(LEADER, 1, Call::Grant(6)));
+    assert_eq!(pass_seconds(&mut cluster, 1, false), 1);
+    cluster.perform(Action::Call(LEADER, 2, Call::Write));
+    pass_seconds(&mut cluster, 7, true);
+    assert_eq!(pass_seconds(&mut cluster, 1, false), 1);
+    assert_eq!((pass_seconds(&mut cluster, 4, false), cluster.violation()), (0, None));
 }

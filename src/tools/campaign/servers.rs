@@ -1,5 +1,6 @@
 //! Runs the [simulation of whole servers](crate::sim::servers) for many seeds, with the server's own store engine.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +15,7 @@ use super::{Campaign, interrupt};
 use crate::host::Shipped;
 use crate::kv::SESSION_TTL_ENTRIES;
 use crate::node::SharedEngine;
-use crate::sim::servers::{Action, Report, Run};
+use crate::sim::servers::{Action, Report, Run, Situation};
 
 /// The totals over all seeds.
 #[derive(Debug, Default, Serialize)]
@@ -24,6 +25,8 @@ pub(crate) struct Totals {
     rounds: u64,
     requests_succeeded: u64,
     requests_failed: u64,
+    /// How often each situation above level 1 has occurred.
+    situations: BTreeMap<&'static str, u64>,
     /// The failure of the lowest seed that has one. No further seeds start after a failure.
     pub(crate) failure: Option<Failure>,
 }
@@ -80,12 +83,25 @@ pub(crate) fn run_seed(
 }
 
 impl Totals {
+    /// A line for each situation, with its count.
+    pub(crate) fn situations(&self) -> String {
+        let line = |situation: &Situation| {
+            let count = self.situations.get(situation.name()).copied().unwrap_or(0);
+            format!("{:>12}  {}\n", grouped(count), situation.name().replace('_', " "))
+        };
+        Situation::ALL.iter().map(line).collect()
+    }
+
     pub(crate) fn add(&mut self, (report, failure): (Report, Option<Failure>)) {
         self.seeds += 1;
         self.steps += report.steps;
         self.rounds += report.rounds;
         self.requests_succeeded += report.succeeded;
         self.requests_failed += report.failed;
+        for situation in Situation::ALL {
+            *self.situations.entry(situation.name()).or_default() +=
+                report.situations.get(situation).unwrap_or(&0);
+        }
         self.failure = self.failure.take().into_iter().chain(failure).min_by_key(|failure| failure.seed);
     }
 }

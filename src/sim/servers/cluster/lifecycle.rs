@@ -14,12 +14,14 @@ use crate::host::admission::{Admission, Answer, Claim, Identity, Incarnation, Lo
 use crate::host::metadata::{Metadata, Roster};
 use crate::host::{Config, Host, Input, Output, Packet, Rules};
 use crate::kv::{Command, Op};
-use crate::machine::{Machine, TableEngine};
+use crate::machine::watch::Watchers;
+use crate::machine::{self, Level, Machine, TableEngine};
 use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, RequestId};
 use crate::replica::{Forward, Replica};
 use crate::sim::servers::checker::{Checker, Property, Violation};
-use crate::sim::servers::server::{Directory, Process, Server, load};
+use crate::sim::servers::server::{Directory, Process, Server, level_2_command, load, meta};
 use crate::sim::servers::snapshots::SnapshotFaults;
+use crate::sim::servers::{Action, Release, Situation};
 
 fn metadata(id: NodeId) -> Metadata {
     let url = format!("http://member-{}", id.0);
@@ -31,11 +33,12 @@ fn new_directory(id: NodeId, number: u64, log: Durable<Bytes>) -> Directory {
     Directory { disk: Disk::new(log), record, positions: BTreeMap::new(), applied: EntryId::ZERO, runs: 0 }
 }
 
-impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
+impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// Starts the initial members. `engine` is empty, and `seed` gives each member its random number.
     #[must_use]
     pub fn new(settings: Settings, engine: E, seed: u64) -> Self {
         let mut cluster = Cluster {
+            releases: (1..).map(NodeId).zip(settings.initial_releases.iter().copied()).collect(),
             settings: Arc::new(settings),
             engine,
             servers: BTreeMap::new(),
@@ -43,17 +46,19 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
             links: BTreeMap::new(),
             cuts: BTreeSet::new(),
             forwarded: BTreeMap::new(),
+            watches: BTreeMap::new(),
+            streams_opened: 0,
             checker: Checker::default(),
             replies: Vec::new(),
             violation: None,
         };
         for id in cluster.initial_members() {
-            cluster.perform(super::Action::Start(id, seed.wrapping_add(id.0 << 40)));
+            cluster.perform(Action::Start(id, seed.wrapping_add(id.0 << 40)));
         }
         cluster
     }
 
-    fn initial_members(&self) -> impl Iterator<Item = NodeId> + use<E, H> {
+    pub(super) fn initial_members(&self) -> impl Iterator<Item = NodeId> + use<E, H, M> {
         (1..=self.settings.members).map(NodeId)
     }
 
@@ -61,33 +66,41 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
         if self.process(id).is_some() || self.retired.contains(&id) {
             return Ok(false);
         }
-        let is_initial = id.0 <= self.settings.members;
+        let (is_initial, release) = (id.0 <= self.settings.members, self.installed(id));
         let genesis = Durable::genesis(NodeId(1), Configuration::of_voters(self.initial_members()));
         let server = self.servers.entry(id).or_insert_with(|| {
             let directory = new_directory(id, 1, if is_initial { genesis } else { Durable::empty() });
-            Arc::new(Server { directory, copy: None, met: BTreeMap::new(), process: None })
+            Arc::new(Server { directory, release, copy: None, met: BTreeMap::new(), process: None })
         });
-        let mut directory = server.directory.clone();
+        let (mut directory, previous) = (server.directory.clone(), server.release);
+        let durable = directory.disk.synced();
+        let mut store = Machine::open(self.engine.clone());
+        if durable.snapshot.last != EntryId::ZERO {
+            load(&mut store, &directory.disk, id, durable.snapshot.last)?;
+        }
+        let is_old = release == Release::Old;
+        for entry in durable.committed_up_to(directory.applied) {
+            if is_old && level_2_command(entry).is_some() {
+                return Ok(false);
+            }
+            store.apply_entry(entry).expect("simulated commands are valid");
+        }
+        if is_old && meta(&store).level > Level::FIRST {
+            return Ok(false);
+        }
+        let report = store.take_report().expect("the engine is in memory");
+
         let (mut admission, incarnation) =
             Admission::begin(directory.record, directory.positions.clone(), random);
-        let durable = directory.disk.synced();
         let position = LogPosition::by(durable);
         if let Some((peer, refusal)) = self.probe_peers(id, incarnation, position).pop() {
             return Err(Property::OwnDirectoryAdmitted.violated(format!("{peer} refuses {id}: {refusal}")));
         }
         admission.confirm();
         directory.record = admission.record().clone();
-
-        let mut store = Machine::open(self.engine.clone());
-        if durable.snapshot.last != EntryId::ZERO {
-            load(&mut store, &directory.disk, id, durable.snapshot.last)?;
-        }
-        for entry in durable.committed_up_to(directory.applied) {
-            store.apply_entry(entry).expect("simulated commands are valid");
-        }
         let configuration = durable.configuration_after(directory.applied).clone();
         let roster = Roster { configuration, members: store.engine().members().clone() };
-        let Settings { timeouts, limits, snapshots, ids_per_generation, .. } = *self.settings;
+        let Settings { timeouts, limits, snapshots, ids_per_generation, retention, .. } = *self.settings;
         let replica = if is_initial && directory.runs == 0 {
             Replica::bootstrap(id, limits, snapshots, durable)
         } else {
@@ -96,8 +109,9 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
         let initial_members =
             self.initial_members().filter(|_| is_initial).map(|id| (id, metadata(id))).collect();
         let config = Config::new(timeouts, incarnation.generation, random, metadata(id));
-        let (config, mut output) =
-            (Config { initial_members, ids_per_generation, ..config }, Output::default());
+        let max_level = release.max_level();
+        let config = Config { initial_members, ids_per_generation, max_level, retention, ..config };
+        let mut output = Output::default();
         let process = Process {
             host: Host::start(Duration::ZERO, config, replica, roster.clone(), &mut output),
             admission,
@@ -106,6 +120,8 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
             clock: Duration::ZERO,
             store,
             roster,
+            watchers: Watchers::default(),
+            has_watch_work: false,
             apply: VecDeque::new(),
             snapshots: VecDeque::new(),
             reservation: None,
@@ -117,8 +133,21 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
         };
         directory.runs += 1;
         let server = self.server_mut(id).expect("it was inserted");
-        (server.directory, server.process) = (directory, Some(process));
-        self.execute(id, output.effects).map(|()| true)
+        (server.directory, server.release, server.process) = (directory, release, Some(process));
+        if max_level > previous.max_level() {
+            self.checker.seen.push(Situation::Upgrade);
+        } else if max_level < previous.max_level() {
+            self.checker.seen.push(Situation::Rollback);
+        }
+        if release == Release::Latest {
+            self.checker.unready.remove(&id);
+        }
+        self.execute(id, output.effects)?;
+        report.into_iter().try_for_each(|report| self.step(id, Input::Machine(report)))?;
+        if is_old && is_initial {
+            self.drop_advertisements(id)?;
+        }
+        Ok(true)
     }
 
     /// The running peers that `id` can exchange a handshake with.
@@ -217,6 +246,7 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
         let sender = self.servers.get(&from).filter(|sender| sender.directory.runs == run);
         let Some(sender) = sender.and_then(|sender| sender.process.as_ref()) else { return Ok(false) };
         let claim = sender.admission.claim(sender.incarnation, sender.position);
+        let level = self.servers[&from].release.max_level();
         let Some(Server { directory, met, process: Some(process), .. }) = self.server_mut(to) else {
             unreachable!("it runs")
         };
@@ -227,7 +257,7 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
         directory.record.clone_from(process.admission.record());
         process.connections.insert((from, run));
         met.insert(from, run);
-        Ok(true)
+        self.step(to, Input::PeerLevel(from, level)).map(|()| true)
     }
 
     pub(super) fn crash(&mut self, id: NodeId, keep: usize) -> bool {
@@ -239,6 +269,9 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
             server.directory.positions.clone_from(process.admission.positions());
         }
         self.checker.abandon(id);
+        for watch in self.watches.values_mut() {
+            watch.stream.take_if(|(at, _)| *at == id);
+        }
         self.forwarded.retain(|(at, _), _| *at != id);
         true
     }

@@ -1,6 +1,8 @@
 //! The simulated servers and their network, advanced one [`Action`] at a time.
 
 mod lifecycle;
+mod releases;
+mod watches;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -10,15 +12,18 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::Action;
+use self::watches::Watch;
 use super::checker::{Checked, Checker, Property, Violation};
-use super::server::{Process, Server, SnapshotJob, Worker, content};
+use super::server::{Process, Server, SnapshotJob, Worker, awaits_sweep, content, level_2_command, meta};
+use super::{Action, Release, Situation, WatchClient};
 use crate::cluster::disk::FaithfulDisk;
 use crate::cluster::links::Link;
 use crate::host::admission::LogPosition;
-use crate::host::{Effect, Host, Input, Outcome, Packet, Request, Rules, Ticket, Timeouts};
-use crate::machine::TableEngine;
-use crate::raft::{Bytes, Limits, MemberChange, NodeId, Payload, Raft, RequestId, Write};
+use crate::host::{Effect, Host, Input, Outcome, Packet, Request, Retention, Rules, Ticket, Timeouts};
+use crate::kv::LeaseId;
+use crate::machine::watch::StreamId;
+use crate::machine::{self, Command, Level, TableEngine};
+use crate::raft::{Bytes, Index, Limits, MemberChange, NodeId, Payload, Raft, RequestId, Write};
 use crate::replica::SnapshotPolicy;
 
 /// What stays fixed during a run.
@@ -35,10 +40,16 @@ pub struct Settings {
     pub snapshots: SnapshotPolicy,
     /// See [`Config::ids_per_generation`](crate::host::Config::ids_per_generation).
     pub ids_per_generation: u64,
+    /// The release of a member for which no other is chosen.
+    pub release: Release,
+    /// The releases of the first members, in the order of their ids.
+    pub initial_releases: Vec<Release>,
+    /// How much history leaders keep.
+    pub retention: Retention,
 }
 
 impl Settings {
-    /// A server's defaults, without snapshots.
+    /// A server's defaults, but at level 1 and without snapshots or compaction.
     #[must_use]
     pub fn new(members: u64) -> Settings {
         Settings {
@@ -47,12 +58,18 @@ impl Settings {
             limits: Limits::default(),
             snapshots: SnapshotPolicy::default(),
             ids_per_generation: crate::host::IDS_PER_GENERATION,
+            release: Release::Held,
+            initial_releases: Vec::new(),
+            retention: Retention::default(),
         }
     }
 }
 
 /// A host's ticket for a forwarded change has this bit, the sender's id, and the low bits of the sender's request id.
 const FORWARDED: Ticket = 1 << 63;
+
+/// The ticket of a request that an old release makes by itself has this bit.
+const UNCHECKED: Ticket = 1 << 62;
 
 /// What a link carries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -69,12 +86,12 @@ type Message = (u64, Body);
 
 /// Servers, their network, and the checks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Cluster<E, H> {
+pub struct Cluster<E, H, M = machine::Shipped> {
     settings: Arc<Settings>,
     /// An empty engine, cloned at each start.
     engine: E,
     /// Shared, so that a model copies only the servers that a step changes.
-    servers: BTreeMap<NodeId, Arc<Server<E, H>>>,
+    servers: BTreeMap<NodeId, Arc<Server<E, H, M>>>,
     /// The members that have learned of their removal and stopped for good.
     retired: BTreeSet<NodeId>,
     /// No queue is empty.
@@ -82,13 +99,17 @@ pub struct Cluster<E, H> {
     cuts: BTreeSet<Link>,
     /// The forwarded changes that a member is serving: the sender, its run and its request id.
     forwarded: BTreeMap<(NodeId, Ticket), (NodeId, u64, RequestId)>,
-    checker: Checker,
+    /// The release that each member gets at its next start, unless it is that of the settings.
+    releases: BTreeMap<NodeId, Release>,
+    watches: BTreeMap<WatchClient, Watch>,
+    streams_opened: StreamId,
+    checker: Checker<M>,
     /// The replies since the last [`take_replies`](Cluster::take_replies).
     replies: Vec<(Ticket, Outcome)>,
     violation: Option<Violation>,
 }
 
-impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
+impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// The first property that did not hold. After that no action does anything.
     #[must_use]
     pub fn violation(&self) -> Option<&Violation> {
@@ -136,9 +157,23 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
         core::mem::take(&mut self.replies)
     }
 
+    /// The situations since the last call.
+    pub fn take_situations(&mut self) -> Vec<Situation> {
+        core::mem::take(&mut self.checker.seen)
+    }
+
+    /// The leases that exist, with their times to live.
+    pub fn leases(&self) -> impl Iterator<Item = (LeaseId, Duration)> {
+        self.checker.leases.live()
+    }
+
     /// Records a violation of [`Property::Progress`], which only the caller can recognise.
     pub fn fail_progress(&mut self, detail: String) {
-        self.violation.get_or_insert(Property::Progress.violated(detail));
+        self.fail(Property::Progress, detail);
+    }
+
+    pub(super) fn fail(&mut self, property: Property, detail: String) {
+        self.violation.get_or_insert(property.violated(detail));
     }
 
     /// Carries out an action and checks the properties. Returns whether there was anything to do.
@@ -157,7 +192,7 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
     }
 
     /// The same, while some workers are stalled.
-    pub(super) fn next_unless(&self, is_stalled: impl Fn(&(NodeId, Worker)) -> bool) -> Option<Action> {
+    pub fn next_unless(&self, is_stalled: impl Fn(&(NodeId, Worker)) -> bool) -> Option<Action> {
         let work = self
             .busy_workers()
             .filter(|worker| !is_stalled(worker))
@@ -192,6 +227,9 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
             Action::Cut(link, false) => return Ok(self.cuts.remove(&link)),
             Action::Work(id, worker) => return self.work(id, worker),
             Action::Elapse(id, duration) => return self.elapse(id, duration),
+            Action::Call(at, _, call) if call.needs_history() && self.level_at(at) < Some(Level::HISTORY) => {
+                return Ok(false);
+            }
             Action::Call(at, ticket, call) => {
                 let Some(now) = self.process(at).map(|process| process.clock) else { return Ok(false) };
                 self.checker.begin(ticket, at, call, now + self.settings.timeouts.patience);
@@ -223,19 +261,23 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
             Action::StartEmpty(id) => return self.start_stale(id, false),
             Action::CrossAddresses(id) => return self.cross_addresses(id),
             Action::RunOldRelease(id, first_id) => return self.run_old_release(id, first_id),
+            Action::Install(id, release) => _ = self.releases.insert(id, release),
+            Action::Watch(client, at) => return Ok(self.watch(client, at)),
+            Action::ReadStream(client) => return self.read_stream(client),
+            Action::RequestProgress(client) => return Ok(self.request_progress(client)),
         }
         Ok(true)
     }
 
-    fn process(&self, id: NodeId) -> Option<&Process<E, H>> {
+    fn process(&self, id: NodeId) -> Option<&Process<E, H, M>> {
         self.servers.get(&id)?.process.as_ref()
     }
 
-    fn server_mut(&mut self, id: NodeId) -> Option<&mut Server<E, H>> {
+    fn server_mut(&mut self, id: NodeId) -> Option<&mut Server<E, H, M>> {
         self.servers.get_mut(&id).map(Arc::make_mut)
     }
 
-    fn process_mut(&mut self, id: NodeId) -> Option<&mut Process<E, H>> {
+    fn process_mut(&mut self, id: NodeId) -> Option<&mut Process<E, H, M>> {
         self.server_mut(id)?.process.as_mut()
     }
 
@@ -297,6 +339,10 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
             return Ok(false);
         };
         let worked = Arc::make_mut(server).work(worker, &mut self.checker)?;
+        if worked.is_fatal {
+            return Ok(self.crash(id, usize::MAX));
+        }
+        self.send_to_watches(id, worked.messages);
         worked.packet.into_iter().for_each(|packet| self.send_packet(packet));
         worked.inputs.into_iter().try_for_each(|input| self.step(id, input))?;
         if self.process(id).is_some_and(|process| process.roster.has_lost(id)) {
@@ -309,6 +355,7 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
         let Some(process) = self.process_mut(id) else { return Ok(false) };
         process.clock += duration;
         let now = process.clock;
+        self.checker.leases.elapse(id, duration, self.settings.timeouts.election);
         let sample = self.server_mut(id).expect("it runs").sample();
         self.step(id, sample)?;
         if self.host(id).and_then(Host::deadline).is_some_and(|deadline| deadline <= now) {
@@ -335,7 +382,9 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
             match effect {
                 Effect::Write(write) => {
                     check_write(process, &write, self.settings.timeouts.election)?;
+                    let raise = appended_raise(&process.host, &write);
                     directory.disk.write::<FaithfulDisk>(write);
+                    raise.into_iter().for_each(|index| self.note_raise(id, index));
                 }
                 Effect::Send(packet) => self.send_packet(packet),
                 Effect::Apply(work) => process.apply.push_back(work),
@@ -348,6 +397,7 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
                 }
                 Effect::Reply(ticket, outcome) => match self.forwarded.remove(&(id, ticket)) {
                     Some((to, run, request)) => self.send((id, to), Body::Changed(run, request, outcome)),
+                    None if ticket & UNCHECKED != 0 => {}
                     None => {
                         self.checker.reply(ticket, &outcome, process.store.applied().index)?;
                         self.replies.push((ticket, outcome));
@@ -359,17 +409,25 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
     }
 
     /// Says what keeps the cluster from being quiescent: one leader, no request under way, and every running member of
-    /// the configuration up to date and promoted if it is meant to vote.
+    /// the configuration up to date, swept, and promoted if it is meant to vote. If all are upgraded, the level has risen.
     pub(super) fn unrest(&self) -> Option<String> {
         let Some(leader) = self.leader().and_then(|id| self.host(id)).map(|host| host.replica().node())
         else {
             return Some("there is no leader".into());
         };
+        let is_upgraded =
+            leader.configuration().members().all(|id| self.release_at(id) == Some(Release::Latest));
         self.configured().find_map(|id| {
             let Process { host, store, .. } = self.process(id)?;
             let (node, applied) = (host.replica().node(), store.applied().index);
             if node.leader() != Some(leader.id()) || applied != leader.log().last().index {
                 return Some(format!("{id} is behind: {node}; the leader is {leader}"));
+            }
+            let level = meta(store).level;
+            if is_upgraded && level < Level::LATEST {
+                return Some(format!("all members are upgraded, but {id} is at level {level}"));
+            } else if level > Level::FIRST && awaits_sweep(store) {
+                return Some(format!("{id} has not swept its compacted history"));
             }
             (!host.is_idle()).then(|| format!("a request or procedure is still in progress at {id}"))
         })
@@ -396,12 +454,24 @@ impl<E: TableEngine + Clone, H: Rules> Cluster<E, H> {
                 .require(obsolete.is_none(), || format!("{id} still has obsolete snapshot {obsolete:?}"))
         });
         self.violation = self.violation.take().or(checked.err());
-        self.checker.trim();
+        self.checker.trim(self.watches.values().filter_map(|watch| watch.next).min());
     }
 }
 
+/// The entry with which a leader proposes to raise the level, if this write has one.
+fn appended_raise<H: Rules>(host: &Host<Raft, H>, write: &Write<Bytes>) -> Option<Index> {
+    let node = host.replica().node();
+    let mut own = write.entries.iter().filter(|entry| node.is_leader() && entry.id.term == node.term());
+    own.find(|entry| matches!(level_2_command(entry), Some(Command::Raise { .. })))
+        .map(|entry| entry.id.index)
+}
+
 /// Checks the entries that a leader appends of its own accord.
-fn check_write<E, H: Rules>(process: &Process<E, H>, write: &Write<Bytes>, election: Duration) -> Checked {
+fn check_write<E, H: Rules, M>(
+    process: &Process<E, H, M>,
+    write: &Write<Bytes>,
+    election: Duration,
+) -> Checked {
     let node = process.host.replica().node();
     let mut own = write.entries.iter().filter(|entry| node.is_leader() && entry.id.term == node.term());
     own.try_for_each(|entry| match &entry.payload {

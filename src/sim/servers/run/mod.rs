@@ -2,15 +2,19 @@
 //!
 //! A run is a series of rounds. Each has a fault phase, whose rates are drawn anew and are often zero (swarm testing),
 //! and a recovery phase without faults. After the recovery, a write and a read must succeed at every member.
+//!
+//! Every fourth seed stays at level 1. The others add the events and checks of `features`.
 
-use alloc::collections::BTreeSet;
+mod features;
+
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Action, Call, Cluster, Settings, Violation, Worker};
+use super::{Action, Call, Cluster, Settings, Situation, Violation, Worker};
 use crate::host::{Reply, Rules, Ticket, Timeouts};
-use crate::machine::TableEngine;
+use crate::machine::{self, TableEngine};
 use crate::raft::NodeId;
 use crate::raft::progress::Flow;
 use crate::random::Random;
@@ -84,6 +88,17 @@ const RATES: [(Event, u64); 19] = [
     (Event::UnwritableSnapshot, 12),
 ];
 
+/// Draws the rates of one round.
+fn draw_rates<T: Copy, const N: usize>(random: &mut Random, highest: [(T, u64); N]) -> [(T, u64); N] {
+    highest.map(|(event, most)| (event, random.below(most + 1) * random.below(2)))
+}
+
+fn draw_event<T: Copy>(random: &mut Random, rates: &[(T, u64)]) -> Option<T> {
+    let mut point = random.below(1000);
+    let drawn = rates.iter().find(|(_, rate)| point.checked_sub(*rate).map(|rest| point = rest).is_none());
+    drawn.map(|(event, _)| *event)
+}
+
 /// What a run did.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -96,25 +111,31 @@ pub struct Report {
     pub succeeded: u64,
     /// The number of requests that failed or were rejected.
     pub failed: u64,
+    /// How often each situation has occurred.
+    pub situations: BTreeMap<Situation, u64>,
     /// The first property that did not hold.
     pub violation: Option<Violation>,
 }
 
 /// One seed's simulation.
-pub struct Run<E, H> {
-    cluster: Cluster<E, H>,
+pub struct Run<E, H, M = machine::Shipped> {
+    cluster: Cluster<E, H, M>,
     random: Random,
     next_ticket: Ticket,
     /// The members that were added, whether or not they have started.
     added: Vec<NodeId>,
     stalled: BTreeSet<(NodeId, Worker)>,
     has_small_window: bool,
+    /// Whether the level may rise.
+    has_features: bool,
+    /// The tickets of the latest grants, the newest first.
+    leases: Vec<Ticket>,
     report: Report,
     /// The actions since the last [`take_trace`](Run::take_trace), if they are kept.
     trace: Option<Vec<Action>>,
 }
 
-impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
+impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
     /// Draws the settings and starts the cluster. `engine` is empty.
     #[must_use]
     pub fn new(seed: u64, engine: E) -> Self {
@@ -127,9 +148,24 @@ impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
         settings.snapshots.keep_entries = *random.pick(&[0, 0, 3]);
         settings.ids_per_generation = *random.pick(&[2, 16, settings.ids_per_generation]);
         let has_small_window = settings.limits.remembered_forwards_max < 100;
+        let has_features = seed % 4 != 1;
+        if has_features {
+            features::draw_settings(&mut random, &mut settings);
+        }
         let cluster = Cluster::new(settings, engine, random.next_u64());
         let (added, stalled, report) = (Vec::new(), BTreeSet::new(), Report::default());
-        Run { cluster, random, next_ticket: 0, added, stalled, has_small_window, report, trace: None }
+        Run {
+            cluster,
+            random,
+            next_ticket: 0,
+            added,
+            stalled,
+            has_small_window,
+            has_features,
+            leases: Vec::new(),
+            report,
+            trace: None,
+        }
     }
 
     /// The same run, which keeps its actions for [`take_trace`](Run::take_trace).
@@ -151,15 +187,19 @@ impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
 
     /// Runs one round. Returns whether all properties still hold.
     pub fn round(&mut self) -> bool {
-        let rates = RATES.map(|(event, most)| (event, self.random.below(most + 1) * self.random.below(2)));
+        let rates = draw_rates(&mut self.random, RATES);
+        let feature_rates = self.has_features.then(|| draw_rates(&mut self.random, features::RATES));
         for _ in 0..self.random.between(FAULT_STEPS_MAX / 10, FAULT_STEPS_MAX) {
-            let mut point = self.random.below(1000);
-            let drawn =
-                rates.iter().find(|(_, rate)| point.checked_sub(*rate).map(|rest| point = rest).is_none());
-            match drawn {
-                Some((event, _)) => self.happen(*event),
+            if let Some(event) = feature_rates.and_then(|rates| draw_event(&mut self.random, &rates)) {
+                self.use_feature(event);
+            }
+            match draw_event(&mut self.random, &rates) {
+                Some(event) => self.happen(event),
                 None => self.progress(),
             }
+        }
+        if self.has_features && self.random.chance(400) {
+            self.upgrade_all();
         }
         self.recover();
         if self.random.chance(300) {
@@ -179,6 +219,7 @@ impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
         } else {
             self.trace.as_mut().and_then(Vec::pop);
         }
+        self.cluster.take_situations().into_iter().for_each(|situation| self.count(situation));
         for (_, outcome) in self.cluster.take_replies() {
             match outcome {
                 Ok(Reply::Rejected(_)) | Err(_) => self.report.failed += 1,
@@ -188,6 +229,10 @@ impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
                 }
             }
         }
+    }
+
+    fn count(&mut self, situation: Situation) {
+        *self.report.situations.entry(situation).or_default() += 1;
     }
 
     fn call(&mut self, at: NodeId, call: Call) {
@@ -261,7 +306,9 @@ impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
                 self.perform(Action::DiskFull(id, is_full));
             }
             (Event::Stall, _) => {
-                let worker = (id, *self.random.pick(&Worker::ALL));
+                let workers =
+                    Worker::ALL.into_iter().filter(|worker| self.has_features || *worker != Worker::Watch);
+                let worker = (id, *self.random.pick(&workers.collect::<Vec<_>>()));
                 if !self.stalled.remove(&worker) && self.stalled.len() < 3 {
                     self.stalled.insert(worker);
                 } else if self.random.chance(300) {
@@ -339,9 +386,10 @@ impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
         progress.is_some_and(|progress| matches!(progress.flow, Flow::Snapshot { offset: 1.., .. }))
     }
 
-    fn heartbeat_interval(&mut self) {
+    /// Advances each clock in turn, and lets the cluster react.
+    fn pass(&mut self, duration: Duration) {
         for id in self.cluster.members().collect::<Vec<_>>() {
-            self.perform(Action::Elapse(id, TIMEOUTS.heartbeat));
+            self.perform(Action::Elapse(id, duration));
             self.drain();
         }
     }
@@ -357,13 +405,22 @@ impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
             self.perform(Action::DiskFull(id, false));
             self.perform(Action::FailSnapshotWrites(id, false));
         }
+        self.pass(TIMEOUTS.heartbeat);
+        self.await_quiescence(QUIET_HEARTBEATS - 1);
+    }
+
+    /// Waits until the cluster is quiescent, and has been for this many heartbeat intervals.
+    fn await_quiescence(&mut self, heartbeats: u64) {
         let mut quiet = 0;
         for _ in 0..RECOVERY_HEARTBEATS_MAX {
-            self.heartbeat_interval();
+            if self.has_features {
+                self.upgrade_stopped();
+            }
             quiet = if self.cluster.unrest().is_none() { quiet + 1 } else { 0 };
-            if quiet == QUIET_HEARTBEATS || self.cluster.violation().is_some() {
+            if quiet > heartbeats || self.cluster.violation().is_some() {
                 return;
             }
+            self.pass(TIMEOUTS.heartbeat);
         }
         let unrest = self.cluster.unrest().unwrap_or_else(|| "the leader keeps changing".into());
         self.cluster.fail_progress(format!("the cluster does not recover: {unrest}"));
@@ -382,7 +439,7 @@ impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
         let before = self.report.succeeded;
         for _ in 0..5 * TIMEOUTS.election.div_duration_f32(TIMEOUTS.heartbeat) as u64 {
             self.call(at, Call::Write);
-            self.heartbeat_interval();
+            self.pass(TIMEOUTS.heartbeat);
             if self.report.succeeded > before {
                 return;
             }
@@ -405,7 +462,10 @@ impl<E: TableEngine + Clone, H: Rules> Run<E, H> {
                 }
             }
         }
-        self.heartbeat_interval();
+        self.pass(TIMEOUTS.heartbeat);
+        if self.has_features {
+            self.probe_features();
+        }
         self.cluster.close_round();
     }
 }

@@ -1,0 +1,164 @@
+//! Clients that watch. Each has one watcher, reads its stream only when told to, and resumes it at any member.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::Cluster;
+use crate::host::Rules;
+use crate::kv::{KeyRange, Revision, View};
+use crate::machine::watch::{Body, Create, Message, StreamId};
+use crate::machine::{self, Event, Level, TableEngine};
+use crate::raft::NodeId;
+use crate::sim::servers::checker::{Checked, Checker, Property, Violation};
+use crate::sim::servers::server::meta;
+use crate::sim::servers::{Situation, WatchClient};
+
+/// A stream's credit. Two or three messages use it up.
+const CREDIT_BYTES: usize = 400;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Watch {
+    keys: KeyRange,
+    /// The first revision that the client lacks. A watch from the present learns it from its first message.
+    pub(super) next: Option<Revision>,
+    pub(super) stream: Option<(NodeId, StreamId)>,
+    /// The messages that the client has not read yet.
+    unread: Vec<Message>,
+}
+
+impl Watch {
+    /// The clients differ in their keys, and start in the past, the present or the future.
+    fn new(client: WatchClient, oldest: Revision, latest: Revision) -> Watch {
+        let (keys, next) = match client % 4 {
+            0 => (KeyRange::all(), None),
+            1 => (KeyRange::all(), Some(oldest)),
+            2 => (KeyRange::One("1".into()), Some(oldest)),
+            _ => (KeyRange::Between("1".into(), "6".into()), Some(Revision(latest.0 + 3))),
+        };
+        Watch { keys, next, stream: None, unread: Vec::new() }
+    }
+
+    /// Checks a message against the reference, and moves past it.
+    fn read<M: machine::Rules>(&mut self, message: &Message, checker: &mut Checker<M>) -> Checked {
+        let (bounds, latest) = (meta(checker.reference()), checker.reference().engine().position().revision);
+        let next = *self.next.get_or_insert(message.revision.next());
+        let describe =
+            || format!("a watch of {:?} that needs revision {} gets {message:?}", self.keys, next.0);
+        let (events, situation) = match &message.body {
+            Body::Created => return Ok(()),
+            Body::Events { events, .. } => (&events[..], Situation::WatchEvents),
+            Body::Progress => (&[][..], Situation::WatchProgress),
+            &Body::Compacted(oldest) => {
+                Property::WatchHistory.require(next < oldest && oldest <= bounds.first_event, describe)?;
+                (self.next, self.stream) = (Some(oldest), None);
+                checker.seen.push(Situation::WatchCompacted);
+                return Ok(());
+            }
+            Body::Rejected(_) | Body::Cancelled => return Err(Property::WatchHistory.violated(describe())),
+        };
+        let expected: Vec<&Event> = checker
+            .events
+            .between(next, message.revision)
+            .filter(|event| self.keys.contains(&event.key))
+            .collect();
+        let agrees = |event: &Event, expected: &Event| {
+            let may_lack_previous = Some(event.revision) <= bounds.compacted;
+            event == expected || may_lack_previous && *event == Event { previous: None, ..expected.clone() }
+        };
+        let is_complete = events.len() == expected.len()
+            && events.iter().zip(&expected).all(|(event, expected)| agrees(event, expected));
+        let is_in_order = next <= message.revision.next() && message.revision <= latest;
+        Property::WatchHistory.require(is_complete && is_in_order, || {
+            format!("{}; the reference has {expected:?}", describe())
+        })?;
+        self.next = Some(message.revision.next());
+        checker.seen.push(situation);
+        Ok(())
+    }
+}
+
+impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+    /// The member that a client has a stream to.
+    pub(in crate::sim::servers) fn watched_member(&self, client: WatchClient) -> Option<NodeId> {
+        self.watches.get(&client)?.stream.map(|(at, _)| at)
+    }
+
+    /// The clients that have not had everything up to the reference's revision.
+    pub(in crate::sim::servers) fn lagging_watches(&self) -> Vec<WatchClient> {
+        let latest = self.checker.reference().engine().position().revision;
+        let lagging = self.watches.iter().filter(|(_, watch)| watch.next.is_none_or(|next| next <= latest));
+        lagging.map(|(client, _)| *client).collect()
+    }
+
+    /// Opens a new stream. The unread messages of the old one are lost.
+    pub(super) fn watch(&mut self, client: WatchClient, at: NodeId) -> bool {
+        if self.level_at(at) < Some(Level::HISTORY) {
+            return false;
+        }
+        let reference = self.checker.reference();
+        let (oldest, latest) = (meta(reference).first_event, reference.engine().position().revision);
+        let known = self.watches.remove(&client);
+        self.checker.seen.extend(known.as_ref().map(|_| Situation::WatchResumed));
+        let mut watch = known.unwrap_or_else(|| Watch::new(client, oldest, latest));
+        self.close_stream(watch.stream);
+        self.streams_opened += 1;
+        let (stream, mut create) = (self.streams_opened, Create::new(watch.keys.clone()));
+        (create.start, create.progress_notify, create.selector.prev_kv) = (watch.next, true, true);
+        (watch.stream, watch.unread) = (Some((at, stream)), Vec::new());
+        let process = self.process_mut(at).expect("it has a level");
+        process.watchers.open(stream, CREDIT_BYTES);
+        let view = (process.store.engine(), Revision::FIRST);
+        process.watchers.create(stream, create, view, &mut watch.unread).expect("the engine is in memory");
+        process.has_watch_work = true;
+        self.watches.insert(client, watch);
+        true
+    }
+
+    fn close_stream(&mut self, stream: Option<(NodeId, StreamId)>) {
+        if let Some((at, stream)) = stream {
+            self.process_mut(at).expect("a crash ends the streams").watchers.close(stream);
+        }
+    }
+
+    /// Queues messages for their clients.
+    pub(super) fn send_to_watches(&mut self, at: NodeId, messages: Vec<Message>) {
+        for message in messages {
+            let watch = self.watches.values_mut().find(|watch| watch.stream == Some((at, message.stream)));
+            watch.expect("a closed stream has no messages").unread.push(message);
+        }
+    }
+
+    /// Lets a client read its stream, which returns the credit.
+    pub(super) fn read_stream(&mut self, client: WatchClient) -> Result<bool, Violation> {
+        let Some(watch) = self.watches.get_mut(&client) else { return Ok(false) };
+        let Some((at, stream)) = watch.stream.filter(|_| !watch.unread.is_empty()) else { return Ok(false) };
+        let messages = core::mem::take(&mut watch.unread);
+        for message in &messages {
+            watch.read(message, &mut self.checker)?;
+            // Its watcher has ended, so later progress reports on the stream say nothing about it.
+            if watch.stream.is_none() {
+                self.close_stream(Some((at, stream)));
+                return Ok(true);
+            }
+        }
+        let cost = messages.iter().map(|message| message.cost).sum();
+        self.checker.seen.extend((cost >= CREDIT_BYTES).then_some(Situation::WatchStarved));
+        let process = self.process_mut(at).expect("a crash ends the streams");
+        process.watchers.add_credit(stream, cost);
+        process.has_watch_work = true;
+        Ok(true)
+    }
+
+    /// Asks for a progress report, and lets the member send its periodic ones.
+    pub(super) fn request_progress(&mut self, client: WatchClient) -> bool {
+        let Some((at, stream)) = self.watches.get(&client).and_then(|watch| watch.stream) else {
+            return false;
+        };
+        let (process, mut messages) = (self.process_mut(at).expect("a crash ends the streams"), Vec::new());
+        process.watchers.request_progress(stream, process.store.engine());
+        process.watchers.notify_progress(&mut messages);
+        process.has_watch_work = true;
+        self.send_to_watches(at, messages);
+        true
+    }
+}

@@ -1,0 +1,56 @@
+//! The events that watchers must get. They are derived from the reference's live keys, not from its history tables.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::kv::{Key, KeyRange, Record, Revision, View};
+use crate::machine::{Command, Event};
+
+pub(super) fn live_keys(view: &impl View) -> BTreeMap<Key, Record> {
+    let all = KeyRange::all();
+    view.range(&all)
+        .map(|found| found.map(|kv| (kv.key, kv.record)).expect("the engine is in memory"))
+        .collect()
+}
+
+/// The events, by revision and key. Simulated transactions change their keys in ascending order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Events(Vec<Event>);
+
+impl Events {
+    /// Records an entry that has changed the keys `before` to `after`, from revision `first` on.
+    pub(super) fn record(
+        &mut self,
+        first: Revision,
+        command: Option<&Command>,
+        (mut before, after): (BTreeMap<Key, Record>, BTreeMap<Key, Record>),
+    ) {
+        let start = self.0.len();
+        for (key, record) in after {
+            let previous = before.remove(&key);
+            if previous.as_ref() != Some(&record) {
+                self.0.push(Event { key, revision: first, record: Some(record), previous });
+            }
+        }
+        // An expiry takes one revision for each lease that has keys.
+        let mut expired =
+            if let Some(Command::Expire { leases, .. }) = command { leases.clone() } else { Vec::new() };
+        expired.retain(|(id, _)| before.values().any(|deleted| deleted.lease == *id));
+        for (key, deleted) in before {
+            let earlier = expired.iter().position(|(id, _)| *id == deleted.lease).unwrap_or(0);
+            let revision = Revision(first.0 + earlier as u64);
+            self.0.push(Event { key, revision, record: None, previous: Some(deleted) });
+        }
+        self.0[start..].sort_by(|a, b| (a.revision, &a.key).cmp(&(b.revision, &b.key)));
+    }
+
+    /// The events from revision `first` to `last`, both included.
+    pub(super) fn between(&self, first: Revision, last: Revision) -> impl Iterator<Item = &Event> {
+        let start = self.0.partition_point(|event| event.revision < first);
+        self.0[start..].iter().take_while(move |event| event.revision <= last)
+    }
+
+    pub(super) fn forget_before(&mut self, revision: Revision) {
+        self.0.retain(|event| event.revision >= revision);
+    }
+}
