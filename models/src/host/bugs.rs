@@ -1,11 +1,14 @@
-//! Injected bugs of the host. Each replaces one of its [`Rules`], and the model or the simulation must find it.
+//! Injected bugs of the host. Each replaces one of its [`Rules`], or a rule of the state machine that only a cluster
+//! of hosts exercises in full. The model or the simulation must find it.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use dkv::host::admission::LogPosition;
 use dkv::host::{Rules, Shipped};
-use dkv::raft::Index;
+use dkv::kv::Revision;
+use dkv::machine;
+use dkv::raft::{Index, Term};
 use dkv::replica::Failure;
 use dkv::sim::servers::{Property, Run};
 
@@ -132,6 +135,42 @@ bugs! {
     StrangerObeyed "stranger-obeyed"
         "Any refusal stops a member, as in release 0.1.0."
         in Some("host-stranger"), breaks [StrangerHarmless]
+    RaiseOnMajority "raise-on-majority"
+        "The level rises when a majority of the members is ready."
+        in Some("host-level-learner"), breaks [OldMemberSpared, LevelAdvertised]
+    RaiseForgetsLearners "raise-forgets-learners"
+        "The level rises when all voters are ready."
+        in Some("host-level-learner"), breaks [OldMemberSpared, LevelAdvertised]
+    RaiseWithoutHandshake "raise-without-handshake"
+        "The leader trusts the metadata of a member that has connected with an old release."
+        in Some("host-level-rollback"), breaks [OldMemberSpared]
+    RaiseForwarded "raise-forwarded"
+        "A deposed leader forwards its `Raise` to its successor."
+        in Some("host-level-old-leader"), breaks [OldMemberSpared]
+    RaiseUnfenced "raise-unfenced"
+        "A `Raise` takes effect although the metadata has changed since the decision."
+        in Some("host-level-stale-view"), breaks [LevelAdvertised]
+    PauseCounted "pause-counted"
+        "The time in which a process was paused counts against leases."
+        in Some("host-lease-pause"), breaks [PauseSparesLeases]
+    ExpiryOfOldLeader "expiry-of-old-leader"
+        "A deposed leader's expiry takes effect under its successor."
+        in Some("host-lease-old-leader"), breaks [ExpiryByLeader]
+    ExpiryIgnoresRenewal "expiry-ignores-renewal"
+        "An expiry takes effect although a renewal precedes it in the log."
+        in Some("host-lease-renewal"), breaks [LeaseLastsItsTtl]
+    TickCountedTwice "tick-counted-twice"
+        "The lease clock advances twice when two leaders propose the same tick."
+        in Some("host-lease-ticks"), breaks [LeaseLastsItsTtl]
+    LeaseClockStopped "lease-clock-stopped"
+        "The lease clock never advances, so a restart gives every lease its whole time to live."
+        in None, breaks [LeaseKeepsItsAge]
+    StarvedWatchSkips "starved-watch-skips"
+        "A watcher without credit loses events."
+        in None, breaks [WatchHistory]
+    LaggingMemberReports "lagging-member-reports"
+        "A member reports progress to a watch that has resumed beyond the member's revision."
+        in None, breaks [WatchHistory]
 }
 
 thread_local! {
@@ -151,7 +190,7 @@ fn is(bug: HostBug) -> bool {
 }
 
 /// The rules that ship, except for the active bug.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Injected;
 
 impl Rules for Injected {
@@ -235,6 +274,26 @@ impl Rules for Injected {
         !is(HostBug::TransferOvertaken) && Shipped::keeps_log_for_followers()
     }
 
+    fn may_raise(ready: usize, members: usize) -> bool {
+        is(HostBug::RaiseOnMajority) && 2 * ready > members || Shipped::may_raise(ready, members)
+    }
+
+    fn raise_counts_learners() -> bool {
+        !is(HostBug::RaiseForgetsLearners) && Shipped::raise_counts_learners()
+    }
+
+    fn raise_needs_handshake() -> bool {
+        !is(HostBug::RaiseWithoutHandshake) && Shipped::raise_needs_handshake()
+    }
+
+    fn rechecks_raise() -> bool {
+        !is(HostBug::RaiseForwarded) && Shipped::rechecks_raise()
+    }
+
+    fn lease_time(elapsed: Duration, election: Duration) -> Duration {
+        if is(HostBug::PauseCounted) { elapsed } else { Shipped::lease_time(elapsed, election) }
+    }
+
     fn is_older_generation(generation: u64, known: u64) -> bool {
         !is(HostBug::GenerationIgnored) && Shipped::is_older_generation(generation, known)
     }
@@ -261,6 +320,33 @@ impl Rules for Injected {
 
     fn admits_after_withdrawal() -> bool {
         is(HostBug::AdmittedAfterWithdrawal) || Shipped::admits_after_withdrawal()
+    }
+}
+
+impl machine::Rules for Injected {
+    fn raise_is_current(seen: u32, digest: u32) -> bool {
+        is(HostBug::RaiseUnfenced) || machine::Shipped::raise_is_current(seen, digest)
+    }
+
+    fn expiry_is_of_leader(decided_in: Term, entry: Term) -> bool {
+        is(HostBug::ExpiryOfOldLeader) || machine::Shipped::expiry_is_of_leader(decided_in, entry)
+    }
+
+    fn expiry_is_current(seen: Index, renewed: Index) -> bool {
+        is(HostBug::ExpiryIgnoresRenewal) || machine::Shipped::expiry_is_current(seen, renewed)
+    }
+
+    fn tick_is_current(seen: u64, ticks: u64) -> bool {
+        is(HostBug::TickCountedTwice)
+            || !is(HostBug::LeaseClockStopped) && machine::Shipped::tick_is_current(seen, ticks)
+    }
+
+    fn starved_watcher_resumes() -> bool {
+        !is(HostBug::StarvedWatchSkips) && machine::Shipped::starved_watcher_resumes()
+    }
+
+    fn progress_reaches(revision: Revision, next: Revision) -> bool {
+        is(HostBug::LaggingMemberReports) || machine::Shipped::progress_reaches(revision, next)
     }
 }
 
@@ -297,7 +383,7 @@ impl HostBug {
     pub fn simulate(self, watch: &Watch) -> Option<Finding> {
         (0..SEEDS_MAX).take_while(|_| !watch.is_stopped()).find_map(|seed| {
             let violation = with_bug(Some(self), || {
-                let mut run = Run::<_, Injected>::new(seed, empty_engine());
+                let mut run = Run::<_, Injected, Injected>::new(seed, empty_engine());
                 let _ = (0..ROUNDS).all(|_| run.round());
                 run.report().violation
             });

@@ -12,13 +12,13 @@ mod admission;
 pub mod bugs;
 mod scenarios;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dkv::host::{Outcome, Reply, Ticket};
 use dkv::machine::ReferenceEngine;
 use dkv::raft::Refusal;
 use dkv::replica::Failure;
-use dkv::sim::servers::{self, Action};
+use dkv::sim::servers::{self, Action, Situation};
 use stateright::{Model, Property};
 
 use self::bugs::{HostBug, Injected, with_bug};
@@ -29,7 +29,7 @@ use crate::checker::report::{Report, Verdict};
 use crate::search::progress::Watch;
 
 /// Without an active bug, [`Injected`] runs the rules that ship. Using one type halves the compile time.
-type Cluster = servers::Cluster<ReferenceEngine, Injected>;
+type Cluster = servers::Cluster<ReferenceEngine, Injected, Injected>;
 
 fn empty_engine() -> ReferenceEngine {
     ReferenceEngine::default()
@@ -43,9 +43,14 @@ struct State {
     drops_left: u8,
     duplicates_left: u8,
     replies: BTreeMap<Ticket, Outcome>,
+    seen: BTreeSet<Situation>,
 }
 
 impl State {
+    fn has_seen(&self, situation: Situation) -> bool {
+        self.seen.contains(&situation)
+    }
+
     fn lacked_space(&self, ticket: Ticket) -> bool {
         self.replies.get(&ticket) == Some(&Err(Failure::Refused(Refusal::NoRoom)))
     }
@@ -98,6 +103,7 @@ impl HostModel {
             && cluster.perform(Action::Work(id, worker))
         {}
         next.replies.extend(cluster.take_replies());
+        next.seen.extend(cluster.take_situations());
         let Scenario { must_succeed, must_lack_space, .. } = self.scenario;
         let failed = must_succeed.iter().find(|ticket| !next.has_succeeded(**ticket));
         if let Some(ticket) = failed.or(must_lack_space.iter().find(|ticket| !next.lacked_space(**ticket)))
@@ -124,9 +130,10 @@ impl Model for HostModel {
 
     fn init_states(&self) -> Vec<State> {
         let Scenario { sequences, drops, duplicates, .. } = self.scenario;
-        let cluster = with_bug(self.bug, || self.scenario.initial_cluster());
+        let mut cluster = with_bug(self.bug, || self.scenario.initial_cluster());
         let done = vec![0; sequences.len()];
         vec![State {
+            seen: cluster.take_situations().into_iter().collect(),
             cluster,
             done,
             drops_left: *drops,
@@ -153,7 +160,8 @@ impl Model for HostModel {
     fn properties(&self) -> Vec<Property<HostModel>> {
         let mut properties = invariants! {
             StateMachineSafety ExactlyOnce RefusedHasNoEffect Linearizable AnsweredInTime FullDiskRefuses SnapshotFiles
-            RetriesBackOff TransferCompletes QuorumReachable StaleDirectoryRefused OwnDirectoryAdmitted StrangerHarmless Progress
+            RetriesBackOff TransferCompletes QuorumReachable StaleDirectoryRefused OwnDirectoryAdmitted StrangerHarmless
+            OldMemberSpared LevelAdvertised LeaseLastsItsTtl PauseSparesLeases ExpiryByLeader Progress
         };
         let witness = |model: &HostModel, state: &State| (model.scenario.witness.1)(state);
         properties.push(Property::sometimes(self.scenario.witness.0, witness));

@@ -1,4 +1,7 @@
-//! The scenarios of the host model. Member `A` leads at the start of each.
+//! The scenarios of the host model. Member `A` leads at the start of each. Those in this file stay at level 1.
+
+mod leases;
+mod levels;
 
 use std::time::Duration;
 
@@ -9,7 +12,7 @@ use dkv::sim::servers::Action::{
     Call, Copy, Crash, DiskFull, Elapse, RunOldRelease, Start, StartEmpty, StartFromCopy,
 };
 use dkv::sim::servers::Call::{AddLearner, AddVoter, Read, Remove, Transfer, Write};
-use dkv::sim::servers::{Action, Settings, Worker};
+use dkv::sim::servers::{Action, Release, Settings, Worker};
 
 use self::Step::{Now, WhenIdle};
 use super::admission::Situation;
@@ -24,6 +27,8 @@ const FIRST_SEED: u64 = 1 << 62;
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 const ELECTION: Duration = Duration::from_secs(1);
+/// The longest election timeout.
+const TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// When an action of a sequence may happen.
@@ -48,8 +53,12 @@ pub struct Scenario {
     /// Its distinct states and transitions. Other counts show that the host or the model has changed.
     pub pinned: (usize, usize),
     members: u64,
+    /// The first release of each member, by id. Any other member is held at level 1.
+    releases: &'static [Release],
     /// Leads to the initial state. After each action, this many heartbeat intervals pass at the leader.
     setup: &'static [(Action, u8)],
+    /// Follows the setup. After each action, everything happens except the work of the slow workers.
+    prelude: &'static [Action],
     /// Each sequence happens in order, interleaved with the others in every way.
     pub(super) sequences: &'static [&'static [Step]],
     pub(super) drops: u8,
@@ -70,7 +79,9 @@ const DEFAULT: Scenario = Scenario {
     reason: "",
     pinned: (0, 0),
     members: 2,
+    releases: &[],
     setup: &[],
+    prelude: &[],
     sequences: &[],
     drops: 0,
     duplicates: 0,
@@ -82,7 +93,7 @@ const DEFAULT: Scenario = Scenario {
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 16] = [
+pub static SCENARIOS: [Scenario; 25] = [
     Scenario {
         name: "host-restart",
         pinned: (16_985, 33_960),
@@ -278,6 +289,15 @@ pub static SCENARIOS: [Scenario; 16] = [
         handshakes: Some(Situation::Stranger),
         ..DEFAULT
     },
+    leases::RENEWAL,
+    leases::PAUSE,
+    leases::OLD_LEADER,
+    leases::TICKS,
+    levels::LEARNER,
+    levels::ADD,
+    levels::ROLLBACK,
+    levels::STALE_VIEW,
+    levels::OLD_LEADER,
 ];
 
 impl Scenario {
@@ -286,18 +306,20 @@ impl Scenario {
         let mut settings = Settings::new(self.members);
         settings.limits.remembered_forwards_max = 1;
         settings.ids_per_generation = 2;
+        settings.initial_releases = self.releases.to_vec();
         let mut cluster = Cluster::new(settings, empty_engine(), FIRST_SEED);
-        let mut perform = |action| {
+        let mut perform = |action, held: &[(NodeId, Worker)]| {
             cluster.perform(action);
-            while let Some(next) = cluster.next_in_order() {
+            while let Some(next) = cluster.next_unless(|worker| held.contains(worker)) {
                 cluster.perform(next);
             }
         };
-        perform(Elapse(A, HEARTBEAT));
+        perform(Elapse(A, HEARTBEAT), &[]);
         for (action, heartbeats) in self.setup {
-            perform(*action);
-            (0..*heartbeats).for_each(|_| perform(Elapse(A, HEARTBEAT)));
+            perform(*action, &[]);
+            (0..*heartbeats).for_each(|_| perform(Elapse(A, HEARTBEAT), &[]));
         }
+        self.prelude.iter().for_each(|action| perform(*action, self.slow_workers));
         cluster.take_replies();
         cluster
     }
