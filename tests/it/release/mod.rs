@@ -6,8 +6,8 @@ mod commands;
 mod endpoints;
 mod outputs;
 mod peers;
-mod program;
-mod stored;
+pub(crate) mod program;
+pub(crate) mod stored;
 mod survey;
 
 use std::fs;

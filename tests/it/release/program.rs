@@ -13,35 +13,35 @@ use crate::directory::Scratch;
 use crate::server::free_port;
 
 /// A binary and its working directory.
-pub(super) struct Program {
+pub(crate) struct Program {
     binary: PathBuf,
     scratch: Scratch,
 }
 
 /// A running member. Dropping it kills the process.
-pub(super) struct Member {
+pub(crate) struct Member {
     _process: Guest,
     /// The client port.
-    pub(super) port: u16,
+    pub(crate) port: u16,
 }
 
 impl Program {
     /// The binary under test. `name` must be unique among the tests.
-    pub(super) fn current(name: &str) -> Program {
+    pub(crate) fn current(name: &str) -> Program {
         Program::at(Path::new(env!("CARGO_BIN_EXE_dkv")), name)
     }
 
-    pub(super) fn at(binary: &Path, name: &str) -> Program {
+    pub(crate) fn at(binary: &Path, name: &str) -> Program {
         Program { binary: binary.to_owned(), scratch: Scratch::new(&format!("release-{name}")) }
     }
 
     /// A path in the working directory.
-    pub(super) fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.scratch.0.join(name)
     }
 
     /// A command line, split as by a shell that knows only spaces and single quotes.
-    pub(super) fn command(&self, line: &str) -> Command {
+    pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.binary);
         for (position, part) in line.split('\'').enumerate() {
             if position % 2 == 0 {
@@ -54,12 +54,12 @@ impl Program {
         command
     }
 
-    pub(super) fn run(&self, line: &str) -> Output {
+    pub(crate) fn run(&self, line: &str) -> Output {
         self.command(line).output().unwrap_or_else(|error| panic!("dkv {line}: {error}"))
     }
 
     /// The standard output of a command that must succeed.
-    pub(super) fn succeed(&self, line: &str) -> Vec<u8> {
+    pub(crate) fn succeed(&self, line: &str) -> Vec<u8> {
         let Output { status, stdout, stderr } = self.run(line);
         let [out, error] = [&stdout, &stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(status.success(), "dkv {line}: {status}\n{out}{error}");
@@ -67,14 +67,14 @@ impl Program {
     }
 
     /// Repeats a client command until it succeeds, for example while the cluster elects a leader.
-    pub(super) fn retry(&self, member: &Member, line: &str) -> Vec<u8> {
+    pub(crate) fn retry(&self, member: &Member, line: &str) -> Vec<u8> {
         let line = format!("{line} --endpoints {}", member.endpoint());
         eventually(&line, || Some(self.run(&line)).filter(|output| output.status.success())).stdout
     }
 
     /// Starts the member `name` on the directory of that name, and waits until it serves clients.
     /// Its log goes to `NAME.log`.
-    pub(super) fn serve(&self, name: &str, flags: &str, environment: &[(&str, &str)]) -> Member {
+    pub(crate) fn serve(&self, name: &str, flags: &str, environment: &[(&str, &str)]) -> Member {
         let (port, log) = (free_port(), self.path(&format!("{name}.log")));
         let mut command = self.command(&format!(
             "serve --until-input-ends --name {name} --data-dir {name} --listen-client-urls 127.0.0.1:{port} {flags}"
@@ -88,13 +88,13 @@ impl Program {
 }
 
 impl Member {
-    pub(super) fn endpoint(&self) -> String {
+    pub(crate) fn endpoint(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 }
 
 /// Starts a process, and returns it with the first line of its output that contains `marker`.
-pub(super) fn start(command: &mut Command, marker: &str) -> Option<(Guest, String)> {
+pub(crate) fn start(command: &mut Command, marker: &str) -> Option<(Guest, String)> {
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let mut process = Guest(child.unwrap_or_else(|error| panic!("{command:?}: {error}")));
     let output = BufReader::new(process.0.stdout.as_mut().expect("the output is piped"));
@@ -103,13 +103,13 @@ pub(super) fn start(command: &mut Command, marker: &str) -> Option<(Guest, Strin
 }
 
 /// The flag `--initial-cluster` for members with these names and peer ports.
-pub(super) fn initial_cluster(members: &[(&str, u16)]) -> String {
+pub(crate) fn initial_cluster(members: &[(&str, u16)]) -> String {
     let members: Vec<_> = members.iter().map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect();
     format!("--initial-cluster {}", members.join(","))
 }
 
 /// Polls until `attempt` returns a value.
-pub(super) fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
         if let Some(value) = attempt() {
@@ -120,22 +120,22 @@ pub(super) fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) 
     }
 }
 
-pub(super) fn connect(port: u16) -> TcpStream {
+pub(crate) fn connect(port: u16) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", port)).unwrap_or_else(|error| panic!("{port}: {error}"));
     stream.set_read_timeout(Some(PATIENCE)).expect("the timeout is not zero");
     stream
 }
 
 /// An HTTP response. The body is read on demand, since an event stream never ends.
-pub(super) struct Response {
-    pub(super) status: String,
+pub(crate) struct Response {
+    pub(crate) status: String,
     /// The content type without its parameters.
-    pub(super) media_type: String,
-    pub(super) body: Box<dyn Iterator<Item = String>>,
+    pub(crate) media_type: String,
+    pub(crate) body: Box<dyn Iterator<Item = String>>,
 }
 
 /// Sends a request such as `GET /health`. Each of `headers` ends with a line break.
-pub(super) fn http(port: u16, request: &str, headers: &str, body: &str) -> Response {
+pub(crate) fn http(port: u16, request: &str, headers: &str, body: &str) -> Response {
     let mut stream = connect(port);
     let length = body.len();
     let text = format!(

@@ -10,12 +10,12 @@ use crate::directory::copy;
 use crate::server::free_port;
 
 /// What 0.1.0 itself reported about the fixtures.
-pub(super) fn expected() -> Value {
+pub(crate) fn expected() -> Value {
     json(&read(&fixture("expected.json")))
 }
 
 /// Recreates the directories `a`, `b` and `c` byte for byte. The fixtures omit each file's trailing zeros.
-pub(super) fn unpack(dkv: &Program) {
+pub(crate) fn unpack(dkv: &Program) {
     for name in ["a", "b", "c"] {
         copy(&fixture("members").join(name), &dkv.path(name));
     }

@@ -1,0 +1,252 @@
+//! Feature levels in clusters of real processes: what holds the level, and what changes when it rises.
+//!
+//! `--max-level 1` stands in for release 0.1.0. `dkv torture --upgrade-from` runs that release itself.
+
+use std::fs;
+use std::sync::mpsc::{self, TryRecvError};
+use std::thread;
+use std::time::Duration;
+
+use dkv::codec::from_bytes;
+use dkv::kv;
+use dkv::node::disk::Directory;
+use dkv::node::snapshots::Snapshots;
+use dkv::node::wal::inspect;
+use dkv::raft::{Index, Payload};
+use serde_json::Value;
+
+use crate::release::program::{Member, Program, eventually, http, initial_cluster, start};
+use crate::release::stored::{expected, unpack};
+use crate::server::free_port;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const HELD: &str = "--max-level 1";
+
+/// A leader checks at every heartbeat whether the level can rise, so this gives it twenty chances.
+const HOLD: Duration = Duration::from_secs(2);
+
+fn json(output: &[u8]) -> Value {
+    serde_json::from_slice(output)
+        .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(output)))
+}
+
+fn three_members() -> String {
+    initial_cluster(&NAMES.map(|name| (name, free_port())))
+}
+
+fn level(member: &Member) -> u8 {
+    let mut metrics = http(member.port, "GET /metrics", "", "").body;
+    metrics
+        .find_map(|line| line.strip_prefix("dkv_feature_level ")?.parse().ok())
+        .expect("the level is a metric")
+}
+
+/// Asserts that these members accept writes and stay at level 1.
+#[track_caller]
+fn assert_held(dkv: &Program, members: &[Member]) {
+    members.iter().for_each(|member| drop(dkv.retry(member, "put held yes")));
+    thread::sleep(HOLD);
+    for member in members {
+        let refusal = dkv.run(&format!("lease grant 60 --endpoints {}", member.endpoint()));
+        assert!(!refusal.status.success(), "{refusal:?}");
+        assert_eq!(level(member), 1);
+    }
+}
+
+fn wait_for_raise(members: &[Member]) {
+    eventually("the level rises", || members.iter().all(|member| level(member) == 2).then_some(()));
+}
+
+/// Kills the first member, and starts it again as the last.
+fn restart_first(dkv: &Program, members: &mut Vec<Member>, name: &str, flags: &str) {
+    members.remove(0);
+    members.push(dkv.serve(name, flags, &[]));
+}
+
+/// Asserts that history begins after `revision`, at which `key` existed.
+fn assert_history_begins_after(dkv: &Program, member: &Member, revision: u64, key: &str) {
+    let read = |revision: u64| format!("get {key} --rev {revision}");
+    let watch = |revision: u64| format!("watch {key} --rev {revision} --endpoints {}", member.endpoint());
+    let before = dkv.retry(member, &format!("get {key}"));
+    dkv.retry(member, &format!("put {key} raised"));
+    assert_eq!(dkv.retry(member, &read(revision)), before);
+    let events = start(&mut dkv.command(&watch(revision + 1)), "raised");
+    assert!(events.is_some(), "the first revision after the raise has its event");
+    // The watch comes second, so that it cannot wait forever if the history is there.
+    for line in [format!("{} --endpoints {}", read(revision - 1), member.endpoint()), watch(revision)] {
+        let output = dkv.run(&line);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("has been compacted"), "dkv {line}: {error}");
+    }
+}
+
+/// The format versions in the directory of a stopped member.
+#[derive(Debug)]
+struct Formats {
+    /// The last digit of the magic number in the latest slot of the `member` file.
+    member: u8,
+    snapshot: u8,
+    commands: usize,
+    /// How many of the commands release 0.1.0 cannot decode.
+    later_commands: usize,
+}
+
+fn formats(dkv: &Program, name: &str) -> Formats {
+    let file = fs::read(dkv.path(name).join("member")).expect("the member file exists");
+    let latest = file.chunks(4096).max_by_key(|slot| slot.first_chunk().copied().map(u64::from_le_bytes));
+    let magic = &latest.expect("the file has slots")[16..24];
+    assert_eq!(&magic[..7], b"DKVMEMB");
+
+    let disk = Directory::look_at(&dkv.path(name)).expect("the directory exists");
+    let (_, durable) = inspect(&disk, |_| ()).expect("the log is valid");
+    assert!(durable.snapshot.last.index > Index::ZERO, "{name} has taken a snapshot");
+    let mut state = Vec::new();
+    let loaded = Snapshots::new(&disk).load(&durable.snapshot, |more| {
+        while more(&mut state)? {}
+        Ok(())
+    });
+    loaded.expect("the snapshot is valid");
+    let are_later = durable.entries.iter().filter_map(|entry| match &entry.payload {
+        Payload::Command(bytes) => Some(bytes[0] != 1 || from_bytes::<kv::Command>(bytes).is_err()),
+        _ => None,
+    });
+    let (commands, later_commands) =
+        (are_later.clone().count(), are_later.filter(|is_later| *is_later).count());
+    Formats { member: magic[7] - b'0', snapshot: state[0], commands, later_commands }
+}
+
+#[test]
+fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
+    let (dkv, cluster) = (&Program::current("levels-rolling"), three_members());
+    let mut members = Vec::from(NAMES.map(|name| dkv.serve(name, &format!("{cluster} {HELD}"), &[])));
+    let endpoints = |members: &[Member]| members.iter().map(Member::endpoint).collect::<Vec<_>>().join(",");
+    let acknowledged = thread::scope(|scope| {
+        // Dropping the sender ends the load, also when an assertion fails.
+        let ((moved, moves), mut current) = (mpsc::channel(), endpoints(&members));
+        let load = scope.spawn(move || {
+            let mut acknowledged = Vec::new();
+            for key in (0..).map(|number| format!("load/{number}")) {
+                match moves.try_recv() {
+                    Ok(endpoints) => current = endpoints,
+                    Err(TryRecvError::Empty) => thread::sleep(Duration::from_millis(10)),
+                    Err(TryRecvError::Disconnected) => break,
+                }
+                if dkv.run(&format!("put {key} value --endpoints {current}")).status.success() {
+                    acknowledged.push(key);
+                }
+            }
+            acknowledged
+        });
+        for name in NAMES {
+            assert_held(dkv, &members);
+            restart_first(dkv, &mut members, name, &cluster);
+            moved.send(endpoints(&members)).expect("the load runs");
+        }
+        wait_for_raise(&members);
+        drop(moved);
+        load.join().expect("the load does not panic")
+    });
+    assert!(!acknowledged.is_empty());
+    for member in &members {
+        let stored = String::from_utf8(dkv.retry(member, "get load/ --prefix")).expect("the keys are text");
+        let lost: Vec<_> =
+            acknowledged.iter().filter(|key| stored.lines().all(|line| line != *key)).collect();
+        assert!(lost.is_empty(), "{lost:?}");
+        dkv.retry(member, "lease grant 60");
+    }
+}
+
+#[test]
+fn a_stopped_member_holds_the_level() {
+    let (dkv, cluster) = (Program::current("levels-stopped"), three_members());
+    let mut members = Vec::from(["a", "b"].map(|name| dkv.serve(name, &format!("{cluster} {HELD}"), &[])));
+    // It has advertised level 2, but it could be rolled back while it is down.
+    let c = dkv.serve("c", &cluster, &[]);
+    dkv.retry(&c, "put key value");
+    thread::sleep(HOLD);
+    drop(c);
+    ["a", "b"].into_iter().for_each(|name| restart_first(&dkv, &mut members, name, &cluster));
+    assert_held(&dkv, &members);
+    members.push(dkv.serve("c", &cluster, &[]));
+    wait_for_raise(&members);
+}
+
+#[test]
+fn a_learner_holds_the_level() {
+    let (dkv, ports) = (Program::current("levels-learner"), [("a", free_port()), ("b", free_port())]);
+    let (alone, joining) =
+        (initial_cluster(&ports[..1]), initial_cluster(&ports) + " --initial-cluster-state existing");
+    let mut members = vec![dkv.serve("a", &format!("{alone} {HELD}"), &[])];
+    dkv.retry(&members[0], &format!("member add b 127.0.0.1:{} --learner", ports[1].1));
+    members.push(dkv.serve("b", &format!("{joining} {HELD}"), &[]));
+    restart_first(&dkv, &mut members, "a", &alone);
+    // The learner has reached the restarted leader.
+    let revision = &json(&dkv.retry(&members[1], "put key value --json"))["revision"];
+    dkv.retry(&members[0], &format!("get key --at-least {revision}"));
+    assert_held(&dkv, &members[1..]);
+    restart_first(&dkv, &mut members, "b", &joining);
+    wait_for_raise(&members);
+}
+
+#[test]
+fn formats_change_and_history_begins_at_the_raise() {
+    let dkv = Program::current("levels-formats");
+    let flags = format!("{} --snapshot-count 4", initial_cluster(&[("a", free_port())]));
+    // Stops the member once it has a snapshot with the latest state.
+    let formats_after_snapshot = |member: Member| {
+        let index = |name: String| name.strip_prefix("snapshot-")?.rsplit('-').next()?.parse::<u64>().ok();
+        let latest = || {
+            let names = fs::read_dir(dkv.path("a")).expect("the directory exists").flatten();
+            names.filter_map(|entry| index(entry.file_name().into_string().ok()?)).max()
+        };
+        // The log names a snapshot before the next one is begun, and one may be in progress now.
+        for _ in 0..3 {
+            let before = latest();
+            eventually("a snapshot is taken", || {
+                dkv.retry(&member, "put key old");
+                (latest() > before).then_some(())
+            });
+        }
+        let revision = json(&dkv.retry(&member, "get key --json"))["revision"].as_u64();
+        drop(member);
+        (formats(&dkv, "a"), revision.expect("a revision is a number"))
+    };
+
+    let held = [dkv.serve("a", &format!("{flags} {HELD}"), &[])];
+    assert_held(&dkv, &held);
+    assert!(!dkv.run(&format!("compact 2 --endpoints {}", held[0].endpoint())).status.success());
+    let [held] = held;
+    let (old, revision) = formats_after_snapshot(held);
+    assert!(
+        matches!(old, Formats { member: 2, snapshot: 1 | 2, commands: 1.., later_commands: 0 }),
+        "{old:?}"
+    );
+
+    let raised = [dkv.serve("a", &flags, &[])];
+    wait_for_raise(&raised);
+    assert_history_begins_after(&dkv, &raised[0], revision, "key");
+    let [raised] = raised;
+    let (new, _) = formats_after_snapshot(raised);
+    assert!(matches!(new, Formats { member: 3, snapshot: 3, later_commands: 1.., .. }), "{new:?}");
+
+    // The flag does not lower a level that the cluster has reached.
+    let again = dkv.serve("a", &format!("{flags} {HELD}"), &[]);
+    dkv.retry(&again, "lease grant 60");
+}
+
+#[test]
+fn the_directories_of_release_0_1_0_rise() {
+    let (dkv, cluster) = (Program::current("levels-fixtures"), three_members());
+    unpack(&dkv);
+    let members = NAMES.map(|name| dkv.serve(name, &cluster, &[]));
+    wait_for_raise(&members);
+    let revision = expected()["keys"]["revision"].as_u64().expect("a revision is a number");
+    assert_history_begins_after(&dkv, &members[0], revision, "key/10");
+    eventually("every member file has changed", || {
+        let is_raised = |name: &&str| {
+            let file = fs::read(dkv.path(name).join("member")).expect("the member file exists");
+            file.windows(8).any(|magic| magic == b"DKVMEMB3")
+        };
+        NAMES.iter().all(is_raised).then_some(())
+    });
+}
