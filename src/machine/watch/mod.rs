@@ -58,6 +58,14 @@ struct Stream {
     index: Index,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct ProgressRequest {
+    /// The least revision to report.
+    least: Revision,
+    /// The start of a watcher in the future that holds the report back. It saves a search at every new view.
+    blocked_by: Option<Revision>,
+}
+
 /// All watchers of one member. Each method appends its messages to `out`. The views must never go back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Watchers<R = Shipped> {
@@ -69,8 +77,8 @@ pub struct Watchers<R = Shipped> {
     runnable: BTreeSet<StreamId>,
     /// The stream from which the next turn among those begins.
     turn: StreamId,
-    /// The streams that have asked for progress, each with the least revision to report.
-    progress: BTreeMap<StreamId, Revision>,
+    /// The streams that wait for a progress report.
+    progress: BTreeMap<StreamId, ProgressRequest>,
     count: usize,
     key_bytes: usize,
     rules: PhantomData<R>,
@@ -219,7 +227,8 @@ impl<R: Rules> Watchers<R> {
     /// all reached the revision of `view`.
     pub fn request_progress(&mut self, stream: StreamId, view: &impl Tables) {
         if self.streams.contains_key(&stream) {
-            self.progress.insert(stream, view.position().revision);
+            self.progress
+                .insert(stream, ProgressRequest { least: view.position().revision, blocked_by: None });
         }
     }
 
@@ -348,14 +357,15 @@ impl<R: Rules> Watchers<R> {
 
     fn answer_progress(&mut self, out: &mut Vec<Message>) {
         let revision = before(self.next);
-        self.progress.retain(|stream, least| {
+        self.progress.retain(|stream, ProgressRequest { least, blocked_by }| {
             let Stream { watchers, credit, behind, .. } = self.streams.get_mut(stream).expect("it is open");
             if revision < *least || !behind.is_empty() && !R::reports_progress_while_behind() {
                 return true;
             }
-            let furthest = watchers.values().map(|watcher| watcher.next).max().unwrap_or(revision);
-            if !R::progress_reaches(revision, furthest) {
-                *least = before(furthest);
+            let is_blocking = |next: &Revision| !R::progress_reaches(revision, *next);
+            let furthest = || watchers.values().map(|watcher| watcher.next).max();
+            *blocked_by = blocked_by.filter(is_blocking).or_else(|| furthest().filter(is_blocking));
+            if blocked_by.is_some() {
                 return true;
             }
             send(credit, Message::new(*stream, None, revision, Body::Progress), out);
@@ -373,7 +383,10 @@ impl<R: Rules> Watchers<R> {
     /// Removes a watcher, and returns whether it existed.
     fn remove(&mut self, stream: StreamId, id: WatchId) -> bool {
         let Some(open) = self.streams.get_mut(&stream) else { return false };
-        let Some(Watcher { selector, .. }) = open.watchers.remove(&id) else { return false };
+        let Some(Watcher { selector, next, .. }) = open.watchers.remove(&id) else { return false };
+        if let Some(request) = self.progress.get_mut(&stream) {
+            request.blocked_by.take_if(|start| *start == next);
+        }
         if open.behind.remove(&id) { &mut open.index } else { &mut self.synced }
             .remove(&selector, (stream, id));
         (self.count, self.key_bytes) = (self.count - 1, self.key_bytes - key_bytes(&selector.keys));
