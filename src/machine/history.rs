@@ -232,7 +232,7 @@ pub(crate) enum Visit {
     /// A key as it was at the revision.
     Found(KeyValue),
     /// A key whose live record or history belongs to other revisions. The next step may still find this key.
-    Skipped(Key),
+    Skipped(#[cfg_attr(not(feature = "std"), expect(dead_code))] Key),
 }
 
 impl Visit {

@@ -69,7 +69,7 @@ pub struct Machine<E = ReferenceEngine, R = Shipped> {
     /// The changes of leases since the last [`Report`]. `None` means that the next report lists all leases.
     lease_changes: Option<Vec<LeaseChange>>,
     /// Where an unfinished sweep goes on, and the compacted revision that it serves.
-    sweep: Option<(ChangeId, Revision)>,
+    sweep: Option<(ChangeId, Option<Revision>)>,
     rules: PhantomData<R>,
 }
 
@@ -168,12 +168,12 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         if Some(compacted) < latest.compacted {
             (meta.compacted, meta.first_event) = (Some(compacted), compacted);
         }
-        let resumed = self.sweep.filter(|(_, served)| *served == compacted);
+        let resumed = self.sweep.filter(|(_, served)| *served == meta.compacted);
         let from = resumed.map_or(ChangeId::first_of(Revision(0)), |(next, _)| next);
         let mut removals = Vec::new();
         let next = history::sweep::<R>(&self.engine, &meta, (from, budget), &mut removals)?;
         commit_rows(&mut self.engine, removals)?;
-        self.sweep = next.map(|next| (next, compacted));
+        self.sweep = next.map(|next| (next, meta.compacted));
         Ok(next.is_none())
     }
 

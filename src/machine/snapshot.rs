@@ -5,8 +5,8 @@
 //! item      1 key | 2 table:1  key:bytes  words:4×8  bytes
 //! ```
 //!
-//! The live keys come first, then the rows by table and key, all strictly ascending. Rows that await the sweep are left
-//! out, so equal logs give equal bytes.
+//! The live keys come first, then the rows by table and key, all strictly ascending. The first row is the [`Meta`] row.
+//! Rows that await the sweep are left out, so equal logs give equal bytes.
 
 use alloc::vec::Vec;
 
@@ -129,6 +129,7 @@ impl Snapshot {
     fn item(&self, reader: &mut Reader<'_>) -> Result<Item, DecodeError> {
         let invalid = reader.error("a snapshot item is out of order or malformed");
         match reader.tag(3)? {
+            END if self.rows.is_empty() => Err(reader.error("the snapshot lacks its feature level")),
             END => Ok(Item::End),
             KEY if self.rows.is_empty() => v1::snapshot_key(reader, &self.store).map(Item::Key),
             KEY => Err(invalid),
@@ -137,14 +138,30 @@ impl Snapshot {
                     (Table::ALL[usize::from(reader.tag(Table::ALL.len() as u8)?)], Key::decode(reader)?);
                 let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
                 let row = Row { words, bytes: Wire::decode(reader)? };
-                if table == Table::Meta && Meta::of_row(&row).level > Level::LATEST {
-                    return Err(reader.error("the snapshot has a feature level that needs a later release"));
+                if table == Table::Meta {
+                    check_meta(&Meta::of_row(&row), self.position().revision)
+                        .map_err(|why| reader.error(why))?;
                 }
-                let ascends = self.rows.last().is_none_or(|last| (last.table, &last.key) < (table, &key));
+                let ascends = match self.rows.last() {
+                    Some(last) => (last.table, &last.key) < (table, &key),
+                    None => table == Table::Meta,
+                };
                 let is_valid = ascends && is_row_key(table, &key);
                 if is_valid { Ok(Item::Row(RowChange { table, key, row: Some(row) })) } else { Err(invalid) }
             }
         }
+    }
+}
+
+fn check_meta(meta: &Meta, revision: Revision) -> Result<(), &'static str> {
+    if meta.level > Level::LATEST {
+        Err("the snapshot has a feature level that needs a later release")
+    } else if meta.level < Level::HISTORY {
+        Err("the snapshot has tables below feature level 2")
+    } else if meta.compacted > Some(revision) || meta.first_event > revision.next() {
+        Err("the snapshot is compacted beyond its revision")
+    } else {
+        Ok(())
     }
 }
 
@@ -163,8 +180,8 @@ fn head(reader: &mut Reader<'_>) -> Result<kv::Snapshot, DecodeError> {
     reader.u8()?;
     // One entry may take several revisions, so the log index does not bound the revision.
     let position = Position::decode(reader)?;
-    if position.revision < Revision::FIRST {
-        return Err(reader.error("the revision is 0"));
+    if position.revision < Revision::FIRST || i64::try_from(position.revision.0).is_err() {
+        return Err(reader.error("the revision is out of range"));
     }
     let (sessions, members) = (v1::sessions(reader, position)?, v1::notes(reader)?);
     Ok(kv::Snapshot { position, sessions, members, keys: Vec::new() })
