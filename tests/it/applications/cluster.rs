@@ -1,0 +1,115 @@
+//! Three dkv members with TLS, started with the commands of `docs/kubernetes.md` on loopback addresses.
+
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::process::{Process, command, eventually, run};
+use crate::directory::Scratch;
+use crate::formats::read;
+use crate::server::free_port;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+pub(super) struct Cluster {
+    // The members come first, so that they are dropped while their logs exist.
+    members: Vec<Process>,
+    scratch: Scratch,
+    client_port: u16,
+    peer_port: u16,
+}
+
+impl Cluster {
+    /// Starts the members, and waits until each of them serves leases, which need the same level as watches.
+    pub(super) fn start(name: &str) -> Cluster {
+        let scratch = Scratch::new(&format!("applications-{name}"));
+        let mut cluster =
+            Cluster { members: Vec::new(), scratch, client_port: free_port(), peer_port: free_port() };
+        run(cluster.dkv().args(cluster.recipe("certificates"))).expect("dkv creates the certificates");
+        cluster.members = (0..NAMES.len()).map(|member| cluster.spawn(member)).collect();
+        for member in 0..NAMES.len() {
+            eventually("leases", || {
+                cluster.members.iter_mut().for_each(Process::assert_running);
+                run(&mut cluster.etcdctl_at(member, "lease list"))
+            });
+        }
+        cluster
+    }
+
+    /// The working directory of the members and their clients. It contains `certs`.
+    pub(super) fn directory(&self) -> &Path {
+        &self.scratch.0
+    }
+
+    pub(super) fn endpoint(&self, member: usize) -> String {
+        format!("{}:{}", address(member), self.client_port)
+    }
+
+    /// The arguments of a command on the page, with this cluster's addresses.
+    pub(super) fn recipe(&self, name: &str) -> Vec<String> {
+        let page = read("docs/kubernetes.md");
+        let (_, rest) = page.split_once(&format!("<!-- recipe: {name} -->\n```sh")).expect("the page has it");
+        let (text, _) = rest.split_once("```").expect("the block ends");
+        let text = text
+            .replace("10.0.0.", "127.0.0.")
+            .replace(":2379", &format!(":{}", self.client_port))
+            .replace(":2380", &format!(":{}", self.peer_port))
+            .replace("/var/lib/dkv", "$NAME.dkv");
+        text.split_whitespace().skip(1).filter(|word| *word != "\\").map(str::to_owned).collect()
+    }
+
+    fn dkv(&self) -> Command {
+        command(env!("CARGO_BIN_EXE_dkv"), self.directory())
+    }
+
+    fn spawn(&self, member: usize) -> Process {
+        let expand =
+            |word: String| word.replace("$NAME", NAMES[member]).replace("$ADDRESS", &address(member));
+        let arguments = self.recipe("member").into_iter().map(expand);
+        Process::start(&format!("member {}", NAMES[member]), self.dkv().args(arguments))
+    }
+
+    pub(super) fn kill(&mut self, member: usize) {
+        self.members[member].assert_running();
+        self.members[member].kill();
+    }
+
+    /// Starts a killed member again, and waits until it serves linearizable reads.
+    pub(super) fn restart(&mut self, member: usize) {
+        self.members[member] = self.spawn(member);
+        eventually("the restarted member", || {
+            self.members[member].assert_running();
+            run(&mut self.etcdctl_at(member, "get key"))
+        });
+    }
+
+    pub(super) fn leader(&self) -> usize {
+        let leads = |member: &usize| {
+            let output = run(&mut self.etcdctl_at(*member, "endpoint status --write-out json"));
+            output.is_ok_and(|output| {
+                let status = &parse(&output)[0]["Status"];
+                status["leader"] == status["header"]["member_id"]
+            })
+        };
+        eventually("a leader", || (0..NAMES.len()).find(leads).ok_or("no member leads".to_owned()))
+    }
+
+    /// `etcdctl` for one member. Spaces separate the arguments.
+    pub(super) fn etcdctl_at(&self, member: usize, arguments: &str) -> Command {
+        let mut etcdctl = command("etcdctl", self.directory());
+        etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &self.endpoint(member)]);
+        etcdctl.args(["--cacert=certs/ca.crt", "--cert=certs/client.crt", "--key=certs/client.key"]);
+        etcdctl.args(["--dial-timeout=30s", "--command-timeout=30s"]).args(arguments.split(' '));
+        etcdctl
+    }
+}
+
+fn address(member: usize) -> String {
+    format!("127.0.0.{}", member + 1)
+}
+
+#[track_caller]
+pub(super) fn parse(json: &str) -> Value {
+    serde_json::from_str(json).unwrap_or_else(|error| panic!("{error}: {json}"))
+}

@@ -1,0 +1,36 @@
+//! Runs the programs in `tests/clients`, which use client libraries from PyPI and npm.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::cluster::Cluster;
+use super::process::{Process, command};
+use super::{has_program, installed};
+
+/// Runs a program against a follower, which has to forward its writes and keep-alives.
+fn passes_all_checks(cluster: &Cluster, interpreter: &mut Command, program: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients").join(program);
+    let follower = (cluster.leader() + 1) % 3;
+    let mut client = Process::start(program, interpreter.arg(path).arg(cluster.endpoint(follower)));
+    assert!(client.wait().success(), "{program} failed");
+    let checks = ["history", "transaction", "watch", "lease", "lock"];
+    assert_eq!(client.lines(), checks.map(|check| format!("{check} passed")));
+}
+
+#[test]
+fn a_python_library_works() {
+    let Some(python) = installed("python").filter(|_| has_program("etcdctl")) else { return };
+    let cluster = Cluster::start("python");
+    let mut python = command(python.join("bin/python"), cluster.directory());
+    passes_all_checks(&cluster, &mut python, "pyetcd_client.py");
+}
+
+#[test]
+fn a_node_library_works() {
+    let Some(packages) = installed("node").filter(|_| has_program("node") && has_program("etcdctl")) else {
+        return;
+    };
+    let cluster = Cluster::start("node");
+    let mut node = command("node", cluster.directory());
+    passes_all_checks(&cluster, node.env("NODE_PATH", packages.join("node_modules")), "etcd3_client.js");
+}
