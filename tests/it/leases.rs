@@ -1,0 +1,229 @@
+//! Leases on real members: expiry, renewal, failover, restarts, backups and metrics.
+
+use std::time::Instant;
+
+use dkv::api::proto::{LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use serde_json::{Value, json};
+use tonic::client::Grpc;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request};
+use tonic_prost::ProstCodec;
+
+use crate::release::program::{Member, Program, eventually, http, initial_cluster};
+use crate::server::free_port;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// Members on loopback. A member that is killed leaves `None`.
+pub(crate) struct Cluster {
+    pub(crate) dkv: Program,
+    flags: String,
+    pub(crate) members: Vec<Option<Member>>,
+}
+
+impl Cluster {
+    /// Starts `size` members, and waits until the first one leads.
+    pub(crate) fn start(name: &str, size: usize, flags: &str) -> Cluster {
+        let peers: Vec<_> = NAMES[..size].iter().map(|name| (*name, free_port())).collect();
+        let flags = format!("{} {flags}", initial_cluster(&peers));
+        let mut cluster = Cluster { dkv: Program::current(name), flags, members: Vec::new() };
+        cluster.members = (0..size).map(|at| Some(cluster.serve(at))).collect();
+        cluster.dkv.retry(cluster.member(0), "move-leader a");
+        cluster
+    }
+
+    fn serve(&self, at: usize) -> Member {
+        self.dkv.serve(NAMES[at], &self.flags, &[])
+    }
+
+    pub(crate) fn member(&self, at: usize) -> &Member {
+        self.members[at].as_ref().expect("the member runs")
+    }
+
+    /// The flag that names all running members.
+    pub(crate) fn endpoints(&self) -> String {
+        let endpoints: Vec<_> = self.members.iter().flatten().map(Member::endpoint).collect();
+        format!("--endpoints {}", endpoints.join(","))
+    }
+
+    /// The JSON output of a command at one member, once it succeeds.
+    pub(crate) fn json(&self, at: usize, line: &str) -> Value {
+        let output = self.dkv.retry(self.member(at), &format!("{line} --json"));
+        serde_json::from_slice(&output).expect("the output is JSON")
+    }
+
+    pub(crate) fn text(&self, at: usize, line: &str) -> String {
+        String::from_utf8(self.dkv.retry(self.member(at), line)).expect("the output is text")
+    }
+
+    /// The message of a command that must fail with status 1.
+    pub(crate) fn error(&self, line: &str) -> String {
+        let output = self.dkv.run(&format!("{line} {}", self.endpoints()));
+        assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    }
+
+    /// Grants a lease and returns its id.
+    pub(crate) fn grant(&self, ttl: u64) -> String {
+        self.json(0, &format!("lease grant {ttl}"))["id"].as_str().expect("an id is a string").to_owned()
+    }
+
+    pub(crate) fn metric(&self, at: usize, name: &str) -> u64 {
+        let mut lines = http(self.member(at).port, "GET /metrics", "", "").body;
+        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+        value.unwrap_or_else(|| panic!("there is no metric {name}"))
+    }
+
+    fn remaining(&self, at: usize, id: &str) -> i64 {
+        self.json(at, &format!("lease timetolive {id}"))["ttl"].as_i64().expect("it is a number")
+    }
+
+    async fn channel(&self, at: usize) -> Channel {
+        let endpoint = Endpoint::from_shared(format!("http://{}", self.member(at).endpoint()));
+        endpoint.expect("it is an address").connect().await.expect("the member listens")
+    }
+}
+
+async fn client(channel: &Channel) -> Grpc<Channel> {
+    let mut client = Grpc::new(channel.clone());
+    client.ready().await.expect("it is connected");
+    client
+}
+
+async fn grant(channel: &Channel, id: i64, ttl: i64) -> Result<(i64, i64), Code> {
+    let path = "/etcdserverpb.Lease/LeaseGrant".parse().expect("it is a path");
+    let request = Request::new(LeaseGrantRequest { ttl, id });
+    let granted = client(channel).await.unary(request, path, ProstCodec::default()).await;
+    let granted: LeaseGrantResponse = granted.map_err(|status| status.code())?.into_inner();
+    Ok((granted.id, granted.ttl))
+}
+
+#[test]
+fn an_expiry_deletes_all_keys_in_one_revision_and_never_early() {
+    let cluster = Cluster::start("lease-expiry", 3, "");
+    // On a busy machine the lease may expire before its keys are put.
+    let (renewed, revision) = eventually("a lease with three keys", || {
+        let id = cluster.grant(4);
+        let run = |line: String| cluster.dkv.run(&format!("{line} --lease {id} {}", cluster.endpoints()));
+        let has_keys = (0..3).all(|key| run(format!("put k{key} v")).status.success());
+        let revision = cluster.json(1, "get k0")["kvs"][0]["mod_revision"].as_u64()? + 2;
+        let sent = Instant::now();
+        let renewal = cluster.dkv.run(&format!("lease keep-alive {id} --once {}", cluster.endpoints()));
+        (has_keys && renewal.status.success()).then_some((sent, revision))
+    });
+    let found = eventually("the expiry", || {
+        let found = cluster.json(2, "get k --prefix");
+        (found["kvs"].as_array()?.len() < 3).then_some(found)
+    });
+    assert!(renewed.elapsed().as_secs() >= 4, "the lease expired after {:?}", renewed.elapsed());
+    assert_eq!(found, json!({ "kvs": [], "revision": revision + 1 }));
+    assert_eq!(cluster.json(2, "lease list"), json!({ "leases": [] }));
+    let [granted, revoked, expired] = ["lease_granted", "lease_revoked", "server_lease_expired"]
+        .map(|name| cluster.metric(2, &format!("etcd_debugging_{name}_total")));
+    assert!(granted >= 1 && [revoked, expired] == [granted; 2], "{granted}, {revoked}, {expired}");
+}
+
+#[tokio::test]
+async fn a_grant_chooses_an_id_and_bounds_the_time_to_live() {
+    let cluster = Cluster::start("lease-grant", 1, "--election-timeout 1400");
+    let channel = cluster.channel(0).await;
+    assert!(matches!(grant(&channel, 0, 600).await, Ok((1.., 600))));
+    assert_eq!(grant(&channel, -7, 9_000_000_000).await, Ok((-7, 9_000_000_000)));
+    assert_eq!(grant(&channel, -7, 600).await, Err(Code::FailedPrecondition));
+    for (id, ttl) in [(1, i64::MIN), (2, 0), (3, 2)] {
+        assert_eq!(grant(&channel, id, ttl).await, Ok((id, 3)), "1.5 election timeouts, rounded up");
+    }
+    for ttl in [9_000_000_001, i64::MAX] {
+        assert_eq!(grant(&channel, 4, ttl).await, Err(Code::OutOfRange));
+    }
+    assert_eq!(cluster.json(0, "lease timetolive fffffffffffffff9")["granted_ttl"], 9_000_000_000_u64);
+}
+
+#[tokio::test]
+async fn a_follower_answers_keep_alives_in_order_and_batches_them() {
+    const REQUESTS: i64 = 10_000;
+    let cluster = Cluster::start("lease-batches", 3, "");
+    let channel = cluster.channel(1).await;
+    for id in 1..=4 {
+        assert_eq!(grant(&channel, id, 600 + id).await, Ok((id, 600 + id)));
+    }
+    let entries = || cluster.metric(1, "etcd_server_proposals_committed_total");
+    let before = entries();
+    let renew = async |offset| {
+        let ids = (offset..offset + REQUESTS).map(|count| count % 5);
+        let requests = tokio_stream::iter(ids.clone().map(|id| LeaseKeepAliveRequest { id }));
+        let path = "/etcdserverpb.Lease/LeaseKeepAlive".parse().expect("it is a path");
+        let responses =
+            client(&channel).await.streaming(Request::new(requests), path, ProstCodec::default()).await;
+        let mut responses = responses.expect("the stream opens").into_inner();
+        for id in ids {
+            let response: Option<LeaseKeepAliveResponse> =
+                responses.message().await.expect("the stream works");
+            assert_eq!(response.map(|one| (one.id, one.ttl)), Some((id, if id == 0 { 0 } else { 600 + id })));
+        }
+        assert_eq!(responses.message().await.expect("the stream ends well"), None);
+    };
+    tokio::join!(renew(0), renew(2));
+    assert_eq!(cluster.json(1, "lease list")["leases"].as_array().map(Vec::len), Some(4));
+    assert!(entries() - before < REQUESTS as u64 / 10, "{} entries", entries() - before);
+    assert!(cluster.metric(1, "etcd_debugging_lease_renewed_total") >= 2 * REQUESTS as u64 * 4 / 5);
+    assert_eq!(cluster.metric(1, "dkv_leases"), 4);
+}
+
+#[test]
+fn the_remaining_time_survives_a_new_leader_and_a_restart_of_all_members() {
+    let mut cluster = Cluster::start("lease-remaining", 3, "");
+    let (sent, id) = (Instant::now(), cluster.grant(1000));
+    let assert_at_most = |cluster: &Cluster, seconds_max| {
+        let remaining = cluster.remaining(1, &id);
+        let seconds_min = 999 - sent.elapsed().as_secs().cast_signed();
+        assert!((seconds_min..=seconds_max).contains(&remaining), "{remaining} s after {:?}", sent.elapsed());
+    };
+    // After two ticks of the lease clock, the log proves an age of five seconds.
+    eventually("the second tick", || {
+        String::from_utf8_lossy(&cluster.dkv.run("wal dump b").stdout)
+            .contains("lease clock from 1")
+            .then_some(())
+    });
+    eventually("an age of ten seconds", || (cluster.remaining(1, &id) <= 990).then_some(()));
+    cluster.members[0] = None;
+    cluster.json(1, "put key value");
+    // Up to two election timeouts without a leader are given back.
+    assert_at_most(&cluster, 992);
+
+    cluster.members.clear();
+    cluster.members = (0..3).map(|at| Some(cluster.serve(at))).collect();
+    assert_at_most(&cluster, 995);
+}
+
+#[test]
+fn a_backup_holds_leases_and_history() {
+    let mut cluster = Cluster::start("lease-backup", 1, "");
+    let id = cluster.grant(600);
+    for line in ["put key old".to_owned(), format!("put key new --lease {id}"), "compact 2".to_owned()] {
+        cluster.json(0, &line);
+    }
+    cluster.text(0, "snapshot save backup");
+    let summary: Value =
+        serde_json::from_slice(&cluster.dkv.succeed("snapshot verify backup --json")).expect("it is JSON");
+    assert_eq!([&summary["level"], &summary["oldest_revision"], &summary["leases"]], [2, 2, 1]);
+
+    let flags = format!("{} --initial-cluster-token restored", initial_cluster(&[("r", free_port())]));
+    cluster.dkv.succeed(&format!("snapshot restore backup --name r --data-dir r {flags}"));
+    cluster.members[0] = Some(cluster.dkv.serve("r", &flags, &[]));
+    let lease = cluster.json(0, &format!("lease timetolive {id} --keys"));
+    assert_eq!([&lease["granted_ttl"], &lease["keys"]], [&json!(600), &json!(["key"])]);
+    assert_eq!(cluster.text(0, "get key --rev 2"), "key\nold\n");
+    cluster.json(0, &format!("lease revoke {id}"));
+    assert_eq!(cluster.text(0, "get key"), "");
+}
+
+#[test]
+fn a_long_list_of_keys_arrives_whole() {
+    let cluster = Cluster::start("lease-keys", 1, "");
+    let (id, keys) = (cluster.grant(600), ["a", "b", "c", "d"].map(|letter| letter.repeat(100_000)));
+    for key in &keys {
+        cluster.json(0, &format!("put {key} value --lease {id}"));
+    }
+    assert!(cluster.json(0, &format!("lease timetolive {id} --keys"))["keys"] == json!(keys));
+}
