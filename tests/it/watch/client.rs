@@ -1,0 +1,194 @@
+//! A gRPC client for the tests of watches and locks. It sends and reads only when a test says so.
+
+use std::future::poll_fn;
+use std::time::Duration;
+
+use dkv::api::messages::{PutRequest, PutResponse};
+use dkv::api::proto::watch_request::RequestUnion;
+use dkv::api::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
+use http_body_util::channel;
+use prost::Message;
+use prost::bytes::Bytes;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::body::Body;
+use tonic::client::GrpcService;
+use tonic::codec::Codec;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status, Streaming};
+use tonic_prost::ProstCodec;
+
+use crate::browser::request;
+use crate::doctor::Cluster;
+use crate::member::Serve;
+
+/// Only a test that fails waits this long.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(crate) const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
+
+/// Starts a cluster of one member. The member must be dropped first.
+pub(crate) fn single_member(name: &str, flags: &[&str]) -> (Cluster, Serve) {
+    let cluster = Cluster::new(name);
+    let (clients, peers) = cluster.ports[0];
+    let peers = format!("a=127.0.0.1:{peers}");
+    let flags = [&["--name", "a", "--initial-cluster", &peers], flags].concat();
+    let member = Serve::start(&cluster.directory(0), clients, &flags);
+    (cluster, member.unwrap_or_else(|(_, said)| panic!("{said}")))
+}
+
+pub(crate) fn metric(member: &Serve, name: &str) -> u64 {
+    let port = member.clients.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("it has one");
+    let (_, page) = request(port, "1.1", "GET", "/metrics", "").expect("it answers");
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+    value.unwrap_or_else(|| panic!("there is no metric {name}"))
+}
+
+pub(crate) async fn await_metric(member: &Serve, name: &str, is_reached: impl Fn(u64) -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !is_reached(metric(member, name)) {
+        assert!(Instant::now() < deadline, "{name} stays at {}", metric(member, name));
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[track_caller]
+pub(crate) fn assert_fails<T>(outcome: Result<T, Status>, code: Code, text: &str) {
+    let status = outcome.err().expect("the call fails");
+    assert!(status.code() == code && status.message().contains(text), "{status}");
+}
+
+/// One connection. A stream that nobody reads stalls after 64 KiB.
+#[derive(Clone)]
+pub(crate) struct Connection {
+    channel: Channel,
+    metadata: Vec<(&'static str, &'static str)>,
+}
+
+impl Connection {
+    pub(crate) async fn to(member: &Serve) -> Connection {
+        let endpoint = Endpoint::from_shared(format!("http://{}", member.clients)).expect("the URL is valid");
+        let endpoint = endpoint.initial_stream_window_size(64 << 10).initial_connection_window_size(1 << 30);
+        Connection { channel: endpoint.connect().await.expect("the member listens"), metadata: Vec::new() }
+    }
+
+    /// The same connection, whose calls carry this metadata.
+    pub(crate) fn with(&self, name: &'static str, value: &'static str) -> Connection {
+        Connection { channel: self.channel.clone(), metadata: vec![(name, value)] }
+    }
+
+    async fn open<O: Message + Default + 'static>(&self, method: &str) -> Call<O> {
+        let ((requests, body), mut channel) = (channel::Channel::<Bytes>::new(1), self.channel.clone());
+        let mut request = http::Request::post(method).header("content-type", "application/grpc");
+        for (name, value) in &self.metadata {
+            request = request.header(*name, *value);
+        }
+        poll_fn(|context| channel.poll_ready(context)).await.expect("the connection is open");
+        let response = channel.call(request.body(Body::new(body)).expect("the request is valid"));
+        Call { requests: Some(requests), response: Some(Box::pin(response)), replies: None }
+    }
+
+    /// Starts a call with one request. Dropping it cancels the call.
+    pub(crate) async fn begin<O: Message + Default + 'static>(
+        &self,
+        method: &str,
+        request: impl Message,
+    ) -> Call<O> {
+        let mut call = self.open(method).await;
+        call.send(&request).await;
+        call.close();
+        call
+    }
+
+    pub(crate) async fn call<O: Message + Default + 'static>(
+        &self,
+        method: &str,
+        request: impl Message,
+    ) -> Result<O, Status> {
+        self.begin(method, request).await.reply().await
+    }
+
+    /// Writes a key, with retries while there is no leader, and returns the revision.
+    pub(crate) async fn put(&self, key: &str, value: impl Into<Vec<u8>>) -> i64 {
+        let request = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            match self.call::<PutResponse>("/etcdserverpb.KV/Put", request.clone()).await {
+                Ok(response) => return response.header.expect("it has a header").revision,
+                Err(status) => {
+                    assert!(status.code() == Code::Unavailable && Instant::now() < deadline, "{status}")
+                }
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    pub(crate) async fn watch(&self) -> Call<WatchResponse> {
+        self.open("/etcdserverpb.Watch/Watch").await
+    }
+}
+
+type Response = std::pin::Pin<Box<<Channel as GrpcService<Body>>::Future>>;
+
+pub(crate) struct Call<O> {
+    requests: Option<channel::Sender<Bytes>>,
+    response: Option<Response>,
+    replies: Option<Streaming<O>>,
+}
+
+impl<O: Message + Default + 'static> Call<O> {
+    /// Sends a request. If the call has ended, the next read says why.
+    async fn send(&mut self, request: &impl Message) {
+        let length = u32::try_from(request.encoded_len()).expect("the request is short").to_be_bytes();
+        let framed = [&[0][..], &length, &request.encode_to_vec()].concat();
+        drop(self.requests.as_mut().expect("this side is open").send_data(framed.into()).await);
+    }
+
+    /// Closes the client's side.
+    pub(crate) fn close(&mut self) {
+        self.requests = None;
+    }
+
+    async fn read(&mut self) -> Result<Option<O>, Status> {
+        if let Some(response) = self.response.take() {
+            let response = response.await.map_err(|error| Status::from_error(error.into()))?;
+            if let Some(status) = Status::from_header_map(response.headers()) {
+                return Err(status);
+            }
+            let (decoder, code) = (ProstCodec::<(), O>::default().decoder(), response.status());
+            self.replies =
+                Some(Streaming::new_response(decoder, response.into_body(), code, None, Some(usize::MAX)));
+        }
+        self.replies.as_mut().expect("the call has begun").message().await
+    }
+
+    /// The next reply, or the error that ends the call.
+    pub(crate) async fn try_next(&mut self) -> Result<O, Status> {
+        let reply = timeout(TIMEOUT, self.read()).await.expect("the member answers in time")?;
+        Ok(reply.expect("there is another reply"))
+    }
+
+    pub(crate) async fn next(&mut self) -> O {
+        self.try_next().await.expect("the stream goes on")
+    }
+
+    /// The only reply.
+    pub(crate) async fn reply(mut self) -> Result<O, Status> {
+        let reply = self.try_next().await?;
+        assert!(self.read().await?.is_none(), "the call has one reply");
+        Ok(reply)
+    }
+}
+
+impl Call<WatchResponse> {
+    pub(crate) async fn request(&mut self, request: RequestUnion) {
+        self.send(&WatchRequest { request_union: Some(request) }).await;
+    }
+
+    /// Creates a watcher, and returns the next response.
+    pub(crate) async fn create(&mut self, request: WatchCreateRequest) -> WatchResponse {
+        self.request(RequestUnion::CreateRequest(request)).await;
+        let response = self.next().await;
+        assert!(response.created, "{response:?}");
+        response
+    }
+}
