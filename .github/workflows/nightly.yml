@@ -60,13 +60,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [widen, simulation-conformance, torture, planted, mutants]
+        step: [widen, simulation-conformance, etcd, torture, upgrade, planted, mutants]
     env:
       DKV_SEED: ${{ needs.seed.outputs.seed }}
     steps:
       - uses: actions/checkout@v4
         with:
-          # The mutants step compares with an earlier commit.
+          # The steps mutants and upgrade need earlier commits.
           fetch-depth: 0
       - run: sudo .ci/install
       - run: .ci/nightly ${{ matrix.step }}

@@ -23,18 +23,23 @@ const ARGUMENTS: &str = "PLANTED_ARGUMENTS";
 
 /// A program in `folder` that serves as `dkv` does, with this mistake.
 pub(super) fn program_with(mistake: &str, folder: &Path) -> PathBuf {
-    let program = folder.join("mistaken");
     let tests = env::current_exe().unwrap_or_else(|error| panic!("{error}"));
     let text = format!(
-        "#!/bin/sh\n{MISTAKE}={mistake} {ARGUMENTS}=\"$*\" exec '{}' --exact \
-         torture::mistaken::serves_with_a_mistake --nocapture\n",
+        "{MISTAKE}={mistake} {ARGUMENTS}=\"$*\" exec '{}' --exact \
+         torture::mistaken::serves_with_a_mistake --nocapture",
         tests.display()
     );
+    script(&folder.join("mistaken"), &text)
+}
+
+/// Writes a shell script with this one line.
+pub(super) fn script(program: &Path, line: &str) -> PathBuf {
+    let text = format!("#!/bin/sh\n{line}\n");
     // Written by somebody else: as long as any process has it open to be written, it cannot be started.
     let mut write = Command::new("sh");
-    write.args(["-c", "printf %s \"$1\" > \"$0\" && chmod +x \"$0\""]).arg(&program).arg(text);
+    write.args(["-c", "printf %s \"$1\" > \"$0\" && chmod +x \"$0\""]).arg(program).arg(text);
     assert!(write.status().is_ok_and(|status| status.success()), "{write:?}");
-    program
+    program.to_owned()
 }
 
 /// Not a test but what the others start, with a mistake in the environment. Without one there is nothing to do.

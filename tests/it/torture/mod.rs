@@ -12,7 +12,7 @@ use std::thread;
 
 use serde_json::Value;
 
-use self::mistaken::program_with;
+use self::mistaken::{program_with, script};
 use crate::directory::Scratch;
 use crate::linearizability::porcupine_refuses;
 
@@ -40,6 +40,9 @@ fn what_ships_keeps_its_promises() {
     assert_eq!(history.answered as u64, answered);
     assert!(history.faults > 0 && answered > 0, "{summary}");
     assert!(!porcupine_refuses(&history.operations), "Porcupine shows that there is no order");
+    let checked = |what: &str| summary["checked"][what].as_u64().expect("it is a number");
+    assert!(checked("watches") > 0, "{summary}");
+    assert!(summary["enough"] == false || checked("events") > 0 && checked("leases") > 0, "{summary}");
     let report = fs::read_to_string(out.join("report.html")).expect("there is a report");
     // How much happens in that time depends on the machine.
     let verdict = if summary["enough"] == true {
@@ -70,6 +73,21 @@ fn storage_and_address_faults_are_injected_and_survived() {
             scope.spawn(move || run(fault));
         }
     });
+}
+
+/// A script that holds the level stands in for release 0.1.0, which `.ci/nightly upgrade` builds.
+#[test]
+fn an_upgrade_ends_with_watches_and_leases() {
+    let scratch = Scratch::new("upgrade");
+    let old =
+        script(&scratch.0.join("old"), &format!("exec '{}' \"$@\" --max-level 1", env!("CARGO_BIN_EXE_dkv")));
+    let old = old.to_str().expect("it is text");
+    // With this seed the first fault switches a release, so even a slow machine gets to one.
+    let arguments = ["--upgrade-from", old, "--seed", "5", "--minutes", "0.15", "--faults", "kill"];
+    let (status, summary) = torture(&scratch.0.join("out"), &arguments);
+    assert_eq!(status, Some(0), "{summary}");
+    assert!(summary["faults"]["switch-release"].as_u64() > Some(1), "{summary}");
+    assert!(summary["checked"]["watches"].as_u64() > Some(0), "{summary}");
 }
 
 /// Each with the faults that bring it to light.
