@@ -11,7 +11,11 @@ use crate::client::Endpoints;
 use crate::tools::bench::catch_up::{self, CatchUp};
 use crate::tools::bench::compare::{self, Comparison, Row};
 use crate::tools::bench::failover::{self, Failover};
+use crate::tools::bench::keys::{self, List};
+use crate::tools::bench::leases::{self, Leases};
 use crate::tools::bench::load::{self, Load, Measurement, Operation};
+use crate::tools::bench::side_by_side::SideBySide;
+use crate::tools::bench::watch::{self, FanOut};
 use crate::tools::bench::{Error, MEMBERS};
 use crate::tools::json;
 
@@ -35,6 +39,14 @@ enum Command {
     Mixed(LoadArguments),
     /// Start three etcd members and three dkv members on this machine, and run the same loads against both
     Compare(CompareArguments),
+    /// Compare local etcd and dkv clusters: events per second for many watchers of one prefix
+    FanOut(FanOutArguments),
+    /// Compare local etcd and dkv clusters: the memory of a member with many watchers of distinct keys
+    Watchers(WatchersArguments),
+    /// Compare local etcd and dkv clusters: the time to list all keys in pages, with counts, at a past revision
+    List(ListArguments),
+    /// Compare local etcd and dkv clusters: the CPU time for leases that are kept alive
+    Leases(LeasesArguments),
     /// Kill the leader of a local cluster repeatedly, and measure the time until the next commit
     Failover(FailoverArguments),
     /// Restart a lagging follower of a local cluster, and measure the throughput while it catches up
@@ -86,6 +98,69 @@ struct CompareArguments {
 }
 
 #[derive(clap::Args, Debug)]
+struct FanOutArguments {
+    /// Number of watchers
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    watchers: u32,
+    /// Number of streams, each with its own connection
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=500))]
+    streams: u16,
+    /// Number of puts, each of which every watcher receives
+    #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    puts: u32,
+    /// Size of each value, in bytes
+    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    value_bytes: u32,
+    #[command(flatten)]
+    local: LocalArguments,
+}
+
+#[derive(clap::Args, Debug)]
+struct WatchersArguments {
+    /// Number of watchers, all at one member
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=500_000))]
+    watchers: u32,
+    /// Number of streams, each with its own connection
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=500))]
+    streams: u16,
+    #[command(flatten)]
+    local: LocalArguments,
+}
+
+#[derive(clap::Args, Debug)]
+struct ListArguments {
+    /// Number of keys
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    keys: u32,
+    /// Number of keys in a page
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    page_keys: u32,
+    /// Size of each value, in bytes
+    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    value_bytes: u32,
+    #[command(flatten)]
+    local: LocalArguments,
+}
+
+#[derive(clap::Args, Debug)]
+struct LeasesArguments {
+    /// Number of leases
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    leases: u32,
+    /// Number of streams, each with its own connection
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=500))]
+    streams: u16,
+    /// TTL in seconds; a lease is renewed three times per TTL
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(2..=3600))]
+    ttl: u16,
+    /// Duration of the measurement
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+    #[command(flatten)]
+    local: LocalArguments,
+}
+
+#[derive(clap::Args, Debug)]
 struct FailoverArguments {
     /// Number of leaders to kill
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
@@ -126,6 +201,10 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             Command::Txn(arguments) => run_load(Operation::Txn, arguments).await,
             Command::Mixed(arguments) => run_load(Operation::Mixed, arguments).await,
             Command::Compare(arguments) => print_unless_interrupted(run_compare(arguments)).await,
+            Command::FanOut(arguments) => print_unless_interrupted(run_fan_out(arguments)).await,
+            Command::Watchers(arguments) => print_unless_interrupted(run_watchers(arguments)).await,
+            Command::List(arguments) => print_unless_interrupted(run_list(arguments)).await,
+            Command::Leases(arguments) => print_unless_interrupted(run_leases(arguments)).await,
             Command::Failover(arguments) => print_unless_interrupted(run_failover(arguments)).await,
             Command::CatchUp(arguments) => print_unless_interrupted(run_catch_up(arguments)).await,
         }
@@ -188,6 +267,83 @@ async fn run_compare(
     Ok(format!(
         "{text}\n{MEMBERS} members each on this machine, {seconds} s for each load, values of {value_bytes} bytes; \
          median fsync {sync_ms:.2} ms\n"
+    ))
+}
+
+/// A row of a table: its name, its number of decimal places, and its figure.
+type Figure<T> = (&'static str, usize, fn(&T) -> f64);
+
+/// The results of both systems as JSON, or as a table of `figures` above a description of the workload.
+fn report<T: Serialize>(
+    results: &SideBySide<T>,
+    local: &LocalArguments,
+    figures: &[Figure<T>],
+    workload: &str,
+) -> String {
+    if local.json {
+        return json::line(results);
+    }
+    let mut text =
+        format!("{:<22}{:>14}{:>14}  dkv/etcd\n", "", "dkv", format!("etcd {}", results.etcd_version));
+    for (name, decimals, figure) in figures {
+        let (dkv, etcd) = (figure(&results.dkv), figure(&results.etcd));
+        let ratio = if etcd > 0.0 { format!("{:.2}", dkv / etcd) } else { "-".to_owned() };
+        text += &format!("{name:<22}{dkv:>14.decimals$}{etcd:>14.decimals$}{ratio:>10}\n");
+    }
+    format!("{text}\n{MEMBERS} members each on this machine; {workload}\n")
+}
+
+async fn run_fan_out(arguments: &FanOutArguments) -> Result<String, Error> {
+    let FanOutArguments { watchers, streams, puts, value_bytes, ref local } = *arguments;
+    let results =
+        watch::fan_out(local.data.as_deref(), FanOut { watchers, streams, puts, value_bytes }).await?;
+    Ok(report(
+        &results,
+        local,
+        &[("events per second", 0, |of| of.events_per_second), ("seconds", 2, |of| of.seconds)],
+        &format!("{watchers} watchers of one prefix, {puts} puts of {value_bytes} bytes"),
+    ))
+}
+
+async fn run_watchers(
+    WatchersArguments { watchers, streams, local }: &WatchersArguments,
+) -> Result<String, Error> {
+    let results = watch::memory(local.data.as_deref(), *watchers, *streams).await?;
+    Ok(report(
+        &results,
+        local,
+        &[
+            ("MiB before", 1, |of| of.before_mib),
+            ("MiB with watchers", 1, |of| of.resident_mib),
+            ("bytes per watcher", 0, |of| of.bytes_per_watcher),
+        ],
+        &format!("resident memory of the member that has all {watchers} watchers"),
+    ))
+}
+
+async fn run_list(arguments: &ListArguments) -> Result<String, Error> {
+    let ListArguments { keys, page_keys, value_bytes, ref local } = *arguments;
+    let results = keys::list(local.data.as_deref(), List { keys, page_keys, value_bytes }).await?;
+    Ok(report(
+        &results,
+        local,
+        &[("seconds", 2, |of| of.seconds), ("keys per second", 0, |of| of.keys_per_second)],
+        &format!("{keys} keys with values of {value_bytes} bytes, in pages of {page_keys}"),
+    ))
+}
+
+async fn run_leases(arguments: &LeasesArguments) -> Result<String, Error> {
+    let LeasesArguments { leases, streams, ttl, seconds, ref local } = *arguments;
+    let load = Leases { leases, streams, ttl_seconds: ttl, duration: Duration::from_secs(seconds) };
+    let results = leases::run(local.data.as_deref(), load).await?;
+    Ok(report(
+        &results,
+        local,
+        &[
+            ("CPU, % of one core", 1, |of| of.cpu_percent),
+            ("renewals per second", 0, |of| of.renewals_per_second),
+        ],
+        &format!("CPU time of all members over {seconds} s, {leases} leases with a TTL of {ttl} s"),
     ))
 }
 

@@ -88,7 +88,7 @@ fn one_command_compares_dkv_with_etcd() {
     let told: Value = serde_json::from_str(&told).expect("it is JSON");
     crate::release::assert_keys_remain("bench-compare", &told);
     let loads = told["loads"].as_array().expect("there are some");
-    assert_eq!(loads.len(), 4);
+    assert_eq!(loads.len(), 5);
     for load in loads {
         for system in ["dkv", "etcd"] {
             assert!(load[system]["answered"].as_u64() > Some(0), "{load}");

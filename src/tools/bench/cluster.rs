@@ -3,12 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
-use std::{fmt, fs};
+use std::{fmt, fs, io};
 
 use tokio::time::sleep;
+use tonic::Code;
+use tonic::transport::Channel;
 
-use super::Error;
+use super::usage::Usage;
+use super::{Error, request};
 use crate::api::messages::{StatusRequest, StatusResponse};
+use crate::api::proto::{LeaseLeasesRequest, LeaseLeasesResponse};
 use crate::client::{Endpoints, submit};
 use crate::tools::supervisor::ports::{self, MemberPorts};
 use crate::tools::supervisor::{self, MemberFlags, Process};
@@ -92,6 +96,19 @@ impl Cluster {
         Endpoints::plain(self.addresses.clone())
     }
 
+    /// Opens a new connection to a member.
+    pub(super) async fn connect(&self, member: usize) -> Result<Channel, Error> {
+        let address = &self.addresses[member];
+        let channel = self.endpoints().endpoint(address)?.tcp_nodelay(true).connect().await;
+        channel.map_err(|_| Error::Unreachable { addresses: vec![address.clone()] })
+    }
+
+    pub(super) fn usage(&self, member: usize) -> Result<Usage, Error> {
+        let member = &self.members[member];
+        let usage = member.id().ok_or_else(|| io::ErrorKind::NotFound.into()).and_then(Usage::of);
+        usage.map_err(|source| Error::Usage { name: member.name().to_owned(), source })
+    }
+
     pub(super) async fn status(&self, member: usize) -> Result<StatusResponse, Error> {
         let endpoint = Endpoints::plain(vec![self.addresses[member].clone()]);
         Ok(submit(&endpoint, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?)
@@ -117,6 +134,21 @@ impl Cluster {
             sleep(POLL).await;
         }
         Err(Error::NoLeader { system: self.system, timeout: ELECTION_TIMEOUT })
+    }
+
+    /// Waits until the cluster keeps history. A new dkv cluster first raises its feature level, which also enables leases.
+    pub(super) async fn wait_for_history(&self) -> Result<(), Error> {
+        let (channel, deadline) = (self.connect(0).await?, Instant::now() + ELECTION_TIMEOUT);
+        loop {
+            match request(&channel, "/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await {
+                Err(Error::Status(status))
+                    if status.code() == Code::Unimplemented && Instant::now() < deadline =>
+                {
+                    sleep(POLL).await;
+                }
+                result => return result.map(|LeaseLeasesResponse { .. }| ()),
+            }
+        }
     }
 
     /// Fails if a member has exited on its own.

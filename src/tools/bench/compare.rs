@@ -22,11 +22,12 @@ const KEYS: u64 = 10_000;
 const FIRST_PORT: u16 = 22_379;
 
 /// The name, the operation and the number of clients of each load.
-const LOADS: [(&str, Operation, u16); 4] = [
+const LOADS: [(&str, Operation, u16); 5] = [
     ("puts, 64 clients", Operation::Put, 64),
     ("puts, 1 client", Operation::Put, 1),
     ("linearizable reads, 64 clients", Operation::Get, 64),
     ("serializable reads, 64 clients", Operation::SerializableGet, 64),
+    ("transactions, 64 clients", Operation::Txn, 64),
 ];
 
 /// The results of all loads.
@@ -61,6 +62,7 @@ pub(crate) async fn run(
     let mut dkv = Cluster::start(System::Dkv, &data, FIRST_PORT + 100)?;
     let leader = etcd.wait_for_leader().await?;
     dkv.wait_for_leader().await?;
+    dkv.wait_for_history().await?;
     let etcd_version = etcd.status(leader).await?.version;
     let mut loads = Vec::new();
     for (name, operation, clients) in LOADS {

@@ -1,0 +1,158 @@
+//! Measures watchers: the rate at which many of them receive the same events, and the memory that idle ones take.
+
+use std::path::Path;
+
+use prost::Message;
+use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tonic::Streaming;
+use tonic::transport::Channel;
+
+use super::cluster::{Cluster, MEMBERS};
+use super::keys::{self, PREFIX, Skipped};
+use super::side_by_side::{self, SideBySide};
+use super::{Error, bidi_stream, join, next};
+use crate::api::proto::watch_request::RequestUnion;
+use crate::api::proto::{WatchCreateRequest, WatchRequest};
+use crate::client::prefix_range;
+
+const MIB: f64 = (1 << 20) as f64;
+
+/// A `WatchResponse` whose events are only counted.
+#[derive(Message)]
+struct Response {
+    #[prost(bool, tag = "3")]
+    created: bool,
+    #[prost(bool, tag = "4")]
+    canceled: bool,
+    #[prost(string, tag = "6")]
+    cancel_reason: String,
+    #[prost(message, repeated, tag = "11")]
+    events: Vec<Skipped>,
+}
+
+/// A watch stream with its own connection.
+struct Stream {
+    watchers: u32,
+    responses: Streaming<Response>,
+}
+
+impl Stream {
+    /// Creates one watcher for each range, and waits until they exist.
+    async fn open(channel: Channel, ranges: Vec<(Vec<u8>, Vec<u8>)>) -> Result<Stream, Error> {
+        let watchers = ranges.len() as u32;
+        let requests = ranges.into_iter().map(|(key, range_end)| {
+            let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
+            WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+        });
+        let responses =
+            bidi_stream(channel, "/etcdserverpb.Watch/Watch", tokio_stream::iter(requests)).await?;
+        let mut stream = Stream { watchers, responses };
+        let mut created = 0;
+        while created < watchers {
+            created += u32::from(stream.next().await?.created);
+        }
+        Ok(stream)
+    }
+
+    async fn next(&mut self) -> Result<Response, Error> {
+        let response = next(&mut self.responses).await?;
+        if response.canceled {
+            Err(Error::WatchCanceled { reason: response.cancel_reason })
+        } else {
+            Ok(response)
+        }
+    }
+
+    /// Waits for `expected` events.
+    async fn receive(&mut self, expected: u64) -> Result<(), Error> {
+        let mut actual = 0;
+        while actual < expected {
+            actual += self.next().await?.events.len() as u64;
+        }
+        if actual == expected { Ok(()) } else { Err(Error::Count { what: "events", expected, actual }) }
+    }
+}
+
+/// Deals `watchers` out to `streams`, and the streams to the first `members` of the cluster.
+async fn open_streams(
+    cluster: &Cluster,
+    members: u16,
+    (watchers, streams): (u32, u16),
+    range_of: impl Fn(u32) -> (Vec<u8>, Vec<u8>),
+) -> Result<Vec<Stream>, Error> {
+    let mut opened = Vec::new();
+    for first in 0..watchers.min(streams.into()) {
+        let channel = cluster.connect(first as usize % usize::from(members)).await?;
+        opened.push(
+            Stream::open(channel, (first..watchers).step_by(streams.into()).map(&range_of).collect()).await?,
+        );
+    }
+    Ok(opened)
+}
+
+/// Watchers of one prefix, and the puts that change it.
+#[derive(Clone, Copy)]
+pub(crate) struct FanOut {
+    pub(crate) watchers: u32,
+    pub(crate) streams: u16,
+    pub(crate) puts: u32,
+    pub(crate) value_bytes: u32,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Delivery {
+    events: u64,
+    /// From the first put until every watcher has every event.
+    pub(crate) seconds: f64,
+    pub(crate) events_per_second: f64,
+}
+
+/// Spreads the watchers over all members, and measures how long they take to receive the events of all puts.
+pub(crate) async fn fan_out(data: Option<&Path>, load: FanOut) -> Result<SideBySide<Delivery>, Error> {
+    let FanOut { watchers, streams, puts, value_bytes } = load;
+    side_by_side::run(data, async |cluster| {
+        let streams = open_streams(cluster, MEMBERS, (watchers, streams), |_| prefix_range(PREFIX)).await?;
+        let mut receivers = JoinSet::new();
+        for mut stream in streams {
+            receivers
+                .spawn(async move { stream.receive(u64::from(stream.watchers) * u64::from(puts)).await });
+        }
+        let start = Instant::now();
+        tokio::try_join!(keys::put(cluster, puts, 1, value_bytes), join(receivers))?;
+        let (events, seconds) = (u64::from(watchers) * u64::from(puts), start.elapsed().as_secs_f64());
+        Ok(Delivery { events, seconds, events_per_second: events as f64 / seconds })
+    })
+    .await
+}
+
+/// The resident memory of the member that has the watchers.
+#[derive(Serialize)]
+pub(crate) struct Memory {
+    pub(crate) before_mib: f64,
+    pub(crate) resident_mib: f64,
+    pub(crate) bytes_per_watcher: f64,
+}
+
+/// Creates all watchers at one member, each for its own key, and measures that member's memory.
+pub(crate) async fn memory(
+    data: Option<&Path>,
+    watchers: u32,
+    streams: u16,
+) -> Result<SideBySide<Memory>, Error> {
+    side_by_side::run(data, async |cluster| {
+        let before = cluster.usage(0)?.resident_bytes as f64;
+        let mut streams =
+            open_streams(cluster, 1, (watchers, streams), |number| (keys::key(number), Vec::new())).await?;
+        // Each stream watches one of the first keys. Its event shows that the watchers are alive.
+        keys::put(cluster, streams.len() as u32, 1, 0).await?;
+        for stream in &mut streams {
+            stream.receive(1).await?;
+        }
+        let after = cluster.usage(0)?.resident_bytes as f64;
+        let bytes_per_watcher = (after - before) / f64::from(watchers);
+        Ok(Memory { before_mib: before / MIB, resident_mib: after / MIB, bytes_per_watcher })
+    })
+    .await
+}
