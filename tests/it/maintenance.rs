@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::directory::Scratch;
 use crate::ports::skip;
-use crate::server::Up;
+use crate::server::{Up, succeed};
 
 #[test]
 fn etcdctl_looks_after_members() {
@@ -36,6 +36,12 @@ fn etcdctl_looks_after_members() {
     assert_eq!(hashes().len(), 3);
     let refused = up.etcdctl(&["endpoint", "hashkv", "--rev=99"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("future revision"), "{refused:?}");
+    says(&["compaction", "4"]);
+    // A linearizable read waits until that member has applied the compaction.
+    for endpoint in &up.endpoints {
+        succeed(Command::new(env!("CARGO_BIN_EXE_dkv")).args(["get", "none", "--endpoints", endpoint]));
+    }
+    says(&["endpoint", "hashkv", "--rev=4"]);
     let refused = up.etcdctl(&["endpoint", "hashkv", "--rev=3"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("has been compacted"), "{refused:?}");
 

@@ -231,8 +231,9 @@ fn etcdctl_works_as_it_is() {
     says(&["del", "a", "b"], "1\n");
     let refused = up.etcdctl(&["get", "b", "--rev=99"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("required revision is a future revision"));
-    let watched = up.etcdctl(&["lease", "list"]);
-    assert!(String::from_utf8_lossy(&watched.stderr).contains("does not implement"), "{watched:?}");
+    says(&["lease", "list"], "found 0 leases\n");
+    let users = up.etcdctl(&["user", "list"]);
+    assert!(String::from_utf8_lossy(&users.stderr).contains("does not implement"), "{users:?}");
 
     let mut txn = Command::new("etcdctl");
     txn.env("ETCDCTL_API", "3").args(["--endpoints", &up.endpoints[2], "txn"]);

@@ -23,7 +23,7 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 
-async fn stream<I: Message + 'static, O: Message + Default + 'static>(
+pub(crate) async fn stream<I: Message + 'static, O: Message + Default + 'static>(
     member: &Serve,
     method: &'static str,
     request: impl IntoRequest<I>,
@@ -35,7 +35,7 @@ async fn stream<I: Message + 'static, O: Message + Default + 'static>(
     Ok(client.server_streaming(request.into_request(), method, codec).await?.into_inner())
 }
 
-pub(super) async fn call<I: Message + 'static, O: Message + Default + 'static>(
+pub(crate) async fn call<I: Message + 'static, O: Message + Default + 'static>(
     member: &Serve,
     method: &'static str,
     request: impl IntoRequest<I>,

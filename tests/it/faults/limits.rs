@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use dkv::api::messages::{
-    Compare, DeleteRangeRequest, MemberAddRequest, MemberUpdateRequest, RangeRequest, Request, RequestOp,
-    TxnRequest,
+    Compare, CompareResult, DeleteRangeRequest, MemberAddRequest, MemberUpdateRequest, RangeRequest, Request,
+    RequestOp, TxnRequest,
 };
 use http_body_util::Full;
 use prost::Message;
@@ -73,7 +73,11 @@ async fn a_long_read_only_transaction_blocks_no_other_request() {
     fill(&channel, "k", 30_000, 1).await;
     let calls = |metric| member.metric(&[metric, "\"Txn\""]).expect("the keys were written in transactions");
     let before = calls("grpc_server_handled_total");
-    let _long = tokio::spawn(begin(channel.clone(), http_request("KV/Txn", &txn(nested(count("k"))))));
+    // The compare holds for every key, so it walks the whole range.
+    let RangeRequest { key, range_end, .. } = prefix("k");
+    let exists = Compare { key, range_end, result: CompareResult::Greater.into(), ..Compare::default() };
+    let compares = Request::Txn(TxnRequest { compare: vec![exists; 64], ..TxnRequest::default() });
+    let _long = tokio::spawn(begin(channel.clone(), http_request("KV/Txn", &txn(vec![compares; 63]))));
     member.wait_for_metric(&["grpc_server_started_total", "\"Txn\""], |started| started > before).await;
     for _ in 0..5 {
         ask(&channel, "KV/Put", &put("x", 1)).await.expect("it writes");
@@ -118,7 +122,7 @@ async fn long_lists_are_refused_before_they_are_decoded() {
         let overrun = [&[2 << 3 | 2, 4][..], &field(4, &empty(2, 780_000))].concat();
         assert_refused(send(overrun).await, Code::Internal, "malformed");
         let deep = (0..5000).fold(Vec::new(), |txn, _| nest(txn));
-        assert_refused(send(deep).await, Code::Unimplemented, "nested only one level deep");
+        assert_refused(send(deep).await, Code::InvalidArgument, "too many operations");
     };
     member.within_mib(32, refusals).await;
 

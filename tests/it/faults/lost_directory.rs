@@ -15,7 +15,7 @@ use crate::server::free_port;
 const SEGMENT: &str = "log-00000000000000000001";
 
 /// Starts a single member in `directory`.
-pub(super) fn serve(directory: &Path, flags: &[&str]) -> Result<Serve, String> {
+pub(crate) fn serve(directory: &Path, flags: &[&str]) -> Result<Serve, String> {
     let cluster = format!("--initial-cluster=default=127.0.0.1:{}", free_port());
     Serve::start(directory, free_port(), &[&[cluster.as_str()], flags].concat()).map_err(|(_, log)| log)
 }

@@ -2,15 +2,15 @@
 
 mod addresses;
 mod blocked_io;
-mod etcd_clients;
+pub(crate) mod etcd_clients;
 mod foreign_files;
 mod handshakes;
 mod limits;
-mod lost_directory;
+pub(crate) mod lost_directory;
 mod refused_starts;
-mod replies;
+pub(crate) mod replies;
 mod restarts;
-mod restore;
+pub(crate) mod restore;
 mod settings;
 mod silent_members;
 mod snapshots;

@@ -141,16 +141,16 @@ pub(super) async fn ask(channel: &Channel, method: &str, message: &impl Message)
 }
 
 #[track_caller]
-pub(super) fn assert_refused(outcome: Result<usize, Status>, code: Code, text: &str) {
+pub(crate) fn assert_refused<T: std::fmt::Debug>(outcome: Result<T, Status>, code: Code, text: &str) {
     let status = outcome.expect_err("the request is refused");
     assert!(status.code() == code && status.message().contains(text), "{status}");
 }
 
-pub(super) fn put(key: &str, value_bytes: usize) -> PutRequest {
+pub(crate) fn put(key: &str, value_bytes: usize) -> PutRequest {
     PutRequest { key: key.into(), value: vec![b'v'; value_bytes], ..PutRequest::default() }
 }
 
-pub(super) fn prefix(name: &str) -> RangeRequest {
+pub(crate) fn prefix(name: &str) -> RangeRequest {
     RangeRequest {
         key: format!("{name}/").into(),
         range_end: format!("{name}0").into(),
@@ -158,7 +158,7 @@ pub(super) fn prefix(name: &str) -> RangeRequest {
     }
 }
 
-pub(super) fn txn(steps: impl IntoIterator<Item = Request>) -> TxnRequest {
+pub(crate) fn txn(steps: impl IntoIterator<Item = Request>) -> TxnRequest {
     let success = steps.into_iter().map(|step| RequestOp { request: Some(step) }).collect();
     TxnRequest { success, ..TxnRequest::default() }
 }
@@ -265,8 +265,6 @@ async fn requests_past_a_limit_are_refused_and_change_nothing() {
             "request is too large",
         );
         assert_refused(send(txn(ranges("k", 129))).await, invalid, "too many operations");
-        let nested = txn([Request::Txn(txn([Request::Txn(txn([]))]))]);
-        assert_refused(send(nested).await, Code::Unimplemented, "nested only one level deep");
 
         assert_refused(send(txn(ranges("k", 128))).await, exhausted, "the limit is 2147483647");
         let many_keys = txn(vec![Request::Txn(txn(ranges("tiny", 64))); 64]);

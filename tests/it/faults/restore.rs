@@ -22,7 +22,7 @@ pub(super) fn dkv(directory: &Path, line: &str) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
-pub(super) fn succeeds(directory: &Path, line: &str) -> String {
+pub(crate) fn succeeds(directory: &Path, line: &str) -> String {
     let (code, output) = dkv(directory, line);
     assert_eq!(code, Some(0), "{line}: {output}");
     output
@@ -33,7 +33,7 @@ pub(super) fn names(directory: &Path) -> BTreeSet<String> {
     entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
-pub(super) const RESTORE: &str = "snapshot restore backup --initial-cluster-token new";
+pub(crate) const RESTORE: &str = "snapshot restore backup --initial-cluster-token new";
 
 /// A directory with a stopped member in `old`, and its `backup`.
 pub(super) fn backed_up(name: &str) -> Scratch {
