@@ -8,6 +8,7 @@
 //! | [`bug_search`] | searches for every injected bug |
 //! | [`explorer`] | stateright's Explorer, and traces as text |
 //! | [`suite`] | runs configurations and auxiliary models in parallel |
+//! | [`machine`] | models of history, leases and watches in the state machine |
 //! | [`store`] | models of the key-value store alone |
 //! | [`actors`] | the actor model: production replicas as stateright actors |
 //! | [`refinement`] | the abstract cluster, and the check that replicas refine it |
@@ -87,6 +88,7 @@ pub mod direct;
 pub mod explorer;
 pub mod host;
 pub mod inputs;
+pub mod machine;
 pub mod properties;
 pub mod refinement;
 pub mod search;

@@ -157,6 +157,11 @@ enum Command {
     /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
     /// interrupted.
     Host(cli::host::Arguments),
+    /// Checks the models of the state machine: history, leases, feature levels and watch delivery.
+    ///
+    /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
+    /// interrupted.
+    Machine(cli::machine::Arguments),
     /// Lists the configurations.
     List {
         /// List the injected bugs instead.
@@ -200,6 +205,7 @@ fn main() -> ExitCode {
         Command::Widen(arguments) => ExitCode::from(cli::widen::run(&arguments)),
         Command::Simulate(simulation) => ExitCode::from(simulation.run()),
         Command::Host(arguments) => ExitCode::from(cli::host::run(&arguments)),
+        Command::Machine(arguments) => ExitCode::from(cli::machine::run(&arguments)),
         Command::Bugs { bugs, json, save, threads, sharding } => {
             let threads = threads.unwrap_or_else(cores);
             ExitCode::from(cli::bugs::search(bugs, &sharding, json, save.as_deref(), threads))

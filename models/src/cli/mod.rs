@@ -5,6 +5,7 @@ pub(crate) mod check;
 pub(crate) mod explore;
 pub(crate) mod figures;
 pub(crate) mod host;
+pub(crate) mod machine;
 pub(crate) mod merge;
 pub(crate) mod names;
 pub(crate) mod process;

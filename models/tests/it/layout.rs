@@ -19,6 +19,7 @@ const LAYERS: &[&str] = &[
     "actors",
     "store",
     "host",
+    "machine",
     "suite",
     "explorer",
     "bug_search",

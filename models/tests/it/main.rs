@@ -16,6 +16,7 @@ mod headline;
 mod histories;
 mod host;
 mod layout;
+mod machine;
 mod memo;
 mod old_paths;
 mod paths;

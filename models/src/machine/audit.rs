@@ -1,0 +1,86 @@
+//! Compares everything that can be read from a state machine with the reference. The root package's tests use this file
+//! too.
+
+use dkv::codec::to_bytes;
+use dkv::kv::{KeyRange, LeaseId, Range, Revision};
+use dkv::machine::watch::{Create, Watchers};
+use dkv::machine::{Lease, Level, Machine, Meta, Rules, Table, TableEngine, Tables, read_at};
+
+use super::reference::{IN_MEMORY, Reference};
+use super::subscriber::{Subscriber, Violation, require};
+
+/// Checks the level, the leases, the events, and reads of `ranges` at every readable revision.
+pub(crate) fn audit<E: TableEngine, R: Rules>(
+    machine: &Machine<E, R>,
+    reference: &Reference,
+    ranges: &[KeyRange],
+) -> Result<(), Violation> {
+    let (view, store) = (machine.engine(), &reference.store);
+    let (found, expected) = (view.position().revision, reference.revision());
+    require!(state_matches, found == expected, "the store is at {found:?}, not {expected:?}");
+    let meta = Meta::of(view).expect(IN_MEMORY);
+    let found = (meta.level, meta.compacted, meta.first_event, meta.ticks, machine.applied());
+    let expected =
+        (reference.level, reference.compacted, reference.first_event, reference.ticks, store.applied());
+    require!(state_matches, found == expected, "{found:?} is not {expected:?}");
+    let is_same = view.sessions() == store.sessions() && view.members() == store.members();
+    require!(state_matches, is_same, "the sessions or the member metadata differ");
+    if meta.level == Level::FIRST {
+        let table = Table::ALL.into_iter().find(|table| view.rows(*table, "".into()).next().is_some());
+        require!(level_1_is_the_old_store, table.is_none(), "there are rows in {table:?}");
+        let is_same = machine.snapshot().expect(IN_MEMORY) == to_bytes(&store.snapshot().expect(IN_MEMORY));
+        require!(level_1_is_the_old_store, is_same, "the snapshot differs from that of release 0.1.0");
+    }
+    audit_leases(view, reference)?;
+    ranges.iter().try_for_each(|keys| audit_reads(view, reference, keys))?;
+    audit_events::<R>(view, reference, &meta)
+}
+
+fn audit_leases(view: &impl Tables, reference: &Reference) -> Result<(), Violation> {
+    let leases = Lease::all(view).map(|lease| lease.expect(IN_MEMORY));
+    let found = leases.map(|lease| (lease.id, (lease.ttl_seconds, lease.renewed, lease.tick))).collect();
+    require!(leases_match, reference.leases == found, "the leases are {found:?}, not {:?}", reference.leases);
+    let mut attached = 0;
+    for id @ LeaseId(number) in reference.leases.keys() {
+        let found: Vec<_> = Lease::keys(view, *id).map(|key| key.expect(IN_MEMORY)).collect();
+        let expected = reference.keys_of(*id);
+        require!(leases_match, found == expected, "lease {number} has the keys {found:?}, not {expected:?}");
+        attached += found.len();
+    }
+    let is_all = view.rows(Table::Leased, "".into()).count() == attached;
+    require!(leases_match, is_all, "a key is attached to a lease that does not exist");
+    Ok(())
+}
+
+fn audit_reads(view: &impl Tables, reference: &Reference, keys: &KeyRange) -> Result<(), Violation> {
+    let all = Range::new(keys.clone());
+    let ranges =
+        [Range { count_only: true, ..all.clone() }, Range { limit: 1, keys_only: true, ..all.clone() }, all];
+    for revision in
+        (reference.compacted.map_or(0, |compacted| compacted.0)..=reference.revision().0).map(Revision)
+    {
+        for range in &ranges {
+            let (found, expected) =
+                (read_at(view, range, revision).expect(IN_MEMORY), reference.read(range, revision));
+            require!(
+                reads_match,
+                found == expected,
+                "{keys:?} at {revision:?} is {found:?}, not {expected:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Watches all keys from the oldest revision that has events.
+fn audit_events<R: Rules>(view: &impl Tables, reference: &Reference, meta: &Meta) -> Result<(), Violation> {
+    let (mut watchers, mut messages, mut create) =
+        (Watchers::<R>::default(), Vec::new(), Create::new(KeyRange::all()));
+    (create.start, create.selector.prev_kv) = (Some(meta.first_event), true);
+    let (mut subscriber, latest) = (Subscriber::new(create), reference.revision());
+    watchers.open(0, 1 << 30);
+    watchers.create(0, subscriber.request(latest), (view, latest), &mut messages).expect(IN_MEMORY);
+    while watchers.advance(view, &mut messages).expect(IN_MEMORY) {}
+    messages.iter().try_for_each(|message| subscriber.receive(message, reference, meta))?;
+    subscriber.check_complete(reference, latest)
+}

@@ -1,0 +1,211 @@
+//! The model of history, leases and levels: every short log over an alphabet of commands.
+//!
+//! Two members apply each entry. The first never sweeps or restores. Between any two entries the second may sweep one
+//! change at a time, or load the first one's snapshot. Both must answer, read and watch as the reference does, and write
+//! equal snapshots. They apply in lockstep, which loses nothing, because neither depends on how far the other is.
+
+use dkv::kv::{KeyRange, Revision, View};
+use dkv::machine::{Level, Snapshot, Table, Tables};
+use stateright::{Model, Property};
+
+use super::audit::audit;
+use super::bugs::{MachineBug, with_rules};
+use super::reference::{IN_MEMORY, Reference};
+use super::script::{self, Member};
+use super::subscriber::{Violation, require};
+use super::{invariants, witnesses};
+use crate::checker::exhaust::{Counters, Explored};
+
+/// The logs to explore, in the notation of [`script`].
+#[derive(Debug)]
+pub(super) struct Logs {
+    /// Every log starts with these commands.
+    pub(super) prefix: &'static [&'static str],
+    pub(super) alphabet: &'static [&'static str],
+    /// How many commands of the alphabet follow.
+    pub(super) length: u8,
+    pub(super) witnesses: &'static [&'static str],
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct State {
+    reference: Reference,
+    members: [Member; 2],
+    commands_left: u8,
+    violation: Option<Violation>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Action {
+    Apply(&'static str),
+    Sweep,
+    Restore,
+}
+
+impl State {
+    fn perform(&mut self, action: Action) -> Result<(), Violation> {
+        let State { reference, members: [first, second], .. } = self;
+        let ranges = [KeyRange::all(), script::keys("a")];
+        match action {
+            Action::Apply(text) => {
+                let (id, command) = script::entry(text, first.applied());
+                let outcome = reference.apply(id, &command);
+                let expected = (reference.revision(), outcome);
+                for member in [&mut *first, &mut *second] {
+                    let response = script::apply(member, text);
+                    let found = (response.revision, response.outcome);
+                    require!(
+                        responses_match,
+                        found == expected,
+                        "the response is {found:?}, not {expected:?}"
+                    );
+                }
+                if first != second {
+                    audit(first, reference, &ranges)?;
+                }
+            }
+            Action::Sweep => {
+                if second.sweep(reference.compacted.unwrap_or(Revision(0)), 1).expect(IN_MEMORY) {
+                    let (found, needed) = (second.engine().usage(), restored(first)?.engine().usage());
+                    require!(
+                        sweep_frees_history,
+                        found == needed,
+                        "a swept store has {found:?}, not {needed:?}"
+                    );
+                }
+            }
+            Action::Restore => *second = restored(first)?,
+        }
+        audit(second, reference, &ranges)?;
+        require!(
+            snapshots_match,
+            first == second || first.snapshot() == second.snapshot(),
+            "the snapshots differ"
+        );
+        Ok(())
+    }
+
+    fn events(&self, member: usize) -> usize {
+        self.members[member].engine().rows(Table::Events, "".into()).count()
+    }
+
+    /// How many changes of the latest revision are deletes.
+    fn latest_deletes(&self) -> usize {
+        let latest = self.reference.revision();
+        self.reference
+            .events
+            .iter()
+            .filter(|(revision, _, record, _)| *revision == latest && record.is_none())
+            .count()
+    }
+}
+
+fn restored(from: &Member) -> Result<Member, Violation> {
+    let snapshot = Snapshot::from_bytes(&from.snapshot().expect(IN_MEMORY));
+    let snapshot =
+        snapshot.map_err(|error| ("snapshots_match", format!("the snapshot is invalid: {error}")))?;
+    let mut member = Member::default();
+    member.restore(snapshot).expect(IN_MEMORY);
+    Ok(member)
+}
+
+pub(super) struct HistoryModel {
+    pub(super) logs: &'static Logs,
+    pub(super) bug: Option<MachineBug>,
+    pub(super) counters: Counters,
+}
+
+impl HistoryModel {
+    fn perform(&self, state: &mut State, action: Action) {
+        if state.violation.is_none() {
+            state.violation = with_rules(self.bug, 1, || state.perform(action)).err();
+        }
+    }
+}
+
+impl Model for HistoryModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        let (reference, members) = (Reference::new(), Default::default());
+        let mut state = State { reference, members, commands_left: self.logs.length, violation: None };
+        state.violation = with_rules(self.bug, 1, || audit(&state.members[0], &state.reference, &[])).err();
+        self.logs.prefix.iter().for_each(|text| self.perform(&mut state, Action::Apply(text)));
+        vec![state]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if self.counters.expand() && state.violation.is_none() {
+            if state.commands_left > 0 {
+                actions.extend(self.logs.alphabet.iter().map(|text| Action::Apply(text)));
+            }
+            actions.extend([Action::Sweep, Action::Restore]);
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let (mut next, is_entry) = (state.clone(), matches!(action, Action::Apply(_)));
+        self.counters.count(usize::from(is_entry));
+        next.commands_left -= u8::from(is_entry);
+        self.perform(&mut next, action);
+        Some(next)
+    }
+
+    fn format_action(&self, action: &Action) -> String {
+        match action {
+            Action::Apply(text) => format!("both members apply `{text}`"),
+            Action::Sweep => "member 1 sweeps one change".to_owned(),
+            Action::Restore => "member 1 loads a snapshot of member 0".to_owned(),
+        }
+    }
+
+    fn properties(&self) -> Vec<Property<HistoryModel>> {
+        let mut properties = invariants! {
+            responses_match state_matches reads_match leases_match snapshots_match sweep_frees_history
+            level_1_is_the_old_store no_gap atomic events_are_correct everything_is_delivered
+        };
+        let all = vec![
+            Property::sometimes("partly_swept", |_, state: &State| {
+                let kept =
+                    state.reference.events.iter().filter(|event| event.0 >= state.reference.first_event);
+                (kept.count() + 1..state.events(0)).contains(&state.events(1))
+            }),
+            Property::sometimes("compacted_at_a_delete", |_, state: &State| {
+                state.reference.compacted == Some(state.reference.revision()) && state.latest_deletes() > 0
+            }),
+            Property::sometimes("key_changed_twice_in_a_revision", |_, state: &State| {
+                state
+                    .reference
+                    .events
+                    .windows(2)
+                    .any(|pair| (pair[0].0, &pair[0].1) == (pair[1].0, &pair[1].1))
+            }),
+            Property::sometimes("lease_ends_with_two_keys", |_, state: &State| {
+                state.reference.leases.len() == 1 && state.latest_deletes() == 2
+            }),
+            Property::sometimes("raised_with_keys", |_, state: &State| {
+                let has_older_keys = state.reference.events.len() > state.events(0) && state.events(0) > 0;
+                state.reference.level == Level::HISTORY && has_older_keys
+            }),
+            Property::sometimes("raised_while_empty", |_, state: &State| {
+                state.reference.compacted.is_none()
+                    && state.members[1].engine().position().revision > Revision::FIRST
+            }),
+        ];
+        properties.extend(witnesses(all, self.logs.witnesses));
+        properties
+    }
+}
+
+impl Explored for HistoryModel {
+    const KINDS: &'static [&'static str] = &["local", "entry"];
+
+    fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    fn wrong(&self, state: &State) -> Option<String> {
+        state.violation.as_ref().map(|(_, detail)| detail.clone())
+    }
+}

@@ -1,0 +1,313 @@
+//! A deliberately naive state machine. It keeps a full map for every revision and a list of all events, and forgets
+//! nothing. The root package's tests use this file too.
+//!
+//! Two things are not restated, because they have tests of their own: [`Store`] applies the commands of level 1, and
+//! [`check_txn`] validates transactions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dkv::kv::{
+    self, Compare, DeleteOutcome, Key, KeyRange, KeyValue, LeaseId, Put, PutOutcome, Range, RangeOutcome,
+    Record, Relation, Revision, Store, Target,
+};
+use dkv::machine::{
+    Command, Level, Op, OpOutcome, Outcome, Refusal, TTL_SECONDS_MAX, Txn, TxnOutcome, check_txn,
+    members_digest,
+};
+use dkv::raft::{Bytes, EntryId, Index};
+
+pub(crate) const IN_MEMORY: &str = "an engine in memory does not fail";
+
+/// A change of one key: its revision, the key, the new record and the record at the previous revision.
+pub(crate) type Change = (Revision, Key, Option<Record>, Option<Record>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Reference {
+    /// The latest keys, the sessions and the member metadata.
+    pub(crate) store: Store,
+    /// The keys at each revision, from 0 up.
+    states: Vec<BTreeMap<Key, Record>>,
+    pub(crate) events: Vec<Change>,
+    pub(crate) level: Level,
+    pub(crate) compacted: Option<Revision>,
+    pub(crate) first_event: Revision,
+    pub(crate) ticks: u64,
+    /// The time to live of each lease, the entry of its last renewal, and the lease clock at that entry.
+    pub(crate) leases: BTreeMap<LeaseId, (u64, Index, u64)>,
+    attached: BTreeMap<Key, LeaseId>,
+}
+
+impl Reference {
+    pub(crate) fn new() -> Reference {
+        Reference {
+            store: Store::default(),
+            states: vec![BTreeMap::new(); 2],
+            events: Vec::new(),
+            level: Level::FIRST,
+            compacted: Some(Revision(1)),
+            first_event: Revision(2),
+            ticks: 0,
+            leases: BTreeMap::new(),
+            attached: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        Revision(self.states.len() as u64 - 1)
+    }
+
+    pub(crate) fn keys_of(&self, lease: LeaseId) -> Vec<Key> {
+        self.attached.iter().filter(|(_, id)| **id == lease).map(|(key, _)| key.clone()).collect()
+    }
+
+    pub(crate) fn range(&self, keys: &KeyRange, revision: Revision) -> Vec<KeyValue> {
+        let found = self.states[revision.0 as usize].iter().filter(|(key, _)| keys.contains(key));
+        found.map(|(key, record)| KeyValue { key: key.clone(), record: record.clone() }).collect()
+    }
+
+    pub(crate) fn read(&self, range: &Range, revision: Revision) -> RangeOutcome {
+        let mut kvs = self.range(&range.keys, revision);
+        let count = kvs.len() as u64;
+        if range.count_only {
+            return RangeOutcome { kvs: Vec::new(), more: false, count };
+        }
+        let more = range.limit > 0 && count > range.limit;
+        if more {
+            kvs.truncate(range.limit as usize);
+        }
+        if range.keys_only {
+            kvs.iter_mut().for_each(|kv| kv.record.value = Bytes::default());
+        }
+        RangeOutcome { kvs, more, count }
+    }
+
+    pub(crate) fn apply(&mut self, id: EntryId, command: &Command) -> Outcome {
+        let outcome = if let Command::Store(command) = command {
+            Outcome::Store(self.apply_level_1(id, command))
+        } else {
+            let before = self.clone();
+            let outcome = self.execute(id, command).unwrap_or_else(|refusal| {
+                *self = before;
+                Outcome::Refused(refusal)
+            });
+            self.store.advance(id).expect(IN_MEMORY);
+            let mut content = self.store.snapshot().expect(IN_MEMORY);
+            content.position.revision = self.revision();
+            content.keys = self.range(&KeyRange::all(), self.revision());
+            self.store.restore(content).expect(IN_MEMORY);
+            outcome
+        };
+        if self.level == Level::FIRST {
+            (self.compacted, self.first_event) = (Some(self.revision()), self.revision().next());
+        }
+        outcome
+    }
+
+    /// The events of a command of level 1 are its net changes, in the order of their keys.
+    fn apply_level_1(&mut self, id: EntryId, command: &kv::Command) -> kv::Outcome {
+        let outcome = self.store.apply(id, command).expect(IN_MEMORY).outcome;
+        let revision = self.store.revision();
+        if revision > self.revision() {
+            let old = self.states[self.states.len() - 1].clone();
+            let keys = self.store.snapshot().expect(IN_MEMORY).keys;
+            let new: BTreeMap<Key, Record> = keys.into_iter().map(|kv| (kv.key, kv.record)).collect();
+            self.states.push(old.clone());
+            for key in old.keys().chain(new.keys()).collect::<BTreeSet<&Key>>() {
+                if old.get(key) != new.get(key) {
+                    self.write(revision, key, new.get(key).cloned());
+                }
+            }
+        }
+        outcome
+    }
+
+    /// Changes a key in `revision`, which is the latest revision or the next.
+    fn write(&mut self, revision: Revision, key: &Key, record: Option<Record>) {
+        let at = revision.0 as usize;
+        if at == self.states.len() {
+            self.states.push(self.states[at - 1].clone());
+        }
+        if self.attached.get(key) != record.as_ref().map(|record| &record.lease) {
+            self.attached.remove(key);
+        }
+        let replaced = match record.clone() {
+            Some(record) => self.states[at].insert(key.clone(), record),
+            None => self.states[at].remove(key),
+        };
+        let previous = replaced.and(self.states[at - 1].get(key).cloned());
+        self.events.push((revision, key.clone(), record, previous));
+    }
+
+    fn execute(&mut self, id: EntryId, command: &Command) -> Result<Outcome, Refusal> {
+        let latest = self.revision();
+        match *command {
+            Command::Raise { level, digest } => {
+                if level > self.level && digest == members_digest(self.store.members()) {
+                    self.level = level;
+                    if latest == Revision::FIRST {
+                        (self.compacted, self.first_event) = (None, Revision::FIRST);
+                    }
+                }
+            }
+            _ if self.level == Level::FIRST => return Err(Refusal::LevelTooLow),
+            Command::Put(ref put) => {
+                let txn = Txn { compares: vec![], then: vec![Op::Put(put.clone())], otherwise: vec![] };
+                check_txn(&txn).map_err(Refusal::Store)?;
+                self.check_lease(put.lease)?;
+                return Ok(Outcome::Store(kv::Outcome::Put(self.put(put, latest)?)));
+            }
+            Command::Txn(ref txn) => {
+                check_txn(txn).map_err(Refusal::Store)?;
+                self.check_path(txn)?;
+                return self.run(txn, latest).map(Outcome::Txn);
+            }
+            Command::Compact(revision) if revision > latest => return Err(Refusal::FutureRevision),
+            Command::Compact(revision) if Some(revision) <= self.compacted => return Err(Refusal::Compacted),
+            Command::Compact(revision) => {
+                (self.compacted, self.first_event) = (Some(revision), revision.max(self.first_event));
+            }
+            Command::Grant { id: LeaseId::NONE, .. } => return Err(Refusal::LeaseNotFound),
+            Command::Grant { ttl_seconds, .. } if ttl_seconds == 0 || ttl_seconds > TTL_SECONDS_MAX => {
+                return Err(Refusal::InvalidTtl);
+            }
+            Command::Grant { id: lease, .. } if self.leases.contains_key(&lease) => {
+                return Err(Refusal::LeaseExists);
+            }
+            Command::Grant { id: lease, ttl_seconds } => {
+                self.leases.insert(lease, (ttl_seconds, id.index, self.ticks));
+            }
+            Command::Revoke(lease) if !self.leases.contains_key(&lease) => {
+                return Err(Refusal::LeaseNotFound);
+            }
+            Command::Revoke(lease) => self.revoke(lease),
+            Command::Renew(ref leases) => {
+                let renew = |lease| {
+                    let Some(found) = self.leases.get_mut(lease) else { return 0 };
+                    *found = (found.0, id.index, self.ticks);
+                    found.0
+                };
+                return Ok(Outcome::Renewed(leases.iter().map(renew).collect()));
+            }
+            Command::Expire { term, ref leases } => {
+                for (lease, renewed) in leases {
+                    if term == id.term && self.leases.get(lease).is_some_and(|found| found.1 == *renewed) {
+                        self.revoke(*lease);
+                    }
+                }
+            }
+            Command::Tick(count) => self.ticks += u64::from(count == self.ticks),
+            _ => panic!("the reference lacks {command:?}"),
+        }
+        Ok(Outcome::Store(kv::Outcome::NoOp))
+    }
+
+    fn revoke(&mut self, lease: LeaseId) {
+        let revision = self.revision().next();
+        self.keys_of(lease).iter().for_each(|key| self.write(revision, key, None));
+        self.leases.remove(&lease);
+    }
+
+    fn check_lease(&self, lease: LeaseId) -> Result<(), Refusal> {
+        if lease == LeaseId::NONE || self.leases.contains_key(&lease) {
+            Ok(())
+        } else {
+            Err(Refusal::LeaseNotFound)
+        }
+    }
+
+    fn holds(&self, Compare { keys, target, relation }: &Compare, revision: Revision) -> bool {
+        let mut records: Vec<_> = self.range(keys, revision).into_iter().map(|kv| kv.record).collect();
+        if records.is_empty() {
+            if matches!(target, Target::Value(_)) {
+                return false;
+            }
+            records.push(Record { version: 0, ..Record::created("".into(), LeaseId::NONE, Revision(0)) });
+        }
+        records.iter().all(|record| {
+            let ordering = match target {
+                Target::Value(value) => record.value.cmp(value),
+                Target::Version(number) => record.version.cast_signed().cmp(number),
+                Target::CreateRevision(number) => record.create_revision.0.cast_signed().cmp(number),
+                Target::ModRevision(number) => record.mod_revision.0.cast_signed().cmp(number),
+                Target::Lease(lease) => record.lease.cmp(lease),
+            };
+            match relation {
+                Relation::Equal => ordering.is_eq(),
+                Relation::NotEqual => ordering.is_ne(),
+                Relation::Less => ordering.is_lt(),
+                Relation::Greater => ordering.is_gt(),
+            }
+        })
+    }
+
+    fn branch<'a>(&self, txn: &'a Txn, revision: Revision) -> (bool, &'a [Op]) {
+        let succeeded = txn.compares.iter().all(|compare| self.holds(compare, revision));
+        (succeeded, if succeeded { &txn.then } else { &txn.otherwise })
+    }
+
+    /// The operations of the branches that a transaction takes.
+    fn path<'a>(&self, txn: &'a Txn) -> Vec<&'a Op> {
+        let ops = self.branch(txn, self.revision()).1.iter();
+        ops.flat_map(|op| if let Op::Txn(nested) = op { self.path(nested) } else { vec![op] }).collect()
+    }
+
+    fn check_path(&self, txn: &Txn) -> Result<(), Refusal> {
+        for op in self.path(txn) {
+            let Op::Put(put) = op else { continue };
+            let is_missing = self.range(&KeyRange::One(put.key.clone()), self.revision()).is_empty();
+            if is_missing && (put.ignore_value || put.ignore_lease) {
+                return Err(Refusal::Store(kv::Refusal::KeyNotFound));
+            }
+            self.check_lease(put.lease)?;
+        }
+        self.path(txn).into_iter().try_for_each(|op| match *op {
+            Op::Range(_, Some(revision)) if revision > self.revision() => Err(Refusal::FutureRevision),
+            Op::Range(_, Some(revision)) if Some(revision) < self.compacted => Err(Refusal::Compacted),
+            _ => Ok(()),
+        })
+    }
+
+    /// Runs a transaction that began at revision `base`.
+    fn run(&mut self, txn: &Txn, base: Revision) -> Result<TxnOutcome, Refusal> {
+        let ((succeeded, ops), mut outcomes) = (self.branch(txn, base), Vec::new());
+        for op in ops {
+            outcomes.push(match op {
+                Op::Range(range, at) => OpOutcome::Range(self.read(range, at.unwrap_or(self.revision()))),
+                Op::Put(put) => OpOutcome::Put(self.put(put, base)?),
+                Op::Delete(delete) => {
+                    let found = self.range(&delete.keys, self.revision());
+                    found.iter().for_each(|kv| self.write(base.next(), &kv.key, None));
+                    let deleted = found.len() as u64;
+                    let prev_kvs = if delete.prev_kv { found } else { Vec::new() };
+                    OpOutcome::Deleted(DeleteOutcome { deleted, prev_kvs })
+                }
+                Op::Txn(nested) => OpOutcome::Txn(self.run(nested, base)?),
+                _ => panic!("the reference lacks {op:?}"),
+            });
+        }
+        Ok(TxnOutcome { succeeded, outcomes })
+    }
+
+    fn put(&mut self, put: &Put, base: Revision) -> Result<PutOutcome, Refusal> {
+        let (key, old) =
+            (Key::from(&put.key), self.range(&KeyRange::One(put.key.clone()), self.revision()).pop());
+        let record = match &old {
+            None if put.ignore_value || put.ignore_lease => {
+                return Err(Refusal::Store(kv::Refusal::KeyNotFound));
+            }
+            None => Record::created(put.value.clone(), put.lease, base.next()),
+            Some(KeyValue { record: old, .. }) => Record {
+                value: if put.ignore_value { old.value.clone() } else { put.value.clone() },
+                create_revision: old.create_revision,
+                mod_revision: base.next(),
+                version: old.version + 1,
+                lease: if put.ignore_lease { old.lease } else { put.lease },
+            },
+        };
+        self.write(base.next(), &key, Some(record));
+        if put.lease != LeaseId::NONE {
+            self.attached.insert(key, put.lease);
+        }
+        Ok(PutOutcome { prev_kv: old.filter(|_| put.prev_kv) })
+    }
+}

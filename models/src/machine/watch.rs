@@ -1,0 +1,471 @@
+//! The model of watch delivery.
+//!
+//! Members share a log. Each applies it, sweeps and loads snapshots at its own pace, and runs the production [`Watchers`]
+//! at any later moment. A client has one stream to one member. It takes messages slowly, which starves the stream of
+//! credit. When its stream breaks, it loses the messages in flight and resumes at any member.
+//!
+//! Liveness is checked as safety. Repeated calls of `advance` must come to an end, and then a client that has taken all
+//! its messages must have every event of its member.
+//!
+//! Restrictions: a request reaches its member at once, and credit returns when the client takes a message.
+//!
+//! Reductions: a member without streams moves only while a client is about to connect, because no client could observe
+//! it earlier. Once no stream can break any more, its state is forgotten.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use dkv::kv::Revision;
+use dkv::machine::watch::{Body, Create, Message, StreamId, WatchId, Watchers};
+use dkv::machine::{Event, Meta};
+use stateright::{Model, Property};
+
+use super::bugs::{Injected, MachineBug, with_rules};
+use super::reference::{IN_MEMORY, Reference};
+use super::stores::{self, Step, Store};
+use super::subscriber::{Phase, Subscriber, Violation, require};
+use super::{invariants, script, witnesses};
+use crate::checker::exhaust::{Counters, Explored};
+
+/// No scenario has enough work for this many calls of `advance` in a row.
+const ADVANCES_MAX: usize = 64;
+
+/// How often clients and timers may still act.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Budget {
+    pub(super) disconnects: u8,
+    pub(super) progress_requests: u8,
+    pub(super) progress_timeouts: u8,
+    pub(super) cancels: u8,
+}
+
+/// The keys of a watch in the notation of [`script`], and its first revision.
+pub(super) type WatchRequest = (&'static str, Option<u64>);
+
+#[derive(Debug)]
+pub(super) struct Setup {
+    /// The commands that every member has applied at the start, and those that follow.
+    pub(super) prefix: &'static [&'static str],
+    pub(super) log: &'static [&'static str],
+    pub(super) members: usize,
+    /// The watches of each client, which it creates in this order. All clients start at member 0.
+    pub(super) clients: &'static [&'static [WatchRequest]],
+    /// The credit of a stream. A message costs 64 bytes, and each record in it 66.
+    pub(super) credit: usize,
+    pub(super) changes_per_pass: usize,
+    pub(super) budget: Budget,
+    pub(super) witnesses: &'static [&'static str],
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Member {
+    store: usize,
+    watchers: Arc<Watchers<Injected>>,
+    /// Whether the contract of [`Watchers::advance`] requires a call.
+    must_advance: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Client {
+    member: Option<usize>,
+    stream: StreamId,
+    in_flight: VecDeque<Message>,
+    watches: Vec<Subscriber>,
+    /// The member's revision when the client sent a progress request that has no answer yet.
+    progress_request: Option<Revision>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct State {
+    members: Vec<Member>,
+    clients: Vec<Client>,
+    budget: Budget,
+    violation: Option<Violation>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Action {
+    Store {
+        member: usize,
+        step: Step,
+        next: usize,
+    },
+    Advance {
+        member: usize,
+    },
+    ProgressTimeout {
+        member: usize,
+    },
+    /// `seen` is the highest revision that the member has reported, for example in the answer to a forwarded write.
+    Create {
+        client: usize,
+        watch: usize,
+        seen: Revision,
+    },
+    Cancel {
+        client: usize,
+        watch: usize,
+    },
+    RequestProgress {
+        client: usize,
+    },
+    Receive {
+        client: usize,
+    },
+    Disconnect {
+        client: usize,
+    },
+    Connect {
+        client: usize,
+        member: usize,
+    },
+}
+
+pub(super) struct WatchModel {
+    setup: &'static Setup,
+    bug: Option<MachineBug>,
+    stores: Vec<Store>,
+    /// The reference after the whole log.
+    log: Reference,
+    counters: Counters,
+}
+
+impl WatchModel {
+    pub(super) fn new(setup: &'static Setup, bug: Option<MachineBug>) -> WatchModel {
+        let mut log = Reference::new();
+        for text in setup.prefix.iter().chain(setup.log) {
+            let (id, command) = script::entry(text, log.store.applied());
+            log.apply(id, &command);
+        }
+        let stores = with_rules(bug, 1, || stores::reachable(setup.prefix, setup.log));
+        WatchModel { setup, bug, stores, log, counters: Counters::default() }
+    }
+
+    fn store(&self, state: &State, member: usize) -> &Store {
+        &self.stores[state.members[member].store]
+    }
+
+    fn perform(&self, state: &mut State, action: Action) -> Result<(), Violation> {
+        let State { members, clients, budget, .. } = state;
+        let number = match action {
+            Action::Store { member, .. }
+            | Action::Advance { member }
+            | Action::ProgressTimeout { member }
+            | Action::Connect { member, .. } => member,
+            Action::Create { client, .. }
+            | Action::Cancel { client, .. }
+            | Action::RequestProgress { client }
+            | Action::Receive { client }
+            | Action::Disconnect { client } => clients[client].member.expect("the client is connected"),
+        };
+        let Member { store, watchers, must_advance } = &mut members[number];
+        let Store { machine, meta, revision, .. } = &self.stores[*store];
+        let (view, mut out) = (machine.engine(), Vec::new());
+        *must_advance = true;
+        match action {
+            Action::Store { next, .. } => *store = next,
+            Action::Advance { .. } => {
+                *must_advance = Arc::make_mut(watchers).advance(view, &mut out).expect(IN_MEMORY);
+                if *must_advance {
+                    let mut alone = Watchers::clone(watchers);
+                    let ends =
+                        (0..ADVANCES_MAX).any(|_| !alone.advance(view, &mut Vec::new()).expect(IN_MEMORY));
+                    require!(everything_is_delivered, ends, "the watchers stay busy for ever");
+                }
+            }
+            Action::ProgressTimeout { .. } => {
+                budget.progress_timeouts -= 1;
+                Arc::make_mut(watchers).notify_progress(&mut out);
+            }
+            Action::Create { client, watch, seen } => {
+                let Client { stream, watches, .. } = &mut clients[client];
+                let request = watches[watch].request(seen.max(*revision));
+                Arc::make_mut(watchers).create(*stream, request, (view, seen), &mut out).expect(IN_MEMORY);
+            }
+            Action::Cancel { client, watch } => {
+                budget.cancels -= 1;
+                clients[client].watches[watch].cancel();
+                Arc::make_mut(watchers).cancel(clients[client].stream, watch as WatchId, view, &mut out);
+            }
+            Action::RequestProgress { client } => {
+                budget.progress_requests -= 1;
+                clients[client].progress_request = Some(*revision);
+                Arc::make_mut(watchers).request_progress(clients[client].stream, view);
+            }
+            Action::Receive { client } => {
+                let message = clients[client].in_flight.pop_front().expect("a message is in flight");
+                Arc::make_mut(watchers).add_credit(message.stream, message.cost);
+                clients[client].receive(&message, &self.log, meta)?;
+            }
+            Action::Disconnect { client } => {
+                budget.disconnects -= 1;
+                let client = &mut clients[client];
+                Arc::make_mut(watchers).close(client.stream);
+                client.watches.iter_mut().for_each(Subscriber::disconnect);
+                (client.member, client.in_flight, client.progress_request) = (None, VecDeque::new(), None);
+                client.stream += self.setup.clients.len() as StreamId;
+            }
+            Action::Connect { client, member } => {
+                clients[client].member = Some(member);
+                Arc::make_mut(watchers).open(clients[client].stream, self.setup.credit);
+            }
+        }
+        for message in out {
+            let client = clients.iter_mut().find(|client| client.stream == message.stream);
+            client.expect("a closed stream gets no message").in_flight.push_back(message);
+        }
+        for client in clients.iter().filter(|client| client.member == Some(number)) {
+            client.check_credit(self.setup.credit)?;
+            if !*must_advance && client.in_flight.is_empty() {
+                client.check_complete(&self.log, *revision)?;
+            }
+        }
+        if budget.disconnects == 0 {
+            for (number, member) in members.iter_mut().enumerate() {
+                if !is_observable(clients, number) {
+                    *member = Member::default();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the next `advance` of some member sends such a message.
+    fn sends(&self, state: &State, is_such: impl Fn(&Message, &Meta) -> bool) -> bool {
+        state.members.iter().any(|Member { store, watchers, .. }| {
+            let (Store { machine, meta, .. }, mut out) = (&self.stores[*store], Vec::new());
+            let advance = || Watchers::clone(watchers).advance(machine.engine(), &mut out);
+            with_rules(self.bug, self.setup.changes_per_pass, advance).expect(IN_MEMORY);
+            out.iter().any(|message| is_such(message, meta))
+        })
+    }
+
+    fn sends_events(&self, state: &State, are_such: fn(&[Arc<Event>], &Meta) -> bool) -> bool {
+        self.sends(
+            state,
+            |message, meta| matches!(&message.body, Body::Events { events, .. } if are_such(events, meta)),
+        )
+    }
+}
+
+/// Whether a client is connected to this member, or is about to connect.
+fn is_observable(clients: &[Client], member: usize) -> bool {
+    clients.iter().any(|client| client.member.is_none_or(|connected| connected == member))
+}
+
+impl Client {
+    fn receive(&mut self, message: &Message, log: &Reference, meta: &Meta) -> Result<(), Violation> {
+        let Some(watch) = message.watch else {
+            let (asked, told) = (self.progress_request.take(), message.revision);
+            let is_current = asked.is_some_and(|asked| asked <= told);
+            require!(
+                progress_never_goes_back,
+                is_current,
+                "a request at {asked:?} is answered with {told:?}"
+            );
+            return self.watches.iter_mut().try_for_each(|watch| watch.receive(message, log, meta));
+        };
+        self.watches[watch as usize].receive(message, log, meta)
+    }
+
+    fn check_credit(&self, credit: usize) -> Result<(), Violation> {
+        let last = self.in_flight.iter().rposition(|message| matches!(message.body, Body::Events { .. }));
+        let used: usize = self.in_flight.iter().take(last.unwrap_or(0)).map(|message| message.cost).sum();
+        require!(
+            credit_is_respected,
+            used < credit,
+            "events follow {used} bytes on a stream with credit {credit}"
+        );
+        Ok(())
+    }
+
+    fn needs_later_than(&self, revision: Revision) -> bool {
+        self.watches.iter().any(|watch| watch.phase == Phase::Active && watch.next > revision.next())
+    }
+
+    fn check_complete(&self, log: &Reference, revision: Revision) -> Result<(), Violation> {
+        let is_answered = self.progress_request.is_none() || self.needs_later_than(revision);
+        require!(everything_is_delivered, is_answered, "a progress request has no answer");
+        self.watches.iter().try_for_each(|watch| watch.check_complete(log, revision))
+    }
+}
+
+impl Model for WatchModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        let Setup { members, clients, credit, budget, .. } = *self.setup;
+        let mut members = vec![Member::default(); members];
+        let subscriber = |(id, (keys, start)): (WatchId, &WatchRequest)| {
+            let mut create = Create::new(script::keys(keys));
+            (create.id, create.start) = (Some(id), start.map(Revision));
+            (create.selector.prev_kv, create.progress_notify) = (true, true);
+            Subscriber::new(create)
+        };
+        let client = |(stream, watches): (StreamId, &&[WatchRequest])| {
+            Arc::make_mut(&mut members[0].watchers).open(stream, credit);
+            let watches = (0..).zip(*watches).map(subscriber).collect();
+            Client { member: Some(0), stream, in_flight: VecDeque::new(), watches, progress_request: None }
+        };
+        let clients = (0..).zip(clients).map(client).collect();
+        vec![State { members, clients, budget, violation: None }]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if !self.counters.expand() || state.violation.is_some() {
+            return;
+        }
+        let State { members, clients, budget, .. } = state;
+        for (member, Member { store, watchers, must_advance }) in members.iter().enumerate() {
+            if is_observable(clients, member) {
+                actions.extend(self.stores[*store].steps.iter().map(|&(step, next)| Action::Store {
+                    member,
+                    step,
+                    next,
+                }));
+            }
+            if clients.iter().any(|client| client.member == Some(member)) {
+                actions.extend(must_advance.then_some(Action::Advance { member }));
+                let may_time_out = budget.progress_timeouts > 0 && watchers.count() > 0;
+                actions.extend(may_time_out.then_some(Action::ProgressTimeout { member }));
+            }
+        }
+        for (client, Client { member, in_flight, watches, progress_request, .. }) in
+            clients.iter().enumerate()
+        {
+            let Some(member) = *member else {
+                actions.extend((0..members.len()).map(|member| Action::Connect { client, member }));
+                continue;
+            };
+            if let Some(watch) = watches.iter().position(|watch| watch.phase == Phase::Unsent) {
+                let revision = self.store(state, member).revision;
+                actions.push(Action::Create { client, watch, seen: revision });
+                if self.setup.clients[client][watch].1.is_none() && revision < self.log.revision() {
+                    actions.push(Action::Create { client, watch, seen: revision.next() });
+                }
+            }
+            let active = (0..watches.len()).filter(|watch| watches[*watch].phase == Phase::Active);
+            let is_watching = active.clone().next().is_some();
+            actions
+                .extend(active.filter(|_| budget.cancels > 0).map(|watch| Action::Cancel { client, watch }));
+            let may_ask = is_watching && budget.progress_requests > 0 && progress_request.is_none();
+            actions.extend(may_ask.then_some(Action::RequestProgress { client }));
+            actions.extend((!in_flight.is_empty()).then_some(Action::Receive { client }));
+            actions.extend((is_watching && budget.disconnects > 0).then_some(Action::Disconnect { client }));
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        self.counters.count(match action {
+            Action::Store { .. } => 0,
+            Action::Advance { .. } | Action::ProgressTimeout { .. } => 1,
+            _ => 2,
+        });
+        let mut next = state.clone();
+        next.violation =
+            with_rules(self.bug, self.setup.changes_per_pass, || self.perform(&mut next, action)).err();
+        Some(next)
+    }
+
+    fn format_action(&self, action: &Action) -> String {
+        match *action {
+            Action::Store { member, step, next } => {
+                format!("member {member} {step}, and is at {:?}", self.stores[next].revision)
+            }
+            Action::Advance { member } => format!("member {member} advances its watchers"),
+            Action::ProgressTimeout { member } => format!("member {member} sends periodic progress"),
+            Action::Create { client, watch, seen } => match self.setup.clients[client][watch] {
+                (keys, Some(start)) => {
+                    format!("client {client} creates or resumes its watch of {keys} from rev{start}")
+                }
+                (keys, None) => {
+                    format!("client {client} creates or resumes its watch of {keys}; the member saw {seen:?}")
+                }
+            },
+            Action::Cancel { client, watch } => format!("client {client} cancels watch {watch}"),
+            Action::RequestProgress { client } => format!("client {client} requests progress"),
+            Action::Receive { client } => format!("client {client} takes a message"),
+            Action::Disconnect { client } => format!("the stream of client {client} breaks"),
+            Action::Connect { client, member } => format!("client {client} connects to member {member}"),
+        }
+    }
+
+    fn properties(&self) -> Vec<Property<WatchModel>> {
+        let mut properties = invariants! {
+            ordered no_gap no_duplicates atomic resumable events_are_correct progress_follows_events
+            progress_never_goes_back ends_only_with_reason credit_is_respected everything_is_delivered
+        };
+        let all = vec![
+            Property::sometimes("revision_with_two_events", |model: &WatchModel, state| {
+                model.sends_events(state, |events, _| {
+                    events.windows(2).any(|pair| pair[0].revision == pair[1].revision)
+                })
+            }),
+            Property::sometimes("message_with_two_revisions", |model: &WatchModel, state| {
+                model.sends_events(state, |events, _| {
+                    events.windows(2).any(|pair| pair[0].revision < pair[1].revision)
+                })
+            }),
+            Property::sometimes("compacted_event_before_sweep", |model: &WatchModel, state| {
+                model.sends_events(state, |events, meta| events[0].revision < meta.first_event)
+            }),
+            Property::sometimes("delete_without_previous", |model: &WatchModel, state| {
+                model.sends_events(state, |events, _| {
+                    events[0].record.is_none() && events[0].previous.is_none()
+                })
+            }),
+            Property::sometimes("ends_as_compacted", |model: &WatchModel, state| {
+                model.sends(state, |message, _| matches!(message.body, Body::Compacted(_)))
+            }),
+            Property::sometimes("starved", |_, state: &State| {
+                state.members.iter().any(|member| !member.must_advance && member.watchers.count_behind() > 0)
+            }),
+            Property::sometimes("watcher_ahead_of_member", |model: &WatchModel, state| {
+                let is_ahead =
+                    |client: &Client, member| client.needs_later_than(model.store(state, member).revision);
+                state
+                    .clients
+                    .iter()
+                    .any(|client| client.member.is_some_and(|member| is_ahead(client, member)))
+            }),
+            Property::sometimes("events_after_resuming_elsewhere", |_, state: &State| {
+                let has_events = |message: &Message| matches!(message.body, Body::Events { .. });
+                state
+                    .clients
+                    .iter()
+                    .any(|client| client.member == Some(1) && client.in_flight.iter().any(has_events))
+            }),
+            Property::sometimes("progress_answered", |model: &WatchModel, state| {
+                model.sends(state, |message, _| message.body == Body::Progress)
+            }),
+            Property::sometimes("progress_withheld", |_, state: &State| {
+                let is_unanswered = |client: &Client| {
+                    client.progress_request.is_some()
+                        && client.in_flight.iter().all(|message| message.watch.is_some())
+                };
+                let is_idle =
+                    |client: &Client| client.member.is_some_and(|member| !state.members[member].must_advance);
+                state.clients.iter().any(|client| is_unanswered(client) && is_idle(client))
+            }),
+            Property::sometimes("periodic_progress", |_, state: &State| {
+                let mut in_flight = state.clients.iter().flat_map(|client| &client.in_flight);
+                in_flight.any(|message| message.body == Body::Progress && message.watch.is_some())
+            }),
+        ];
+        properties.extend(witnesses(all, self.setup.witnesses));
+        properties
+    }
+}
+
+impl Explored for WatchModel {
+    const KINDS: &'static [&'static str] = &["store", "watchers", "client"];
+
+    fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    fn wrong(&self, state: &State) -> Option<String> {
+        state.violation.as_ref().map(|(_, detail)| detail.clone())
+    }
+}

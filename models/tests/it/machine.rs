@@ -1,0 +1,45 @@
+//! The models of the state machine find every injected bug, and RESULTS.md has their pinned counts. CI exhausts the
+//! scenarios with `cargo model machine`.
+
+use std::fs;
+use std::path::Path;
+
+use dkv_models::machine::SCENARIOS;
+use dkv_models::machine::bugs::MachineBug;
+use dkv_models::search::progress::Watch;
+
+#[test]
+fn every_bug_is_found() {
+    for bug in MachineBug::ALL {
+        assert!(bug.find(&Watch::default()).is_some(), "{}", bug.name());
+    }
+}
+
+#[test]
+fn every_rule_has_a_bug() {
+    let names = |text: &str| {
+        let signatures = text.lines().filter_map(|line| line.strip_prefix("    fn "));
+        signatures.filter_map(|signature| signature.split('(').next()).map(str::to_owned).collect::<Vec<_>>()
+    };
+    let mut injected = names(include_str!("../../src/machine/bugs.rs"));
+    // The host model has the rules of lease expiry and of raising the level.
+    for file in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/host")).expect("it is a folder")
+    {
+        injected
+            .extend(names(&fs::read_to_string(file.expect("it is readable").path()).expect("it is a file")));
+    }
+    let mut rules = names(include_str!("../../../src/machine/rules.rs"));
+    assert!(rules.len() > 10, "{rules:?}");
+    rules.retain(|rule| !injected.contains(rule));
+    assert!(rules.is_empty(), "no bug replaces {rules:?}");
+}
+
+#[test]
+fn the_results_have_every_scenario_and_bug() {
+    let results = include_str!("../../RESULTS.md").replace(',', "");
+    let counts = SCENARIOS.iter().map(|it| format!("| `{}` | {} | {} |", it.name, it.pinned.0, it.pinned.1));
+    let bugs = MachineBug::ALL.iter().map(|bug| format!("| `{}` | `{}` |", bug.name(), bug.scenario()));
+    for row in counts.chain(bugs) {
+        assert!(results.contains(&row), "models/RESULTS.md has no row {row}");
+    }
+}
