@@ -3,6 +3,7 @@
 
 mod conversation;
 mod gateway;
+mod machine;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Debug;
@@ -67,6 +68,7 @@ fn all_harmless(bytes: &[u8]) {
     harmless::<kv::Command>(bytes);
     harmless::<kv::Response>(bytes);
     harmless::<kv::Snapshot>(bytes);
+    machine::all_harmless(bytes);
     if let Some(envelope) = harmless::<Envelope<Bytes>>(bytes) {
         newcomer_takes(envelope);
     }

@@ -1,6 +1,7 @@
 //! The integration tests, in one binary: each module says what it is about.
 
 mod answers;
+mod applications;
 mod browser;
 mod cables;
 mod cases;
@@ -14,9 +15,15 @@ mod etcd;
 mod faults;
 mod formats;
 mod handoff;
+mod history;
+mod history_commands;
 mod hostile;
 mod invariants;
+mod leases;
+mod levels;
 mod linearizability;
+mod locks;
+mod machine;
 mod maintenance;
 mod manual;
 mod member;
@@ -47,3 +54,4 @@ mod tidy;
 mod torture;
 mod tree;
 mod values;
+mod watch;

@@ -4,17 +4,17 @@
 #![no_main]
 
 use dkv::codec::{Wire, from_bytes, to_bytes};
-use dkv::kv;
 use dkv::raft::message::Envelope;
 use dkv::raft::ready::{Input, Limits, Timer};
 use dkv::raft::types::{Bytes, Configuration, Index, NodeId};
 use dkv::raft::{Durable, Node, Write};
 use dkv::replica::{self, Packet, Replica, SnapshotPolicy};
+use dkv::{kv, machine};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
     let Some((choice, bytes)) = input.split_first() else { return };
-    match choice % 9 {
+    match choice % 12 {
         0 | 1 => drop(decode::<Envelope<Bytes>>(bytes).map(newcomer_takes)),
         2 => drop(decode::<Envelope<u8>>(bytes)),
         3 => drop(decode::<Write<Bytes>>(bytes)),
@@ -22,6 +22,9 @@ fuzz_target!(|input: &[u8]| {
         5 => drop(decode::<kv::Command>(bytes)),
         6 => drop(decode::<kv::Response>(bytes)),
         7 => drop(decode::<Packet<Bytes, kv::Response>>(bytes).map(newcomer_is_sent)),
+        8 => drop(decode::<machine::Command>(bytes)),
+        9 => drop(decode::<machine::Response>(bytes)),
+        10 => machine_loads(bytes),
         _ => {
             drop(decode::<kv::Snapshot>(bytes));
             drop(decode::<Configuration>(bytes));
@@ -40,6 +43,21 @@ fn decode<T: Wire>(bytes: &[u8]) -> Option<T> {
             assert!(error.offset <= bytes.len(), "{error} of {}", bytes.len());
             None
         }
+    }
+}
+
+/// A state machine loads any snapshot, sweeps, and writes one that it can load again. Rows that await the sweep are left
+/// out, so the bytes may differ from the input.
+fn machine_loads(bytes: &[u8]) {
+    let rewritten = |snapshot: machine::Snapshot| {
+        let (mut machine, revision): (machine::Machine, _) =
+            (Default::default(), snapshot.position().revision);
+        let swept = machine.restore(snapshot).and_then(|()| machine.sweep(revision, usize::MAX));
+        swept.and_then(|_| machine.snapshot()).expect("an engine in memory does not fail")
+    };
+    match machine::Snapshot::from_bytes(bytes).map(rewritten) {
+        Ok(written) => assert_eq!(machine::Snapshot::from_bytes(&written).map(rewritten), Ok(written)),
+        Err(error) => assert!(error.offset <= bytes.len(), "{error} of {}", bytes.len()),
     }
 }
 

@@ -1,0 +1,257 @@
+//! Commands, history, leases, sweeps and snapshots, on the reference engine and on the server's.
+
+use std::collections::BTreeMap;
+
+use dkv::codec::DecodeError;
+use dkv::kv::{self, Delete, KeyRange, LeaseId, Put, Revision, SimpleOp, TXN_OPS_MAX, TxnOp, View};
+use dkv::machine::{
+    Command, LeaseChange, Level, Machine, Op, Outcome, Refusal, Shipped, Snapshot, Tables, Txn, Usage,
+    check_txn, evaluate_txn, write_snapshot,
+};
+use dkv::node::SharedEngine;
+use dkv::raft::{Entry, EntryId, Payload};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::audit::audit;
+use super::commands::{aim, command, keys, level_1_txn};
+use super::reference::{IN_MEMORY, Reference};
+use super::{TERM, apply, put, raise, server, snapshot_of};
+use crate::cases::config;
+
+#[derive(Clone, Debug)]
+enum Step {
+    Apply(Command),
+    /// An entry of Raft's own.
+    Noop,
+    /// The server sweeps so many changes, for the latest compaction or for one that is so many revisions older.
+    Sweep(usize, u64),
+    /// The server loads a snapshot, which arrives in pieces of this size.
+    Restore(usize),
+    Report,
+    Audit(KeyRange),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        40 => command().prop_map(Step::Apply),
+        1 => Just(Step::Noop),
+        5 => (1..6usize, prop_oneof![3 => Just(0), 1 => 1..4u64]).prop_map(|(budget, age)| Step::Sweep(budget, age)),
+        1 => (1..200usize).prop_map(Step::Restore),
+        2 => Just(Step::Report),
+        3 => keys().prop_map(Step::Audit),
+    ]
+}
+
+/// The reference, a member that never sweeps or restores, and a server that does.
+struct Run {
+    reference: Reference,
+    plain: Machine,
+    server: Machine<SharedEngine>,
+    /// The time to live of each lease, as the server's reports tell it.
+    reported: BTreeMap<LeaseId, u64>,
+}
+
+impl Run {
+    fn apply(&mut self, command: &Command) {
+        let read_only = match command {
+            Command::Txn(txn) if self.reference.level > Level::FIRST => {
+                Some(evaluate_txn(self.server.engine(), txn))
+            }
+            _ => None,
+        };
+        let outcome = self.reference.apply(EntryId::new(TERM, self.plain.applied().index.next()), command);
+        for response in [apply(&mut self.plain, command), apply(&mut self.server, command)] {
+            assert_eq!(
+                (response.revision, &response.outcome),
+                (self.reference.revision(), &outcome),
+                "{command:?}"
+            );
+        }
+        match (read_only, outcome) {
+            (Some(evaluated), Outcome::Txn(outcome)) => assert_eq!(evaluated, Ok(outcome)),
+            (Some(evaluated), Outcome::Refused(refusal)) => assert_eq!(evaluated, Err(refusal.into())),
+            _ => {}
+        }
+    }
+
+    fn sweep(&mut self, budget: usize, age: u64) -> bool {
+        let compacted = self.reference.compacted.map_or(0, |compacted| compacted.0.saturating_sub(age));
+        self.server.sweep(Revision(compacted), budget).expect(IN_MEMORY)
+    }
+
+    fn perform(&mut self, step: Step) {
+        match step {
+            Step::Apply(command) => self.apply(&aim(command, &self.reference)),
+            Step::Noop => {
+                let entry = Entry {
+                    id: EntryId::new(TERM, self.plain.applied().index.next()),
+                    payload: Payload::Noop,
+                };
+                self.reference.store.advance(entry.id).expect(IN_MEMORY);
+                assert_eq!(
+                    (self.plain.apply_entry(&entry), self.server.apply_entry(&entry)),
+                    (Ok(None), Ok(None))
+                );
+            }
+            Step::Sweep(budget, age) => {
+                if self.sweep(budget, age) && age == 0 {
+                    let mut restored: Machine = Machine::default();
+                    restored.restore(snapshot_of(&self.plain)).expect(IN_MEMORY);
+                    assert_eq!(
+                        self.server.engine().usage(),
+                        restored.engine().usage(),
+                        "the sweep is complete"
+                    );
+                }
+            }
+            Step::Restore(piece_bytes) => {
+                let mut bytes = Vec::new();
+                let take = |piece: &[u8]| {
+                    bytes.extend_from_slice(piece);
+                    Ok::<(), kv::EngineError>(())
+                };
+                write_snapshot::<Shipped, _>(self.plain.engine(), piece_bytes, take).expect(IN_MEMORY);
+                let mut pieces = bytes.chunks(piece_bytes);
+                let more =
+                    |buffer: &mut Vec<u8>| Ok(pieces.next().map(|piece| buffer.extend(piece)).is_some());
+                self.server
+                    .restore(Snapshot::read::<DecodeError>(more).expect("it is valid"))
+                    .expect(IN_MEMORY);
+            }
+            Step::Report => self.report(),
+            Step::Audit(keys) => {
+                let ranges = [keys];
+                assert_eq!(audit(&self.plain, &self.reference, &ranges), Ok(()));
+                assert_eq!(audit(&self.server, &self.reference, &ranges), Ok(()));
+            }
+        }
+        assert_eq!(self.server.snapshot(), self.plain.snapshot());
+        assert_eq!(self.server.engine().usage().live_bytes, self.plain.engine().usage().live_bytes);
+    }
+
+    fn report(&mut self) {
+        let Some(report) = self.server.take_report().expect(IN_MEMORY) else {
+            return assert_eq!(self.reference.level, Level::FIRST);
+        };
+        if report.lists_all_leases {
+            self.reported.clear();
+        }
+        for change in report.leases {
+            match change {
+                LeaseChange::Renewed(lease) => self.reported.insert(lease.id, lease.ttl_seconds),
+                LeaseChange::Ended(id) => self.reported.remove(&id),
+                _ => panic!("this test lacks {change:?}"),
+            };
+        }
+        assert_eq!(self.reported, self.reference.leases.iter().map(|(id, lease)| (*id, lease.0)).collect());
+    }
+
+    /// Removes all keys, leases and history.
+    fn empty(&mut self) {
+        self.apply(&aim(Command::Raise { level: Level::HISTORY, digest: 0 }, &self.reference));
+        for id in self.reference.leases.clone().into_keys() {
+            self.apply(&Command::Revoke(id));
+        }
+        self.apply(&kv::Command::new(kv::Op::Del(Delete::new(KeyRange::all()))).into());
+        // The events of the compacted revision stay, and this revision has none.
+        let ops = [SimpleOp::Put(Put::new("a", "")), SimpleOp::Delete(Delete::new(KeyRange::all()))];
+        self.apply(&kv::Command::new(kv::Op::Txn(always(ops.map(TxnOp::Simple).into()))).into());
+        self.apply(&Command::Compact(self.reference.revision()));
+        while !self.sweep(3, 0) {}
+    }
+}
+
+fn always<O>(then: Vec<O>) -> kv::Txn<O> {
+    kv::Txn { compares: Vec::new(), then, otherwise: Vec::new() }
+}
+
+fn raised_txn<O>(txn: kv::Txn<O>, raised: fn(O) -> Op) -> Txn {
+    let [then, otherwise] = [txn.then, txn.otherwise].map(|ops| ops.into_iter().map(raised).collect());
+    Txn { compares: txn.compares, then, otherwise }
+}
+
+fn raised_simple(op: SimpleOp) -> Op {
+    match op {
+        SimpleOp::Range(range) => Op::Range(range, None),
+        SimpleOp::Put(put) => Op::Put(put),
+        SimpleOp::Delete(delete) => Op::Delete(delete),
+    }
+}
+
+proptest! {
+    #![proptest_config(config(200))]
+
+    #[test]
+    fn any_log_gives_what_the_reference_gives(starts_raised in any::<bool>(), steps in vec(step(), 0..150)) {
+        let (reference, plain) = (Reference::new(), Machine::default());
+        let mut run = Run { reference, plain, server: server(), reported: BTreeMap::new() };
+        if starts_raised {
+            run.apply(&raise());
+        }
+        steps.into_iter().chain([Step::Audit(KeyRange::all()), Step::Report]).for_each(|step| run.perform(step));
+        run.empty();
+        prop_assert_eq!(run.server.engine().usage(), Usage::default());
+    }
+
+    #[test]
+    fn both_levels_accept_the_same_transactions(txns in vec(level_1_txn(), 20)) {
+        for txn in txns {
+            let raised = raised_txn(txn.clone(), |op| match op {
+                TxnOp::Simple(op) => raised_simple(op),
+                TxnOp::Txn(nested) => Op::Txn(raised_txn(nested, raised_simple)),
+            });
+            prop_assert_eq!(check_txn(&raised), txn.check());
+        }
+    }
+}
+
+#[test]
+fn deep_transactions_share_one_limit_and_one_set_of_keys() {
+    let write = || Op::Put(Put::new("a", ""));
+    let nest = |depth, ops| (0..depth).fold(always(ops), |inner, _| always(vec![Op::Txn(inner)]));
+    assert_eq!(check_txn(&nest(TXN_OPS_MAX - 1, vec![write()])), Ok(()));
+    assert_eq!(check_txn(&nest(TXN_OPS_MAX, vec![write()])), Err(kv::Refusal::TooManyOperations));
+    let twice = always(vec![write(), Op::Txn(nest(5, vec![write()]))]);
+    assert_eq!(check_txn(&twice), Err(kv::Refusal::DuplicateKey));
+    let either = Txn { otherwise: vec![Op::Txn(nest(3, vec![write()]))], ..always(vec![write()]) };
+    assert_eq!(check_txn(&nest(4, vec![Op::Txn(either)])), Ok(()));
+}
+
+#[test]
+fn commands_of_level_2_expire_sessions_even_if_they_are_refused() {
+    let mut machine = Machine::<_, Shipped>::open(SharedEngine::new(1));
+    apply(&mut machine, &kv::Command::new(kv::Op::OpenSession).into());
+    for sessions in [1, 0] {
+        assert_eq!(apply(&mut machine, &Command::Tick(0)).outcome, Outcome::Refused(Refusal::LevelTooLow));
+        assert_eq!(machine.engine().sessions().len(), sessions);
+    }
+}
+
+#[test]
+fn a_sweep_that_was_asked_for_early_starts_anew_after_the_next_compaction() {
+    let mut machine = server();
+    let two_keys = Command::Txn(always(vec![Op::Put(Put::new("a", "")), Op::Put(Put::new("b", ""))]));
+    for command in [raise(), two_keys, put("a"), Command::Compact(Revision(2))] {
+        apply(&mut machine, &command);
+    }
+    assert_eq!(machine.sweep(Revision(3), 1), Ok(false));
+    apply(&mut machine, &Command::Compact(Revision(3)));
+    assert_eq!(machine.sweep(Revision(3), 100), Ok(true));
+    let mut restored = server();
+    restored.restore(snapshot_of(&machine)).expect(IN_MEMORY);
+    assert_eq!(machine.engine().usage(), restored.engine().usage());
+}
+
+#[test]
+fn one_expiry_takes_a_revision_for_each_lease() {
+    let (mut machine, mut leases) = (server(), Vec::new());
+    apply(&mut machine, &raise());
+    for id in (1..=3).map(LeaseId) {
+        apply(&mut machine, &Command::Grant { id, ttl_seconds: 1 });
+        leases.push((id, machine.applied().index));
+        apply(&mut machine, &Command::Put(Put { lease: id, ..Put::new(vec![id.0 as u8], vec![]) }));
+    }
+    assert_eq!(apply(&mut machine, &Command::Expire { term: TERM, leases }).revision, Revision(7));
+    assert_eq!(snapshot_of(&machine).position(), machine.engine().position());
+}

@@ -1,0 +1,46 @@
+//! Compares the state machine and its watchers with the naive reference of the models, on long random inputs. The
+//! models exhaust short ones.
+
+#[path = "../../../models/src/machine/audit.rs"]
+mod audit;
+pub(crate) mod commands;
+mod counts;
+mod history;
+#[path = "../../../models/src/machine/reference.rs"]
+mod reference;
+#[path = "../../../models/src/machine/subscriber.rs"]
+mod subscriber;
+mod watch;
+
+use dkv::codec::to_bytes;
+use dkv::kv::{self, Put, SESSION_TTL_ENTRIES};
+use dkv::machine::{Command, Level, Machine, Response, Snapshot, TableEngine, members_digest};
+use dkv::node::SharedEngine;
+use dkv::raft::{EntryId, Term};
+
+use self::reference::IN_MEMORY;
+
+const TERM: Term = Term(2);
+
+/// The state machine of a server, at level 1.
+fn server() -> Machine<SharedEngine> {
+    Machine::open(SharedEngine::new(SESSION_TTL_ENTRIES))
+}
+
+pub(crate) fn raise() -> Command {
+    Command::Raise { level: Level::HISTORY, digest: members_digest(&kv::Members::default()) }
+}
+
+fn put(key: &str) -> Command {
+    kv::Command::new(kv::Op::Put(Put::new(key, "value"))).into()
+}
+
+/// Applies a command as the next entry.
+pub(crate) fn apply(machine: &mut Machine<impl TableEngine>, command: &Command) -> Response {
+    let id = EntryId::new(TERM, machine.applied().index.next());
+    machine.apply(id, &to_bytes(command).into()).expect("the command is valid")
+}
+
+fn snapshot_of(machine: &Machine<impl TableEngine>) -> Snapshot {
+    Snapshot::from_bytes(&machine.snapshot().expect(IN_MEMORY)).expect("the snapshot was just written")
+}

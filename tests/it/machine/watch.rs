@@ -1,0 +1,277 @@
+//! Many watchers with overlapping ranges, filters and streams, and the limits of watchers.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use dkv::kv::{self, KeyRange, Put, Revision};
+use dkv::machine::watch::{
+    Body, Create, Message, Rejection, StreamId, WATCHED_KEY_BYTES_MAX, WatchId, Watchers,
+};
+use dkv::machine::{Command, Machine, Meta, Rules};
+use dkv::node::SharedEngine;
+use dkv::raft::{Bytes, EntryId};
+use proptest::collection::vec;
+use proptest::option;
+use proptest::prelude::*;
+
+use super::commands::{aim, command, keys};
+use super::reference::{IN_MEMORY, Reference};
+use super::subscriber::{Phase, Subscriber};
+use super::{TERM, apply, put, raise, server, snapshot_of};
+use crate::cases::config;
+
+/// More streams than one `advance` serves.
+const STREAMS: usize = 6;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct ShortPasses;
+
+impl Rules for ShortPasses {
+    fn changes_per_pass() -> usize {
+        5
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Apply(Command),
+    Sweep,
+    Restore,
+    Advance,
+    ProgressTimeout,
+    /// A client starts a watch. Its start is a distance from the third revision to come.
+    Create(usize, Create),
+    Cancel(usize, WatchId),
+    RequestProgress(usize),
+    /// A client takes up to so many messages.
+    Receive(usize, usize),
+    Reconnect(usize),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let create = (keys(), option::of(0..20u64), 0..8u8, any::<[bool; 3]>()).prop_map(
+        |(keys, start, filter, flags)| {
+            let mut create = Create::new(match keys {
+                KeyRange::Between(from, until) if from >= until => KeyRange::From(until),
+                keys => keys,
+            });
+            (create.selector.no_put, create.selector.no_delete) = (filter == 0, filter == 1);
+            [create.selector.prev_kv, create.progress_notify, create.fragment] = flags;
+            create.start = start.map(Revision);
+            create
+        },
+    );
+    prop_oneof![
+        20 => command().prop_map(Step::Apply),
+        2 => Just(Step::Sweep),
+        1 => Just(Step::Restore),
+        12 => Just(Step::Advance),
+        1 => Just(Step::ProgressTimeout),
+        10 => (0..STREAMS, create).prop_map(|(client, create)| Step::Create(client, create)),
+        2 => (0..STREAMS, 0..5i64).prop_map(|(client, id)| Step::Cancel(client, id)),
+        2 => (0..STREAMS).prop_map(Step::RequestProgress),
+        10 => (0..STREAMS, 1..12usize).prop_map(|(client, count)| Step::Receive(client, count)),
+        1 => (0..STREAMS).prop_map(Step::Reconnect),
+    ]
+}
+
+#[derive(Default)]
+struct Client {
+    stream: StreamId,
+    /// Each message with the state of the member that sent it.
+    in_flight: VecDeque<(Message, Meta)>,
+    watches: BTreeMap<WatchId, Subscriber>,
+}
+
+struct Run {
+    reference: Reference,
+    machine: Machine<SharedEngine>,
+    watchers: Watchers<ShortPasses>,
+    clients: [Client; STREAMS],
+}
+
+impl Run {
+    /// Returns whether the watchers have more to do.
+    fn perform(&mut self, step: Step) -> bool {
+        let Run { reference, machine, watchers, clients } = self;
+        let (now, mut out, mut is_busy) = (reference.revision(), Vec::new(), true);
+        match step {
+            Step::Apply(command) => {
+                let command = aim(command, reference);
+                reference.apply(EntryId::new(TERM, machine.applied().index.next()), &command);
+                apply(machine, &command);
+            }
+            Step::Sweep => _ = machine.sweep(reference.compacted.unwrap_or(Revision(0)), 3).expect(IN_MEMORY),
+            Step::Restore => machine.restore(snapshot_of(machine)).expect(IN_MEMORY),
+            Step::Advance => is_busy = watchers.advance(machine.engine(), &mut out).expect(IN_MEMORY),
+            Step::ProgressTimeout => watchers.notify_progress(&mut out),
+            Step::Create(client, mut create) => {
+                let Client { stream, watches, .. } = &mut clients[client];
+                let id = watches.len() as WatchId;
+                (create.id, create.start) =
+                    (Some(id), create.start.map(|age| Revision((now.0 + 3).saturating_sub(age.0))));
+                let request = watches.entry(id).or_insert(Subscriber::new(create)).request(now);
+                watchers.create(*stream, request, (machine.engine(), now), &mut out).expect(IN_MEMORY);
+            }
+            Step::Cancel(client, id) => {
+                clients[client].watches.get_mut(&id).into_iter().for_each(Subscriber::cancel);
+                watchers.cancel(clients[client].stream, id, machine.engine(), &mut out);
+            }
+            Step::RequestProgress(client) => {
+                watchers.request_progress(clients[client].stream, machine.engine())
+            }
+            Step::Receive(client, count) => {
+                let Client { in_flight, watches, .. } = &mut clients[client];
+                for (message, meta) in in_flight.drain(..count.min(in_flight.len())) {
+                    watchers.add_credit(message.stream, message.cost);
+                    for (_, watch) in
+                        watches.iter_mut().filter(|(id, _)| message.watch.is_none_or(|to| to == **id))
+                    {
+                        assert_eq!(watch.receive(&message, reference, &meta), Ok(()));
+                    }
+                }
+            }
+            Step::Reconnect(client) => {
+                let Client { stream, in_flight, watches } = &mut clients[client];
+                watchers.close(*stream);
+                (*stream, *in_flight) = (*stream + STREAMS as StreamId, VecDeque::new());
+                watchers.open(*stream, credit(client));
+                watches.values_mut().for_each(Subscriber::disconnect);
+                for watch in watches.values_mut().filter(|watch| watch.phase == Phase::Unsent) {
+                    watchers
+                        .create(*stream, watch.request(now), (machine.engine(), now), &mut out)
+                        .expect(IN_MEMORY);
+                }
+            }
+        }
+        let meta = Meta::of(machine.engine()).expect(IN_MEMORY);
+        for message in out {
+            let client = clients.iter_mut().find(|client| client.stream == message.stream);
+            client.expect("a closed stream gets no message").in_flight.push_back((message, meta));
+        }
+        is_busy
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..10_000 {
+            if !self.perform(Step::Advance) && self.clients.iter().all(|client| client.in_flight.is_empty()) {
+                return;
+            }
+            (0..STREAMS).for_each(|client| _ = self.perform(Step::Receive(client, usize::MAX)));
+        }
+        panic!("the watchers stay busy");
+    }
+}
+
+/// From one message to all messages.
+fn credit(client: usize) -> usize {
+    1 << (4 * client)
+}
+
+proptest! {
+    #![proptest_config(config(200))]
+
+    #[test]
+    fn every_watcher_gets_the_events_of_the_reference(steps in vec(step(), 0..300)) {
+        let (reference, watchers, clients) = (Reference::new(), Watchers::default(), Default::default());
+        let mut run = Run { reference, machine: server(), watchers, clients };
+        for (number, client) in run.clients.iter_mut().enumerate() {
+            client.stream = number as StreamId;
+            run.watchers.open(client.stream, credit(number));
+        }
+        steps.into_iter().for_each(|step| _ = run.perform(step));
+        run.settle();
+        let watches = || run.clients.iter().flat_map(|client| client.watches.values());
+        for watch in watches() {
+            prop_assert_eq!(watch.check_complete(&run.reference, run.reference.revision()), Ok(()));
+        }
+        let active = watches().filter(|watch| watch.phase == Phase::Active).count();
+        prop_assert_eq!((run.watchers.count(), run.watchers.count_behind()), (active, 0));
+        run.clients.iter().for_each(|client| run.watchers.close(client.stream));
+        prop_assert_eq!(run.watchers.count(), 0);
+    }
+}
+
+/// A server at level 2, and its watchers with one stream that never lacks credit.
+fn one_stream() -> (Machine<SharedEngine>, Watchers) {
+    let (mut machine, mut watchers) = (server(), Watchers::default());
+    apply(&mut machine, &raise());
+    watchers.open(0, 1 << 30);
+    (machine, watchers)
+}
+
+fn create(
+    watchers: &mut Watchers,
+    machine: &Machine<SharedEngine>,
+    request: Create,
+) -> (Option<WatchId>, Body) {
+    let mut out = Vec::new();
+    watchers.create(0, request, (machine.engine(), Revision(0)), &mut out).expect(IN_MEMORY);
+    let [message] = <[Message; 1]>::try_from(out).expect("a request has one answer");
+    (message.watch, message.body)
+}
+
+#[test]
+fn automatic_ids_skip_chosen_ones_and_bad_requests_are_rejected() {
+    let (machine, mut watchers) = one_stream();
+    let mut create = |id, keys| {
+        let mut request = Create::new(keys);
+        request.id = id;
+        create(&mut watchers, &machine, request)
+    };
+    for (id, assigned) in [(Some(1), 1), (None, 0), (None, 2)] {
+        assert_eq!(create(id, KeyRange::all()), (Some(assigned), Body::Created));
+    }
+    assert_eq!(create(Some(2), KeyRange::all()), (None, Body::Rejected(Rejection::DuplicateId)));
+    assert_eq!(
+        create(None, KeyRange::Between("a".into(), "a".into())),
+        (None, Body::Rejected(Rejection::EmptyRange))
+    );
+}
+
+#[test]
+fn the_limit_on_key_bytes_counts_only_current_watchers() {
+    let (machine, mut watchers) = one_stream();
+    let half = Create::new(KeyRange::From(Bytes::from(vec![0; WATCHED_KEY_BYTES_MAX / 2])));
+    for expected in [Body::Created, Body::Created, Body::Rejected(Rejection::TooMany)] {
+        assert_eq!(create(&mut watchers, &machine, half.clone()).1, expected);
+    }
+    watchers.cancel(0, 0, machine.engine(), &mut Vec::new());
+    assert_eq!(create(&mut watchers, &machine, half).1, Body::Created);
+}
+
+#[test]
+fn a_progress_request_waits_for_a_future_watcher_only_while_it_exists() {
+    let (machine, mut watchers) = one_stream();
+    let (view, mut future, mut out) = (machine.engine(), Create::new(KeyRange::all()), Vec::new());
+    future.start = Some(Revision(100));
+    create(&mut watchers, &machine, future);
+    watchers.request_progress(0, view);
+    assert_eq!((watchers.advance(view, &mut out), out.len()), (Ok(false), 0));
+    watchers.cancel(0, 0, view, &mut out);
+    watchers.advance(view, &mut out).expect(IN_MEMORY);
+    assert_eq!(
+        out.into_iter().map(|message| message.body).collect::<Vec<_>>(),
+        [Body::Cancelled, Body::Progress]
+    );
+}
+
+#[test]
+fn large_values_arrive_in_several_messages_that_equal_watchers_share() {
+    let (mut machine, mut watchers) = one_stream();
+    (0..2).for_each(|_| _ = create(&mut watchers, &machine, Create::new(KeyRange::all())));
+    for key in 0..6 {
+        apply(&mut machine, &kv::Command::new(kv::Op::Put(Put::new(vec![key], vec![0; 100 << 10]))).into());
+    }
+    apply(&mut machine, &put("small"));
+    let mut out = Vec::new();
+    while watchers.advance(machine.engine(), &mut out).expect(IN_MEMORY) {}
+    let lists: Vec<_> = out
+        .iter()
+        .map(|message| match &message.body {
+            Body::Events { events, .. } => (events.as_ptr(), events.len()),
+            body => panic!("{body:?}"),
+        })
+        .collect();
+    assert_eq!(lists.iter().map(|(_, length)| *length).collect::<Vec<_>>(), [3, 3, 3, 3, 1, 1]);
+    assert!(lists.chunks(2).all(|pair| pair[0] == pair[1]));
+}
