@@ -1,9 +1,6 @@
 //! The models of the state machine find every injected bug, and RESULTS.md has their pinned counts. CI exhausts the
 //! scenarios with `cargo model machine`.
 
-use std::fs;
-use std::path::Path;
-
 use dkv_models::machine::SCENARIOS;
 use dkv_models::machine::bugs::MachineBug;
 use dkv_models::search::progress::Watch;
@@ -23,11 +20,7 @@ fn every_rule_has_a_bug() {
     };
     let mut injected = names(include_str!("../../src/machine/bugs.rs"));
     // The host model has the rules of lease expiry and of raising the level.
-    for file in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/host")).expect("it is a folder")
-    {
-        injected
-            .extend(names(&fs::read_to_string(file.expect("it is readable").path()).expect("it is a file")));
-    }
+    injected.extend(names(include_str!("../../src/host/bugs.rs")));
     let mut rules = names(include_str!("../../../src/machine/rules.rs"));
     assert!(rules.len() > 10, "{rules:?}");
     rules.retain(|rule| !injected.contains(rule));
