@@ -52,7 +52,7 @@ pub(super) const ADD: Scenario = Scenario {
     prelude: &[Start(B, 5)],
     sequences: &[&[Now(Elapse(A, HEARTBEAT))], &[Now(Call(A, 1, AddLearner)), WhenIdle(Start(C, 4)), TICK_A]],
     must_succeed: &[1],
-    witness: ("added_too_late", |state| state.has_seen(Situation::OldReleaseStopped)),
+    witness: ("raised_and_added", |state| state.has_seen(Situation::LevelRaised) && state.has_succeeded(1)),
     ..LAST_UPGRADE
 };
 
