@@ -64,6 +64,8 @@ impl Encoder<'_> {
             Body::Cancelled => response.canceled = true,
             Body::Compacted(revision) => {
                 (response.canceled, response.compact_revision) = (true, revision.0.cast_signed());
+                // As in etcd: the watcher has reached no revision.
+                response.header = Some(ResponseHeader { revision: 0, ..self.header });
             }
             Body::Events { events, prev_kv, fragment } => {
                 if !Arc::ptr_eq(events, &self.list) {
