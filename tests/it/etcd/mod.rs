@@ -1,69 +1,120 @@
 //! Differential test: sends the same requests to etcd and dkv, and compares the responses.
 //!
-//! A [case](requests) is a sequence of about a hundred requests to an empty store. Both [servers](servers)
-//! run for the whole test. Each case first deletes all keys and counts revisions from that point, so a
-//! failing case can be rerun and shrunk. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` select other cases. The
-//! test needs `etcd` (Debian: `etcd-server`) and was written against 3.4.
+//! A case is a sequence of about a hundred [steps](steps) that use keys, history, leases, watchers, locks and elections.
+//! Several pairs of [servers](servers) run cases in parallel. Each case starts from a cleared and compacted store, so a
+//! failing case can be rerun and shrunk. `DIFFERENTIAL_OPERATIONS` sets the number of steps, and `PROPTEST_RNG_SEED`
+//! selects other ones. The test uses the `etcd` on the `PATH` (Debian: `etcd-server`), of version 3.4 or 3.5.
 //!
 //! Not compared:
 //!
-//! - Reads of earlier revisions, existing leases, and transactions nested more than once. dkv has none of
-//!   them.
-//! - The order of ties in a sorted response of more than twelve keys. etcd leaves it undefined.
+//! - Cluster, member and assigned lease ids, terms, hashes, remaining TTLs and the batching of events.
+//! - The order of ties in a sorted response of more than twelve keys, of leases, and of a lease's keys.
 //! - Unknown sort and compare targets. dkv rejects them, while etcd 3.4 guesses or exits.
+//! - Whatever depends on time: expiry, periodic progress notifications and contended locks.
+//! - The id of a watcher that a compaction has ended. dkv frees it at once, and etcd when the client cancels it.
+//! - A repeated `Lock` or `Campaign` by the holder. dkv writes the key again, so that the cleanup of an earlier,
+//!   cancelled call cannot delete it.
+//! - Negative revisions in transactions. dkv reads the current revision, and etcd refuses them as compacted.
+//! - Steps that meet a known bug of etcd. `Client::skips` lists them.
 
+mod answers;
+mod benchmarks;
+mod client;
 mod requests;
 pub(crate) mod servers;
+mod steps;
+mod watches;
 
 use std::cell::RefCell;
-use std::process::{Command, Stdio};
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::{env, thread};
 
 use dkv::api::messages::{DeleteRangeRequest, PutRequest, RangeRequest, Request};
-use proptest::test_runner::{Config, TestCaseError, TestError, TestRunner};
+use dkv::api::proto::WatchCreateRequest;
+use proptest::strategy::Strategy;
+use proptest::test_runner::{Config, RngSeed, TestCaseError, TestError, TestRunner};
 
-use self::requests::case;
+use self::client::{Client, System, Version};
+use self::requests::{COMPACTED, NEGATIVE};
 pub(crate) use self::servers::call;
-use self::servers::{Answer, Server};
+use self::steps::{Step, case};
 use crate::cases::config;
 use crate::ports::skip;
 
-/// Cases of a run in which nobody asked for a number.
-const CASES: u32 = 120;
+/// The default of `DIFFERENTIAL_OPERATIONS`. `.ci/nightly` runs 200,000.
+const OPERATIONS: usize = 20_000;
 
-/// Both servers.
+/// A pair spends most of its time waiting for etcd to serve watchers from history.
+const PAIRS: usize = 4;
+
+/// Enough for the deepest transactions in an unoptimised build.
+const STACK_BYTES: usize = 32 << 20;
+
+/// The version of the installed etcd. Skips the test if there is none.
+fn etcd_version() -> Option<Version> {
+    let Ok(output) = Command::new("etcd").arg("--version").output() else {
+        skip("the comparison with etcd needs `etcd`");
+        return None;
+    };
+    let text = String::from_utf8_lossy(&output.stdout);
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok());
+    Some([(); 3].map(|()| numbers.next().unwrap_or_else(|| panic!("no version in {text:?}"))))
+}
+
+/// How many steps of one kind had equal responses, had equal errors, and were skipped.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tally {
+    responses: usize,
+    errors: usize,
+    skipped: usize,
+}
+
 struct Pair {
-    etcd: Server,
-    dkv: Server,
+    etcd: Client,
+    dkv: Client,
+    tallies: BTreeMap<&'static str, Tally>,
 }
 
 impl Pair {
-    /// Nothing if etcd is not installed.
-    fn start() -> Option<Pair> {
-        let version = Command::new("etcd").arg("--version").stdout(Stdio::null()).status();
-        if version.is_err() {
-            skip("the comparison with etcd needs `etcd`");
-            return None;
-        }
-        Some(Pair { etcd: Server::etcd(), dkv: Server::dkv() })
+    async fn start(etcd: Version) -> Pair {
+        let (etcd, dkv) = (Client::start(System::Etcd, etcd).await, Client::start(System::Dkv, etcd).await);
+        Pair { etcd, dkv, tallies: BTreeMap::new() }
     }
 
-    /// What etcd and dkv answer.
-    async fn ask(&mut self, request: &Request) -> (Answer, Answer) {
-        tokio::join!(self.etcd.ask(request), self.dkv.ask(request))
+    /// Brings both stores into the same state, even after a difference.
+    async fn reset(&mut self) {
+        tokio::try_join!(self.etcd.clear(), self.dkv.clear()).expect("the stores can be cleared");
+        let revision = self.etcd.revisions.current.max(self.dkv.revisions.current) + 1;
+        tokio::try_join!(self.etcd.begin_at(revision), self.dkv.begin_at(revision))
+            .expect("the stores can be written");
     }
 
-    /// Puts the requests of a case to both.
-    async fn compare(&mut self, requests: &[Request]) -> Result<(), String> {
-        tokio::join!(self.etcd.begin_anew(), self.dkv.begin_anew());
-        for (number, request) in requests.iter().enumerate() {
-            let (etcd, dkv) = self.ask(request).await;
+    /// Runs the steps on both servers, and then compares the remaining events.
+    async fn compare(&mut self, steps: &[Step]) -> Result<(), String> {
+        for (number, step) in steps.iter().chain([&Step::EmptyWatchRequest]).enumerate() {
+            let current = self.etcd.revisions.current;
+            let (etcd, dkv) = tokio::join!(self.etcd.run(step), self.dkv.run(step));
             if etcd != dkv {
+                let [step, etcd, dkv] = [format!("{step:?}"), format!("{etcd:?}"), format!("{dkv:?}")];
                 return Err(format!(
-                    "request {number} differs\n\n{request:?}\n\netcd: {etcd:?}\n\ndkv:  {dkv:?}"
+                    "step {number} differs, at revision {current}\n\n{step:.4000}\n\netcd: {etcd:.4000}\n\ndkv:  {dkv:.4000}"
                 ));
+            }
+            if number < steps.len() {
+                let tally = self.tallies.entry(step.kind()).or_default();
+                match etcd {
+                    Some(Ok(_)) => tally.responses += 1,
+                    Some(Err(_)) => tally.errors += 1,
+                    None => tally.skipped += 1,
+                }
             }
         }
         Ok(())
+    }
+
+    fn compared(&self) -> usize {
+        self.tallies.values().map(|tally| tally.responses + tally.errors).sum()
     }
 }
 
@@ -71,50 +122,133 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be built")
 }
 
+/// Runs random cases on a new pair until it has compared `operations` steps. Returns their number and that of the events.
+fn compare_cases(etcd: Version, seed: u64, operations: usize) -> (usize, usize) {
+    let runtime = runtime();
+    let pair = RefCell::new(runtime.block_on(Pair::start(etcd)));
+    let limits = Config { max_shrink_iters: 5_000, max_shrink_time: 30_000, ..config(1) };
+    let (mut runner, case) = (TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..limits }), case());
+    while pair.borrow().compared() < operations {
+        let steps = case.new_tree(&mut runner).expect("no case is rejected");
+        let result = runner.run_one(steps, |steps| {
+            let mut pair = pair.borrow_mut();
+            runtime.block_on(pair.reset());
+            runtime.block_on(pair.compare(&steps)).map_err(TestCaseError::fail)
+        });
+        if let Err(TestError::Fail(difference, steps)) = result {
+            let lines: Vec<_> =
+                steps.iter().enumerate().map(|(number, step)| format!("{number}: {step:?}\n")).collect();
+            panic!("{difference}\n\nin this case of seed {seed}:\n{}", lines.concat());
+        }
+    }
+    let pair = pair.into_inner();
+    let answered = pair.tallies.values().filter(|tally| tally.responses > 0).count();
+    assert!(
+        answered == Step::KINDS && pair.dkv.events > 0,
+        "the cases cover too little: {:#?}",
+        pair.tallies
+    );
+    println!("seed {seed}: {:?}", pair.tallies);
+    (pair.compared(), pair.dkv.events)
+}
+
 #[test]
 fn clients_cannot_tell_dkv_from_etcd() {
-    let runtime = runtime();
-    let _context = runtime.enter();
-    let Some(pair) = Pair::start() else { return };
-    let pair = RefCell::new(pair);
-    let answered = RefCell::new(0);
-    let config = Config { max_shrink_iters: 5_000, ..config(CASES) };
-    let seed = config.rng_seed;
-    let run = TestRunner::new(config).run(&case(), |requests| {
-        runtime.block_on(pair.borrow_mut().compare(&requests)).map_err(TestCaseError::fail)?;
-        *answered.borrow_mut() += requests.len();
-        Ok(())
-    });
-    match run {
-        Ok(()) => println!("{} requests, seed {seed}", answered.borrow()),
-        Err(TestError::Fail(difference, requests)) => {
-            let lines: Vec<_> = requests.iter().map(|request| format!("{request:?}\n")).collect();
-            panic!("{difference}\n\nthe last of these, seed {seed}:\n{}", lines.concat())
-        }
-        Err(aborted) => panic!("no cases: {aborted}"),
+    let Some(etcd) = etcd_version() else { return };
+    let operations = env::var("DIFFERENTIAL_OPERATIONS")
+        .map_or(OPERATIONS, |text| text.parse().expect("DIFFERENTIAL_OPERATIONS is a number"));
+    let RngSeed::Fixed(first_seed) = config(1).rng_seed else { unreachable!("the seed is fixed") };
+    let pairs: Vec<_> = (first_seed..)
+        .take(PAIRS)
+        .map(|seed| {
+            let run = move || compare_cases(etcd, seed, operations.div_ceil(PAIRS));
+            thread::Builder::new().stack_size(STACK_BYTES).spawn(run).expect("a thread can be started")
+        })
+        .collect();
+    // All threads must end before this one panics, or their servers would keep running.
+    let results: Vec<_> = pairs.into_iter().map(thread::JoinHandle::join).collect();
+    let (steps, events): (Vec<_>, Vec<_>) =
+        results.into_iter().map(|pair| pair.expect("no pair differs")).unzip();
+    let [steps, events] = [steps, events].map(|counts| counts.iter().sum::<usize>());
+    println!("etcd {}.{}.{}: {steps} operations and {events} events are equal", etcd[0], etcd[1], etcd[2]);
+}
+
+/// Runs fixed steps on new stores.
+fn compare_new_stores(steps: &[Step]) {
+    let Some(etcd) = etcd_version() else { return };
+    let result = runtime().block_on(async { Pair::start(etcd).await.compare(steps).await });
+    result.unwrap_or_else(|difference| panic!("{difference}"));
+}
+
+fn range_of_all(revision: i64) -> Step {
+    Step::Kv(Request::Range(RangeRequest {
+        key: vec![0],
+        range_end: vec![0],
+        revision,
+        ..RangeRequest::default()
+    }))
+}
+
+fn watch_of_all(start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest {
+        key: vec![0],
+        range_end: vec![0],
+        start_revision,
+        prev_kv: true,
+        ..Default::default()
     }
 }
 
-/// What random cases would waste time on, and the beginning of it all.
-#[test]
-fn a_new_store_and_large_requests_are_as_in_etcd() {
-    let runtime = runtime();
-    let _context = runtime.enter();
-    let Some(mut pair) = Pair::start() else { return };
-    let all = RangeRequest { key: vec![0], range_end: vec![0], ..RangeRequest::default() };
+fn put(key: &str, bytes: usize) -> Step {
     let put =
-        |bytes| PutRequest { key: b"large".to_vec(), value: vec![b'v'; bytes], ..PutRequest::default() };
-    let requests = [
-        Request::Range(all.clone()),
-        Request::DeleteRange(DeleteRangeRequest { key: b"a".to_vec(), ..DeleteRangeRequest::default() }),
-        Request::Range(all),
-        Request::Put(put(1_500_000)),
-        Request::Put(put(1_600_000)),
-        Request::Put(PutRequest { prev_kv: true, ..put(1) }),
-    ];
-    for request in requests {
-        let (etcd, dkv) = runtime.block_on(pair.ask(&request));
-        let kind = format!("{request:?}").chars().take(40).collect::<String>();
-        assert!(etcd == dkv, "{kind}…\netcd: {:.400}\ndkv: {:.400}", format!("{etcd:?}"), format!("{dkv:?}"));
-    }
+        PutRequest { key: key.into(), value: vec![b'v'; bytes], prev_kv: true, ..PutRequest::default() };
+    Step::Kv(Request::Put(put))
+}
+
+/// Random cases start with a compaction.
+#[test]
+fn a_store_that_was_never_compacted_is_as_in_etcd() {
+    let compact = |revision| Step::Compact { revision, physical: true };
+    let first = 100;
+    compare_new_stores(&[
+        range_of_all(0),
+        range_of_all(first),
+        Step::HashKv { revision: 0 },
+        Step::Kv(Request::DeleteRange(DeleteRangeRequest {
+            key: b"a".to_vec(),
+            ..DeleteRangeRequest::default()
+        })),
+        Step::Watch(watch_of_all(first)),
+        put("a", 1),
+        put("a", 2),
+        Step::Watch(watch_of_all(first)),
+        range_of_all(first),
+        Step::HashKv { revision: first },
+        compact(NEGATIVE),
+        compact(0),
+        compact(0),
+        Step::HashKv { revision: 1 },
+        compact(first),
+        range_of_all(COMPACTED),
+        Step::Watch(watch_of_all(COMPACTED)),
+    ]);
+}
+
+/// Random cases use small values.
+#[test]
+fn large_requests_and_responses_are_as_in_etcd() {
+    compare_new_stores(&[
+        Step::Watch(WatchCreateRequest { fragment: true, ..watch_of_all(0) }),
+        put("a", 1_500_000),
+        put("a", 1_600_000),
+        put("b", 1_000_000),
+        put("c", 1_000_000),
+        range_of_all(0),
+        put("a", 1),
+        Step::Kv(Request::DeleteRange(DeleteRangeRequest {
+            key: vec![0],
+            range_end: vec![0],
+            prev_kv: false,
+        })),
+    ]);
 }

@@ -1,5 +1,5 @@
-//! Generates random requests. They use few keys so that they conflict, combine all options, and are sometimes
-//! invalid. Revisions are generated relative to the current revision: see [`at`].
+//! Generates random ranges, puts, deletes and transactions. They use few keys and leases so that they conflict, combine all
+//! options, and are sometimes invalid. They hold [distances](Revisions::resolve) in place of revisions.
 
 use dkv::api::messages::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp, TargetUnion, TxnRequest,
@@ -8,43 +8,80 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// At most twelve: etcd sorts so few of them in a way that keeps equals in the order of keys.
-const KEYS: [&[u8]; 11] = [b"\0", b"a", b"a\0", b"aa", b"ab", b"b", b"ba", b"c", b"d", b"\xff", b"\xff\xff"];
+/// With the keys of two locks, a store has at most twelve keys. etcd's sort is stable up to that size.
+const KEYS: [&[u8]; 10] = [b"\0", b"a", b"a\0", b"aa", b"ab", b"b", b"ba", b"c", b"\xff", b"\xff\xff"];
 
-/// Requests that follow each other.
-pub(super) fn case() -> impl Strategy<Value = Vec<Request>> {
-    vec(request(), 1..200)
+/// The distance of the compacted revision. Its two neighbours have the neighbouring distances.
+pub(super) const COMPACTED: i64 = 1000;
+
+/// The distance of a negative revision.
+pub(super) const NEGATIVE: i64 = -1000;
+
+/// The bounds of a store's history.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Revisions {
+    pub(super) compacted: i64,
+    pub(super) current: i64,
 }
 
-fn request() -> impl Strategy<Value = Request> {
+impl Revisions {
+    /// The revision at a distance: 0 stays 0, 1 is the current revision, 2 the one before, and -1 the next.
+    pub(super) fn resolve(self, distance: i64) -> i64 {
+        match distance {
+            0 => 0,
+            NEGATIVE => -3,
+            ..0 => self.current - distance,
+            _ if distance >= COMPACTED - 1 => self.compacted + distance - COMPACTED,
+            _ => (self.current + 1 - distance).max(1),
+        }
+    }
+}
+
+pub(super) fn request() -> impl Strategy<Value = Request> {
     prop_oneof![
         8 => put().prop_map(Request::Put),
-        6 => range(6).prop_map(Request::Range),
+        6 => range(2).prop_map(Request::Range),
         2 => delete().prop_map(Request::DeleteRange),
         6 => txn().prop_map(Request::Txn),
     ]
 }
 
 /// True once in `times`.
-fn rarely(times: u32) -> impl Strategy<Value = bool> {
+pub(super) fn rarely(times: u32) -> impl Strategy<Value = bool> {
     prop_oneof![times - 1 => Just(false), 1 => Just(true)]
 }
 
-fn key() -> impl Strategy<Value = Vec<u8>> {
+pub(super) fn key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![80 => select(KEYS.to_vec()).prop_map(<[u8]>::to_vec), 1 => Just(Vec::new())]
 }
 
 /// A key and the end of a range.
-fn keys() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
+pub(super) fn keys() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     let end = prop_oneof![4 => Just(Vec::new()), 2 => Just(vec![0]), 4 => key()];
     prop_oneof![9 => (key(), end), 1 => Just((vec![0], vec![0]))]
 }
 
-fn value() -> impl Strategy<Value = Vec<u8>> {
+pub(super) fn value() -> impl Strategy<Value = Vec<u8>> {
     select(vec![&b""[..], b"1", b"2", b"10", b"\xff\0"]).prop_map(<[u8]>::to_vec)
 }
 
-/// 0, or so many revisions before the next one, so that 1 is the present.
+/// A lease that may exist.
+pub(super) fn lease() -> impl Strategy<Value = i64> {
+    select(vec![1, 1, 1, 0xab, 0xab, i64::MAX, -5])
+}
+
+/// The distance of a revision that a request reads, watches from or compacts at.
+pub(super) fn revision() -> impl Strategy<Value = i64> {
+    prop_oneof![
+        6 => 1..5_i64,
+        4 => 5..30_i64,
+        4 => COMPACTED - 1..=COMPACTED + 1,
+        2 => -3..0_i64,
+        1 => select(vec![0, NEGATIVE]),
+    ]
+}
+
+/// The distance of a revision that a request compares with.
 fn distance() -> impl Strategy<Value = i64> {
     prop_oneof![3 => Just(0), 1 => 1..12_i64]
 }
@@ -54,13 +91,13 @@ fn choice(known: i32) -> impl Strategy<Value = i32> {
     prop_oneof![2 => Just(0), 2 => 0..known]
 }
 
-/// For each read at the present or a future revision, `plain` reads name none.
-fn range(plain: usize) -> impl Strategy<Value = RangeRequest> {
-    let revision = [vec![0; plain], vec![1, -1]].concat();
+/// For each read that names a revision, `plain` reads name none.
+fn range(plain: u32) -> impl Strategy<Value = RangeRequest> {
+    let revision = prop_oneof![plain => Just(0), 1 => revision()];
     let limit = select(vec![0, 0, 0, 1, 2, 3, 20, -1]);
     let filters = (distance(), distance(), distance(), distance(), rarely(3));
     let flags = (any::<bool>(), rarely(5), rarely(8));
-    (keys(), select(revision), limit, choice(3), choice(5), flags, filters).prop_map(
+    (keys(), revision, limit, choice(3), choice(5), flags, filters).prop_map(
         |((key, range_end), revision, limit, sort_order, sort_target, flags, filters)| {
             let (serializable, keys_only, count_only) = flags;
             let (min_mod, max_mod, min_create, max_create, is_filtered) = filters;
@@ -85,8 +122,7 @@ fn range(plain: usize) -> impl Strategy<Value = RangeRequest> {
 }
 
 fn put() -> impl Strategy<Value = PutRequest> {
-    // No lease exists.
-    let lease = rarely(40).prop_map(|has_lease| i64::from(has_lease) * 7);
+    let lease = prop_oneof![4 => Just(0), 1 => lease()];
     (key(), value(), lease, any::<bool>(), rarely(6), rarely(6)).prop_map(
         |(key, value, lease, prev_kv, ignore_value, ignore_lease)| {
             // Mostly without what contradicts it.
@@ -110,7 +146,7 @@ fn target() -> impl Strategy<Value = TargetUnion> {
         distance().prop_map(TargetUnion::CreateRevision),
         distance().prop_map(TargetUnion::ModRevision),
         value().prop_map(TargetUnion::Value),
-        (0..2_i64).prop_map(TargetUnion::Lease),
+        prop_oneof![Just(0), lease()].prop_map(TargetUnion::Lease),
     ]
 }
 
@@ -137,7 +173,11 @@ fn compare() -> impl Strategy<Value = Compare> {
 fn simple() -> impl Strategy<Value = RequestOp> {
     let request = prop_oneof![
         40 => put().prop_map(|request| Some(Request::Put(request))),
-        30 => range(20).prop_map(|request| Some(Request::Range(request))),
+        // etcd documents that a negative revision means the current one. In a transaction it calls it compacted.
+        30 => range(6).prop_map(|request| {
+            let revision = if request.revision == NEGATIVE { 0 } else { request.revision };
+            Some(Request::Range(RangeRequest { revision, ..request }))
+        }),
         20 => delete().prop_map(|request| Some(Request::DeleteRange(request))),
         1 => Just(None),
     ];
@@ -149,19 +189,30 @@ fn txn_of<S: Strategy<Value = RequestOp>>(step: impl Fn() -> S) -> impl Strategy
         .prop_map(|(compare, success, failure)| TxnRequest { compare, success, failure })
 }
 
+fn nest(txn: TxnRequest) -> RequestOp {
+    RequestOp { request: Some(Request::Txn(txn)) }
+}
+
 fn txn() -> impl Strategy<Value = TxnRequest> {
-    let step = || {
-        let nested = txn_of(simple).prop_map(|txn| RequestOp { request: Some(Request::Txn(txn)) });
-        prop_oneof![5 => simple(), 1 => nested]
-    };
+    let once = || prop_oneof![5 => simple(), 1 => txn_of(simple).prop_map(nest)].boxed();
+    let twice = move || prop_oneof![4 => simple(), 1 => txn_of(once).prop_map(nest)];
+    // A chain of transactions, each in the branch that its parent takes. Some are deeper than the limit.
+    let depth = prop_oneof![3..20, 120..132];
+    let deep = (txn_of(simple), depth).prop_map(|(innermost, depth)| {
+        let never = Compare { key: b"none".to_vec(), result: 1, ..Compare::default() };
+        (0..depth).fold(innermost, |inner, level| match level % 3 {
+            0 => TxnRequest { compare: vec![never.clone()], success: Vec::new(), failure: vec![nest(inner)] },
+            _ => TxnRequest { success: vec![nest(inner)], ..TxnRequest::default() },
+        })
+    });
     // As many steps as are allowed, and more; nested ones share the number.
     let many = (simple(), 120..135_usize, 0..12_usize).prop_map(|(step, count, nested)| {
         let within = TxnRequest { success: vec![step.clone(); nested], ..TxnRequest::default() };
         let mut success = vec![step; count];
-        success.push(RequestOp { request: Some(Request::Txn(within)) });
+        success.push(nest(within));
         TxnRequest { success, ..TxnRequest::default() }
     });
-    prop_oneof![80 => txn_of(step), 1 => many].prop_map(|mut txn| {
+    prop_oneof![60 => txn_of(once), 20 => txn_of(twice), 2 => deep, 1 => many].prop_map(|mut txn| {
         if removes_endlessly(&txn) {
             keep_nothing(&mut txn);
         }
@@ -169,7 +220,7 @@ fn txn() -> impl Strategy<Value = TxnRequest> {
     })
 }
 
-/// Whether something removes all keys from one on.
+/// Whether a transaction deletes a range without an end.
 fn removes_endlessly(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).any(|step| match &step.request {
         Some(Request::DeleteRange(delete)) => delete.range_end == [0],
@@ -178,7 +229,7 @@ fn removes_endlessly(txn: &TxnRequest) -> bool {
     })
 }
 
-/// Has no put keep the value or lease of its key: etcd stops for good if the same transaction has just removed it.
+/// Clears `ignore_value` and `ignore_lease`. etcd exits if the same transaction has just deleted the key of such a put.
 fn keep_nothing(txn: &mut TxnRequest) {
     for step in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut step.request {
@@ -189,16 +240,10 @@ fn keep_nothing(txn: &mut TxnRequest) {
     }
 }
 
-/// The request with revisions in place of distances, for a store at revision `present`.
-pub(super) fn at(present: i64, request: &Request) -> Request {
-    let revision = |distance: &mut i64| {
-        if *distance != 0 {
-            // -1 is the future.
-            *distance = if *distance < 0 { present - *distance } else { present + 1 - *distance };
-        }
-    };
-    let mut request = request.clone();
-    match &mut request {
+/// Replaces the distances of a request by revisions.
+pub(super) fn resolve(revisions: Revisions, request: &mut Request) {
+    let revision = |distance: &mut i64| *distance = revisions.resolve(*distance);
+    match request {
         Request::Range(range) => {
             revision(&mut range.revision);
             revision(&mut range.min_mod_revision);
@@ -215,10 +260,8 @@ pub(super) fn at(present: i64, request: &Request) -> Request {
                     revision(distance);
                 }
             }
-            for step in txn.success.iter_mut().chain(&mut txn.failure) {
-                step.request = step.request.as_ref().map(|request| at(present, request));
-            }
+            let steps = txn.success.iter_mut().chain(&mut txn.failure);
+            steps.filter_map(|step| step.request.as_mut()).for_each(|request| resolve(revisions, request));
         }
     }
-    request
 }

@@ -1,35 +1,26 @@
-//! Starts one etcd member and one dkv member on loopback, and sends requests to them.
+//! Starts one etcd member or one dkv member on loopback, and makes gRPC calls.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::{env, fs, io, process, thread};
 
-use dkv::api::messages::{
-    DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutResponse, RangeResponse, Request, Response,
-    ResponseHeader, TxnResponse,
-};
 use http::uri::PathAndQuery;
 use prost::Message;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
+use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::requests;
 use crate::server::free_port;
-
-/// What a client is told, with revisions as distances from where the case began, or the code and the words of an error.
-pub(super) type Answer = Result<Response, (Code, String)>;
 
 /// A server that runs until it is dropped.
 pub(super) struct Server {
     program: Child,
     directory: PathBuf,
-    channel: Channel,
-    /// The store's revision before the case began at what is to be 1, as in a new store.
-    begun: i64,
-    /// The store's revision.
-    present: i64,
+    pub(super) channel: Channel,
 }
 
 /// A new directory, in memory if there is one there: nothing here is about disks.
@@ -100,38 +91,7 @@ impl Server {
     fn new(program: Child, directory: PathBuf, port: u16) -> Server {
         let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("it is an address");
         let channel = endpoint.tcp_nodelay(true).connect_lazy();
-        Server { program, directory, channel, begun: 0, present: 0 }
-    }
-
-    /// Removes every key.
-    pub(super) async fn begin_anew(&mut self) {
-        self.begun = 0;
-        let all = DeleteRangeRequest { key: vec![0], range_end: vec![0], prev_kv: false };
-        self.ask(&Request::DeleteRange(all)).await.unwrap_or_else(|error| panic!("{error:?}"));
-        self.begun = self.present - 1;
-    }
-
-    /// Asks for what [`requests`] has drawn.
-    pub(super) async fn ask(&mut self, request: &Request) -> Answer {
-        let channel = self.channel.clone();
-        let answer = match requests::at(self.present, request) {
-            Request::Range(range) => {
-                call::<_, RangeResponse>(channel, "Range", range).await.map(Response::Range)
-            }
-            Request::Put(put) => call::<_, PutResponse>(channel, "Put", put).await.map(Response::Put),
-            Request::DeleteRange(delete) => call::<_, DeleteRangeResponse>(channel, "DeleteRange", delete)
-                .await
-                .map(Response::DeleteRange),
-            Request::Txn(txn) => call::<_, TxnResponse>(channel, "Txn", txn).await.map(Response::Txn),
-        };
-        let mut answer = answer.map_err(|status| (status.code(), status.message().to_owned()))?;
-        let header = header(&mut answer).as_mut().expect("every answer has a header");
-        assert!(header.cluster_id > 0 && header.member_id > 0 && header.raft_term > 0, "{header:?}");
-        self.present = header.revision;
-        // These are each cluster's own.
-        *header = ResponseHeader { revision: header.revision, ..ResponseHeader::default() };
-        count_from(self.begun, &mut answer);
-        Ok(answer)
+        Server { program, directory, channel }
     }
 }
 
@@ -143,45 +103,54 @@ impl Drop for Server {
     }
 }
 
+async fn prepare(channel: Channel, path: &str) -> Result<(Grpc<Channel>, PathAndQuery), Status> {
+    let mut client = Grpc::new(channel).max_decoding_message_size(usize::MAX);
+    client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    Ok((client, PathAndQuery::try_from(path).expect("it is a path")))
+}
+
+/// Calls a method of the KV service.
 pub(crate) async fn call<I: Message + 'static, O: Message + Default + 'static>(
     channel: Channel,
     method: &str,
     request: I,
 ) -> Result<O, Status> {
-    let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
-    client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let path = format!("/etcdserverpb.KV/{method}");
-    let path = PathAndQuery::try_from(path).expect("it is a path");
-    let codec: ProstCodec<I, O> = ProstCodec::default();
-    Ok(client.unary(tonic::Request::new(request), path, codec).await?.into_inner())
+    unary(&channel, &format!("/etcdserverpb.KV/{method}"), request).await
 }
 
-fn header(response: &mut Response) -> &mut Option<ResponseHeader> {
-    match response {
-        Response::Range(response) => &mut response.header,
-        Response::Put(response) => &mut response.header,
-        Response::DeleteRange(response) => &mut response.header,
-        Response::Txn(response) => &mut response.header,
-    }
+pub(super) async fn unary<I: Message + 'static, O: Message + Default + 'static>(
+    channel: &Channel,
+    path: &str,
+    request: I,
+) -> Result<O, Status> {
+    let (mut client, path) = prepare(channel.clone(), path).await?;
+    Ok(client.unary(tonic::Request::new(request), path, ProstCodec::default()).await?.into_inner())
 }
 
-/// Has every revision in an answer count from `begun`.
-fn count_from(begun: i64, response: &mut Response) {
-    if let Some(header) = header(response) {
-        // In some places etcd tells none.
-        header.revision -= if header.revision > 0 { begun } else { 0 };
-    }
-    let of_key = |kv: &mut KeyValue| {
-        kv.create_revision -= begun;
-        kv.mod_revision -= begun;
-    };
-    match response {
-        Response::Range(response) => response.kvs.iter_mut().for_each(of_key),
-        Response::Put(response) => response.prev_kv.iter_mut().for_each(of_key),
-        Response::DeleteRange(response) => response.prev_kvs.iter_mut().for_each(of_key),
-        Response::Txn(response) => {
-            let responses = response.responses.iter_mut().filter_map(|step| step.response.as_mut());
-            responses.for_each(|response| count_from(begun, response));
-        }
-    }
+/// Opens a stream with its first request, because etcd sends no response headers before its first response.
+pub(super) async fn open<I: Message + 'static, O: Message + Default + 'static>(
+    channel: &Channel,
+    path: &str,
+    first: I,
+) -> Result<(UnboundedSender<I>, Streaming<O>), Status> {
+    let (mut client, path) = prepare(channel.clone(), path).await?;
+    let (requests, receiver) = unbounded_channel();
+    requests.send(first).expect("the receiver exists");
+    let request = tonic::Request::new(UnboundedReceiverStream::new(receiver));
+    Ok((requests, client.streaming(request, path, ProstCodec::default()).await?.into_inner()))
+}
+
+/// Sends one request, and returns the stream of responses.
+pub(super) async fn responses<I: Message + 'static, O: Message + Default + 'static>(
+    channel: &Channel,
+    path: &str,
+    request: I,
+) -> Result<Streaming<O>, Status> {
+    let (mut client, path) = prepare(channel.clone(), path).await?;
+    Ok(client.server_streaming(tonic::Request::new(request), path, ProstCodec::default()).await?.into_inner())
+}
+
+/// The next response of a stream that must not end.
+pub(super) async fn next<O>(responses: &mut Streaming<O>) -> Result<O, Status> {
+    responses.message().await?.ok_or_else(|| Status::aborted("the stream ended"))
 }

@@ -1,0 +1,43 @@
+//! The benchmarks of watchers, listing and leases run against etcd and dkv at small sizes.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::etcd_version;
+use super::servers::new_directory;
+use crate::server::succeed;
+
+/// Runs a benchmark, checks that it leaves no data, and returns its output.
+fn bench(arguments: &str) -> String {
+    let data = new_directory("bench");
+    let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
+    let output = succeed(dkv.arg("bench").args(arguments.split(' ')).arg("--data").arg(&data));
+    fs::remove_dir(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
+    output
+}
+
+/// A figure of dkv and of etcd.
+fn figures(arguments: &str, name: &str) -> [f64; 2] {
+    let report: Value = serde_json::from_str(&bench(&format!("{arguments} --json"))).expect("it is JSON");
+    ["dkv", "etcd"]
+        .map(|system| report[system][name].as_f64().unwrap_or_else(|| panic!("no {name} in {report}")))
+}
+
+/// One test, because the benchmarks would race for the same ports.
+#[test]
+fn each_workload_is_measured_on_both_systems() {
+    if etcd_version().is_none() {
+        return;
+    }
+    assert_eq!(figures("fan-out --watchers 11 --streams 4 --puts 37", "events"), [11.0 * 37.0; 2]);
+    assert_eq!(figures("list --keys 1234 --page-keys 100", "pages"), [13.0; 2]);
+    let renewals = figures("leases --leases 50 --streams 4 --ttl 6 --seconds 2", "renewals_per_second");
+    assert!(renewals.iter().all(|per_second| *per_second > 0.0), "{renewals:?}");
+
+    let table = bench("watchers --watchers 500 --streams 3");
+    let row = table.lines().find_map(|line| line.strip_prefix("MiB with watchers"));
+    let cells: Vec<f64> = row.unwrap_or_default().split_whitespace().flat_map(str::parse).collect();
+    assert!(cells.len() == 3 && cells.iter().all(|cell| *cell > 0.0), "{table}");
+}

@@ -1,0 +1,332 @@
+//! Runs steps against one server, and returns its answers in a form that can be compared.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dkv::api::messages::{
+    DeleteRangeRequest, DeleteRangeResponse, HashKvRequest, HashKvResponse, KeyValue, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, Request,
+};
+use dkv::api::proto::event::EventType;
+use dkv::api::proto::watch_request::RequestUnion;
+use dkv::api::proto::*;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::answers::{Answer, ShallowTxn, anonymize, text};
+use super::requests::{NEGATIVE, Revisions, resolve};
+use super::servers::{Server, next, responses, unary};
+use super::steps::{Candidate, Claim, Step};
+use super::watches::{Watches, kv};
+
+/// A step that takes longer fails the test.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A lease with a shorter TTL could expire during a case, so it is revoked at once.
+const SAFE_TTL: i64 = 600;
+
+/// The version of etcd: major, minor and patch.
+pub(super) type Version = [u32; 3];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum System {
+    Etcd,
+    Dkv,
+}
+
+/// Makes a unary call, and anonymizes the header of the response.
+macro_rules! call {
+    ($client:expr, $path:expr, $request:expr => $response:ty) => {
+        unary::<_, $response>(&$client.server.channel, $path, $request).await.map(|mut response| {
+            let revision = anonymize(&mut response.header);
+            $client.revisions.current = $client.revisions.current.max(revision);
+            response
+        })
+    };
+}
+
+pub(super) struct Client {
+    system: System,
+    server: Server,
+    /// Both clients skip the steps that meet a bug of this version.
+    etcd: Version,
+    pub(super) revisions: Revisions,
+    /// Every revision that the store was compacted at.
+    compactions: BTreeSet<i64>,
+    watches: Watches,
+    /// The number of events that watchers have received.
+    pub(super) events: usize,
+}
+
+impl Client {
+    /// Starts a server with a new store.
+    pub(super) async fn start(system: System, etcd: Version) -> Client {
+        let server = if system == System::Etcd { Server::etcd() } else { Server::dkv() };
+        let watches = Watches::open(&server.channel).await.expect("the server accepts watchers");
+        let revisions = Revisions { compacted: -1, current: 1 };
+        Client { system, server, etcd, revisions, compactions: BTreeSet::new(), watches, events: 0 }
+    }
+
+    /// Removes all leases and keys.
+    pub(super) async fn clear(&mut self) -> Result<(), Status> {
+        for lease in self.leases().await?.leases {
+            self.revoke(lease.id).await?;
+        }
+        let all = DeleteRangeRequest { key: vec![0], range_end: vec![0], prev_kv: false };
+        self.kv(Request::DeleteRange(all)).await.map(drop)
+    }
+
+    /// Leaves a cleared store with one key, no watchers and no history before `revision`, which must be in the future.
+    pub(super) async fn begin_at(&mut self, revision: i64) -> Result<(), Status> {
+        self.watches = Watches::open(&self.server.channel).await?;
+        while self.revisions.current < revision {
+            self.kv(Request::Put(PutRequest { key: b"a".to_vec(), ..PutRequest::default() })).await?;
+        }
+        self.compact(revision, false).await.map(drop)
+    }
+
+    /// Returns `None` if the step is skipped.
+    pub(super) async fn run(&mut self, step: &Step) -> Option<Answer> {
+        let run =
+            async { if self.skips(step).await? { Ok(None) } else { self.answer(step).await.map(Some) } };
+        let result = timeout(STEP_TIMEOUT, run).await;
+        let result = result.unwrap_or_else(|_| {
+            panic!("{:?} did not answer {step:?} at {:?}\n\n{:?}", self.system, self.revisions, self.watches)
+        });
+        result.map_err(|status: Status| (status.code(), status.message().to_owned())).transpose()
+    }
+
+    /// Whether a step would wait for another client, or meet a known difference or a known bug of etcd.
+    async fn skips(&mut self, step: &Step) -> Result<bool, Status> {
+        let revisions = self.revisions;
+        Ok(match step {
+            // Another candidate would wait. The holder itself would write its key again, which it does not in etcd.
+            Step::Lock(candidate) | Step::Campaign(candidate, _) => {
+                !self.holders(candidate.name).await?.is_empty()
+            }
+            Step::Observe { name } => self.holders(name).await?.is_empty(),
+            // etcd 3.4 refuses the compacted revision. etcd 3.5 answers from the hashes that recent compactions have
+            // left, as soon as they have ended.
+            Step::HashKv { revision } => self.compactions.contains(&revisions.resolve(*revision)),
+            // etcd 3.4 creates such a watcher and then ends it. Later versions refuse it.
+            Step::Watch(request) if request.start_revision == NEGATIVE => self.etcd < [3, 5, 0],
+            Step::Watch(request) if revisions.resolve(request.start_revision) == revisions.compacted => {
+                let log = self.watches.log(revisions).await?;
+                let events: Vec<_> =
+                    log.iter().filter(|event| kv(event).mod_revision == revisions.compacted).collect();
+                // A compaction removes the deletes of its own revision (etcd issues 18089 and 19179). It also keeps
+                // only the last change of each key.
+                let deletes = events.iter().any(|event| event.r#type() == EventType::Delete);
+                let keys: BTreeSet<_> = events.iter().map(|event| &kv(event).key).collect();
+                deletes && self.etcd < [3, 5, 18] || keys.len() < events.len()
+            }
+            // etcd 3.4 replies at once (etcd issue 15220). Later versions drop the request.
+            Step::Progress => !self.watches.can_report_progress(revisions),
+            _ => false,
+        })
+    }
+
+    async fn answer(&mut self, step: &Step) -> Result<String, Status> {
+        let revisions = self.revisions;
+        match step.clone() {
+            Step::Kv(mut request) => {
+                resolve(revisions, &mut request);
+                self.kv(request).await
+            }
+            Step::Compact { revision, physical } => {
+                // A compaction ends the watchers that are behind, and removes previous values.
+                self.watches.settle(revisions).await?;
+                self.compact(revisions.resolve(revision), physical).await.map(text)
+            }
+            Step::HashKv { revision } => {
+                let request = HashKvRequest { revision: revisions.resolve(revision) };
+                let response = call!(self, "/etcdserverpb.Maintenance/HashKV", request => HashKvResponse)?;
+                // `hash_revision` is new in etcd 3.6.
+                Ok(text(HashKvResponse { hash: 0, hash_revision: 0, ..response }))
+            }
+            Step::Grant { id, ttl } => self.grant(id, ttl).await.map(text),
+            Step::Revoke { id } => self.revoke(id).await.map(text),
+            Step::KeepAlive { id } => {
+                let (path, request) = ("/etcdserverpb.Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id });
+                let mut stream = responses(&self.server.channel, path, request).await?;
+                let mut response: LeaseKeepAliveResponse = next(&mut stream).await?;
+                anonymize(&mut response.header);
+                Ok(text(response))
+            }
+            Step::TimeToLive { id, keys } => {
+                let (path, request) =
+                    ("/etcdserverpb.Lease/LeaseTimeToLive", LeaseTimeToLiveRequest { id, keys });
+                let mut response = call!(self, path, request => LeaseTimeToLiveResponse)?;
+                // etcd lists the keys in the order of a hash map.
+                response.keys.sort();
+                if response.ttl > 0 && (0..SAFE_TTL / 2).contains(&(response.granted_ttl - response.ttl)) {
+                    response.ttl = response.granted_ttl;
+                }
+                Ok(text(response))
+            }
+            Step::Leases => self.leases().await.map(text),
+            Step::Watch(request) => {
+                let start_revision = revisions.resolve(request.start_revision);
+                self.watches
+                    .create(WatchCreateRequest { start_revision, ..request }, revisions)
+                    .await
+                    .map(text)
+            }
+            Step::Cancel { watch_id } => {
+                self.watch_request(Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }))).await
+            }
+            Step::EmptyWatchRequest => self.watch_request(None).await,
+            Step::Progress => {
+                // etcd's reply can overtake events (etcd issue 15220). dkv must send the same events before its reply.
+                if self.system == System::Etcd {
+                    self.watches.settle(revisions).await?;
+                }
+                self.watches.progress().await?;
+                Ok(self.received())
+            }
+            Step::Lock(Candidate { name, lease }) => {
+                call!(self, "/v3lockpb.Lock/Lock", LockRequest { name: name.into(), lease } => LockResponse)
+                    .map(text)
+            }
+            Step::Unlock { key } => {
+                call!(self, "/v3lockpb.Lock/Unlock", UnlockRequest { key } => UnlockResponse).map(text)
+            }
+            Step::Campaign(Candidate { name, lease }, value) => {
+                let request = CampaignRequest { name: name.into(), lease, value };
+                call!(self, "/v3electionpb.Election/Campaign", request => CampaignResponse).map(text)
+            }
+            Step::Proclaim(claim, value) => {
+                let request = ProclaimRequest { leader: self.leader_key(claim).await?, value };
+                call!(self, "/v3electionpb.Election/Proclaim", request => ProclaimResponse).map(text)
+            }
+            Step::Resign(claim) => {
+                let request = ResignRequest { leader: self.leader_key(claim).await? };
+                call!(self, "/v3electionpb.Election/Resign", request => ResignResponse).map(text)
+            }
+            Step::Leader { name } => {
+                let request = LeaderRequest { name: name.into() };
+                call!(self, "/v3electionpb.Election/Leader", request => LeaderResponse).map(text)
+            }
+            Step::Observe { name } => {
+                let (path, request) = ("/v3electionpb.Election/Observe", LeaderRequest { name: name.into() });
+                let mut response: LeaderResponse =
+                    next(&mut responses(&self.server.channel, path, request).await?).await?;
+                anonymize(&mut response.header);
+                Ok(text(response))
+            }
+        }
+    }
+
+    async fn kv(&mut self, request: Request) -> Result<String, Status> {
+        match request {
+            Request::Range(range) => {
+                let response = self.range(range.clone()).await;
+                if self.system == System::Dkv {
+                    self.check_range_stream(range, &response).await;
+                }
+                response.map(text)
+            }
+            Request::Put(put) => call!(self, "/etcdserverpb.KV/Put", put => PutResponse).map(text),
+            Request::DeleteRange(delete) => {
+                call!(self, "/etcdserverpb.KV/DeleteRange", delete => DeleteRangeResponse).map(text)
+            }
+            Request::Txn(txn) => call!(self, "/etcdserverpb.KV/Txn", txn => ShallowTxn)
+                .map(ShallowTxn::into_response)
+                .map(text),
+        }
+    }
+
+    async fn range(&mut self, range: RangeRequest) -> Result<RangeResponse, Status> {
+        call!(self, "/etcdserverpb.KV/Range", range => RangeResponse)
+    }
+
+    /// The chunks of `RangeStream` must add up to the answer of `Range`. It may refuse sorts and filters.
+    async fn check_range_stream(&self, range: RangeRequest, expected: &Result<RangeResponse, Status>) {
+        let filters = [
+            range.min_mod_revision,
+            range.max_mod_revision,
+            range.min_create_revision,
+            range.max_create_revision,
+        ];
+        let may_refuse = range.sort_target != 0 || range.sort_order > 1 || filters != [0; 4];
+        let merged = async {
+            let mut chunks = responses(&self.server.channel, "/etcdserverpb.KV/RangeStream", range).await?;
+            let mut merged = RangeResponse::default();
+            while let Some(RangeStreamResponse { range_response }) = chunks.message().await? {
+                assert!(merged.header.is_none(), "only the last chunk has a header");
+                let chunk = range_response.expect("a chunk has a response");
+                merged.kvs.extend(chunk.kvs);
+                merged = RangeResponse { kvs: merged.kvs, ..chunk };
+            }
+            anonymize(&mut merged.header);
+            Ok::<_, Status>(merged)
+        };
+        match (merged.await, expected) {
+            (Ok(merged), Ok(expected)) if merged == *expected => {}
+            (Err(status), _) if may_refuse && status.code() == Code::Unimplemented => {}
+            (Err(status), Err(expected))
+                if (status.code(), status.message()) == (expected.code(), expected.message()) => {}
+            (merged, expected) => panic!("RangeStream: {merged:?}\n\nRange: {expected:?}"),
+        }
+    }
+
+    async fn compact(&mut self, revision: i64, physical: bool) -> Result<CompactionResponse, Status> {
+        let request = CompactionRequest { revision, physical };
+        let response = call!(self, "/etcdserverpb.KV/Compact", request => CompactionResponse)?;
+        self.revisions.compacted = revision;
+        self.compactions.insert(revision);
+        Ok(response)
+    }
+
+    async fn grant(&mut self, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
+        let request = LeaseGrantRequest { id, ttl };
+        let mut response = call!(self, "/etcdserverpb.Lease/LeaseGrant", request => LeaseGrantResponse)?;
+        if id == 0 || ttl < SAFE_TTL {
+            let revoked = self.revoke(response.id).await;
+            assert!(revoked.is_ok() || ttl < SAFE_TTL, "{revoked:?}");
+        }
+        if id == 0 && response.id > 0 {
+            response.id = 1;
+        }
+        Ok(response)
+    }
+
+    async fn revoke(&mut self, id: i64) -> Result<LeaseRevokeResponse, Status> {
+        call!(self, "/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest { id } => LeaseRevokeResponse)
+    }
+
+    async fn leases(&mut self) -> Result<LeaseLeasesResponse, Status> {
+        let path = "/etcdserverpb.Lease/LeaseLeases";
+        let mut response = call!(self, path, LeaseLeasesRequest {} => LeaseLeasesResponse)?;
+        // etcd orders them by their remaining TTL.
+        response.leases.sort_by_key(|lease| lease.id);
+        Ok(response)
+    }
+
+    /// Sends a request after all events have arrived, and returns what the stream has received.
+    async fn watch_request(&mut self, request: Option<RequestUnion>) -> Result<String, Status> {
+        self.watches.settle(self.revisions).await?;
+        self.watches.request(request).await?;
+        Ok(self.received())
+    }
+
+    fn received(&mut self) -> String {
+        let received = self.watches.take();
+        self.events += received.events.values().map(Vec::len).sum::<usize>();
+        text(received)
+    }
+
+    /// The keys of a lock or an election.
+    async fn holders(&mut self, name: &str) -> Result<Vec<KeyValue>, Status> {
+        let (key, range_end) = (format!("{name}/").into(), format!("{name}0").into());
+        Ok(self.range(RangeRequest { key, range_end, ..RangeRequest::default() }).await?.kvs)
+    }
+
+    async fn leader_key(&mut self, claim: Claim) -> Result<Option<LeaderKey>, Status> {
+        let (Claim::Current(candidate) | Claim::Stale(candidate)) = claim else { return Ok(None) };
+        let (key, holders) = (candidate.key(), self.holders(candidate.name).await?);
+        let holder = holders.iter().find(|holder| holder.key == key && matches!(claim, Claim::Current(_)));
+        let rev = holder.map_or(1, |holder| holder.create_revision);
+        Ok(Some(LeaderKey { name: candidate.name.into(), key, rev, lease: candidate.lease }))
+    }
+}
