@@ -32,6 +32,7 @@
 use alloc::vec::Vec;
 use core::fmt;
 
+use super::pieces::Pieces;
 use super::{DecodeError, Reader, Wire, Writer};
 use crate::kv::{
     Answer, ClientId, Command, Compare, Delete, DeleteOutcome, Engine, EngineError, Key, KeyRange, KeyValue,
@@ -500,74 +501,21 @@ pub(crate) fn snapshot_key(reader: &mut Reader<'_>, so_far: &Snapshot) -> Result
 pub fn read_snapshot<E: From<DecodeError>>(
     more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
 ) -> Result<Snapshot, E> {
-    Pieces::new(more).snapshot()
+    snapshot_of(Pieces::new(more))
 }
 
-/// Bytes that come in pieces.
-pub(crate) struct Pieces<M> {
-    more: M,
-    bytes: Vec<u8>,
-    /// Where the next item starts in `bytes`, and how many bytes were dropped before these.
-    start: usize,
-    passed: usize,
-    is_over: bool,
-}
-
-impl<M> Pieces<M> {
-    pub(crate) fn new(more: M) -> Pieces<M> {
-        Pieces { more, bytes: Vec::new(), start: 0, passed: 0, is_over: false }
+/// Decodes a whole snapshot of version 1 or 2.
+pub(crate) fn snapshot_of<E, M>(mut pieces: Pieces<M>) -> Result<Snapshot, E>
+where
+    E: From<DecodeError>,
+    M: FnMut(&mut Vec<u8>) -> Result<bool, E>,
+{
+    let (mut snapshot, count) = pieces.next(snapshot_head)?;
+    for _ in 0..count {
+        let kv = pieces.next(|reader| snapshot_key(reader, &snapshot))?;
+        snapshot.keys.push(kv);
     }
-
-    /// Decodes a whole snapshot of version 1 or 2.
-    pub(crate) fn snapshot<E: From<DecodeError>>(mut self) -> Result<Snapshot, E>
-    where
-        M: FnMut(&mut Vec<u8>) -> Result<bool, E>,
-    {
-        let (mut snapshot, count) = self.next(snapshot_head)?;
-        for _ in 0..count {
-            let kv = self.next(|reader| snapshot_key(reader, &snapshot))?;
-            snapshot.keys.push(kv);
-        }
-        self.finish().map(|()| snapshot)
-    }
-
-    /// Fails if unread bytes remain in the current piece.
-    pub(crate) fn finish<E: From<DecodeError>>(mut self) -> Result<(), E>
-    where
-        M: FnMut(&mut Vec<u8>) -> Result<bool, E>,
-    {
-        self.next(|reader| reader.clone().finish())
-    }
-
-    /// Decodes the next item.
-    pub(crate) fn next<T, E: From<DecodeError>>(
-        &mut self,
-        decode: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
-    ) -> Result<T, E>
-    where
-        M: FnMut(&mut Vec<u8>) -> Result<bool, E>,
-    {
-        loop {
-            let mut reader = Reader::new(&self.bytes[self.start..]);
-            match decode(&mut reader) {
-                Ok(item) => {
-                    self.start += reader.offset();
-                    return Ok(item);
-                }
-                Err(error) if self.is_over => {
-                    let offset = self.passed + self.start + error.offset;
-                    return Err(DecodeError { offset, ..error }.into());
-                }
-                // It may only be that the rest has not come yet.
-                Err(_) => {
-                    self.passed += self.start;
-                    self.bytes.drain(..self.start);
-                    self.start = 0;
-                    self.is_over = !(self.more)(&mut self.bytes)?;
-                }
-            }
-        }
-    }
+    pieces.finish().map(|()| snapshot)
 }
 
 /// The member metadata.

@@ -36,6 +36,7 @@ use crate::raft::types::{Bytes, EntryId, Index, NodeId, RequestId, Term};
 mod crc;
 pub mod kv;
 pub mod packet;
+pub(crate) mod pieces;
 pub mod raft;
 pub mod replica;
 

@@ -15,7 +15,8 @@ use super::leases::ID_BYTES;
 use super::meta::{self, Level, Meta};
 use super::rules::Rules;
 use super::tables::{Row, RowChange, Table, TableEngine, Tables, commit_rows};
-use crate::codec::kv::{self as v1, Pieces};
+use crate::codec::kv as v1;
+use crate::codec::pieces::Pieces;
 use crate::codec::{DecodeError, Reader, Wire, Writer};
 use crate::kv::{self, EngineError, Key, KeyRange, KeyValue, Position, Revision};
 
@@ -93,7 +94,7 @@ impl Snapshot {
     ) -> Result<Snapshot, E> {
         let mut pieces = Pieces::new(more);
         if pieces.next(|reader| reader.clone().u8())? != VERSION {
-            return Ok(Snapshot { store: pieces.snapshot()?, rows: Vec::new() });
+            return Ok(Snapshot { store: v1::snapshot_of(pieces)?, rows: Vec::new() });
         }
         let mut snapshot = Snapshot { store: pieces.next(head)?, rows: Vec::new() };
         loop {
