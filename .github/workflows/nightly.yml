@@ -29,7 +29,8 @@ jobs:
       DKV_SHARD: ${{ matrix.shard }}/4
     steps:
       - uses: actions/checkout@v4
-      - run: sudo .ci/install
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo env "PATH=$PATH" .ci/install
       - run: .ci/nightly ${{ matrix.step }}
       - uses: actions/upload-artifact@v4
         if: ${{ !cancelled() }}
@@ -50,7 +51,8 @@ jobs:
           pattern: reports-*
           path: target/reports
           merge-multiple: true
-      - run: sudo .ci/install
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo env "PATH=$PATH" .ci/install
       - run: .ci/nightly merge
 
   unsharded:
@@ -68,5 +70,6 @@ jobs:
         with:
           # The steps mutants and upgrade need earlier commits.
           fetch-depth: 0
-      - run: sudo .ci/install
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo env "PATH=$PATH" .ci/install
       - run: .ci/nightly ${{ matrix.step }}
