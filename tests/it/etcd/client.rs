@@ -111,14 +111,21 @@ impl Client {
             // etcd 3.4 creates such a watcher and then ends it. Later versions refuse it.
             Step::Watch(request) if request.start_revision == NEGATIVE => self.etcd < [3, 5, 0],
             Step::Watch(request) if revisions.resolve(request.start_revision) == revisions.compacted => {
-                let log = self.watches.log(revisions).await?;
-                let events: Vec<_> =
-                    log.iter().filter(|event| kv(event).mod_revision == revisions.compacted).collect();
+                let events = self.watches.events_at(revisions.compacted, revisions).await?;
                 // A compaction removes the deletes of its own revision (etcd issues 18089 and 19179). It also keeps
                 // only the last change of each key.
                 let deletes = events.iter().any(|event| event.r#type() == EventType::Delete);
                 let keys: BTreeSet<_> = events.iter().map(|event| &kv(event).key).collect();
                 deletes && self.etcd < [3, 5, 18] || keys.len() < events.len()
+            }
+            // etcd 3.5.30 loses a key that the compacted revision deletes and then puts, and exits when it is read.
+            Step::Compact { revision, .. } if self.etcd > [3, 4, 23] => {
+                let events = self.watches.events_at(revisions.resolve(*revision), revisions).await?;
+                let mut deleted = BTreeSet::new();
+                events.iter().any(|event| match event.r#type() {
+                    EventType::Delete => !deleted.insert(&kv(event).key),
+                    EventType::Put => deleted.contains(&kv(event).key),
+                })
             }
             // etcd 3.4 replies at once (etcd issue 15220). Later versions drop the request.
             Step::Progress => !self.watches.can_report_progress(revisions),

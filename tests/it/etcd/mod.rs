@@ -25,7 +25,7 @@ pub(crate) mod servers;
 mod steps;
 mod watches;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::{env, thread};
@@ -34,6 +34,7 @@ use dkv::api::messages::{DeleteRangeRequest, PutRequest, RangeRequest, Request};
 use dkv::api::proto::WatchCreateRequest;
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, RngSeed, TestCaseError, TestError, TestRunner};
+use tonic::Status;
 
 use self::client::{Client, System, Version};
 use self::requests::{COMPACTED, NEGATIVE};
@@ -83,11 +84,10 @@ impl Pair {
     }
 
     /// Brings both stores into the same state, even after a difference.
-    async fn reset(&mut self) {
-        tokio::try_join!(self.etcd.clear(), self.dkv.clear()).expect("the stores can be cleared");
+    async fn reset(&mut self) -> Result<(), Status> {
+        tokio::try_join!(self.etcd.clear(), self.dkv.clear())?;
         let revision = self.etcd.revisions.current.max(self.dkv.revisions.current) + 1;
-        tokio::try_join!(self.etcd.begin_at(revision), self.dkv.begin_at(revision))
-            .expect("the stores can be written");
+        tokio::try_join!(self.etcd.begin_at(revision), self.dkv.begin_at(revision)).map(drop)
     }
 
     /// Runs the steps on both servers, and then compares the remaining events.
@@ -130,9 +130,15 @@ fn compare_cases(etcd: Version, seed: u64, operations: usize) -> (usize, usize) 
     let (mut runner, case) = (TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..limits }), case());
     while pair.borrow().compared() < operations {
         let steps = case.new_tree(&mut runner).expect("no case is rejected");
+        let is_shrinking = Cell::new(false);
         let result = runner.run_one(steps, |steps| {
             let mut pair = pair.borrow_mut();
-            runtime.block_on(pair.reset());
+            match (runtime.block_on(pair.reset()), is_shrinking.replace(true)) {
+                (Ok(()), _) => {}
+                // The failing case has ended a server. Smaller cases must not replace it in the report.
+                (Err(_), true) => return Ok(()),
+                (Err(status), false) => panic!("cannot reset the stores: {status}"),
+            }
             runtime.block_on(pair.compare(&steps)).map_err(TestCaseError::fail)
         });
         if let Err(TestError::Fail(difference, steps)) = result {

@@ -114,14 +114,24 @@ impl Watches {
         })
     }
 
-    /// The events of all keys up to the current revision.
-    pub(super) async fn log(&mut self, revisions: Revisions) -> Result<&[Event], Status> {
+    /// Extends the log to the current revision.
+    async fn read_log(&mut self, revisions: Revisions) -> Result<(), Status> {
         while self.logged_revision < revisions.current {
             self.log.extend(next(&mut self.all_keys).await?.events);
             self.logged_revision =
                 self.log.last().map_or(self.logged_revision, |event| kv(event).mod_revision);
         }
-        Ok(&self.log)
+        Ok(())
+    }
+
+    /// The events of all keys at one revision.
+    pub(super) async fn events_at(
+        &mut self,
+        revision: i64,
+        revisions: Revisions,
+    ) -> Result<Vec<&Event>, Status> {
+        self.read_log(revisions).await?;
+        Ok(self.log.iter().filter(|event| kv(event).mod_revision == revision).collect())
     }
 
     /// Whether the stream has watchers, and all of them can reach the current revision.
@@ -220,7 +230,7 @@ impl Watches {
 
     /// Waits until every watcher has caught up with the current revision.
     pub(super) async fn settle(&mut self, revisions: Revisions) -> Result<(), Status> {
-        self.log(revisions).await?;
+        self.read_log(revisions).await?;
         // etcd serves all watchers with a past start together, every 100 ms. One that has no events shows nothing of
         // that, so a new watcher shows it.
         if mem::take(&mut self.has_past_start) {
