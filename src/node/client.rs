@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::group::driver::Call;
 use super::membership::admission::Refusals;
@@ -26,6 +26,9 @@ use crate::replica::Failure;
 
 /// How many members a cluster can have, learners included.
 pub(crate) const MEMBERS_MAX: usize = PEERS_MAX + 1;
+
+/// How often a put that waits for a compaction looks at the store.
+const QUOTA_POLL: Duration = Duration::from_millis(10);
 
 /// The outcome of a proposal: the id of its log entry and the store's response, or the failure.
 pub type Proposed = Result<(EntryId, Response), Failure>;
@@ -112,13 +115,19 @@ impl Client {
         if usage.total_bytes() < self.quota_bytes || self.filling() == Filling::Full {
             return usage.total_bytes() < self.quota_bytes;
         }
-        let is_compacted = |view: &SharedEngine| {
-            view.size_bytes() < self.quota_bytes || meta(view).compacted == Some(view.position().revision)
+        let has_room = |view: SharedEngine| {
+            view.size_bytes() < self.quota_bytes || meta(&view).compacted == Some(view.position().revision)
         };
-        timeout(self.timeouts.patience, self.view_where(is_compacted)).await.is_ok_and(|view| view.is_some())
+        // A sweep frees memory without applying an entry, so it would not wake `view_where`.
+        let freed = async {
+            while !has_room(self.view()) {
+                sleep(QUOTA_POLL).await;
+            }
+        };
+        timeout(self.timeouts.patience, freed).await.is_ok()
     }
 
-    /// Waits for a view that meets a condition. Returns `None` if the server stops.
+    /// Waits for a view that meets a condition, which is checked again when entries are applied. Returns `None` if the server stops.
     pub(crate) async fn view_where(&self, holds: impl Fn(&SharedEngine) -> bool) -> Option<SharedEngine> {
         let mut seen = self.view.latest();
         while !holds(&seen.value) {

@@ -251,6 +251,19 @@ async fn without_automatic_compaction_history_fills_the_quota_until_it_is_compac
     overwrite().await.expect("there is space again");
 }
 
+/// The sweep that frees the memory applies no entry, and a waiting put once slept through it.
+#[tokio::test]
+async fn a_put_that_waits_for_a_compaction_goes_on_after_the_sweep() {
+    let scratch = Scratch::new("history-sweep");
+    let member = start(&scratch.0, &[QUOTA]).await;
+    for _ in 0..5 {
+        for number in 0..14 {
+            write(&member, put(&format!("k/{}", number % 7), 100_000)).await.expect("the live keys fit");
+        }
+        transact(&member, txn([delete(at(0))])).await.expect("it deletes");
+    }
+}
+
 #[tokio::test]
 async fn by_default_history_gives_way_to_live_keys() {
     let scratch = Scratch::new("history-default");
