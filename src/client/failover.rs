@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use super::{CONNECT_TIMEOUT, ClientError, Endpoints, Unreachable};
+use super::{CONNECT_TIMEOUT, ClientError, Endpoints, TIMEOUT, Unreachable};
 
 /// How long a connection may be silent before it is tested with a ping. etcd refuses pings more often than every
 /// five seconds.
@@ -15,6 +15,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The pause after each endpoint has failed once.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
+
+const NO_LEADER: &str = "etcdserver: no leader";
 
 /// The member that a command uses. It stays the same until it fails.
 pub(crate) struct Failover<'a> {
@@ -26,11 +28,14 @@ pub(crate) struct Failover<'a> {
     failures: usize,
     /// Why each endpoint was unreachable. `None` once any has served the command.
     unreachable: Option<Vec<(String, Unreachable)>>,
+    /// Until when the first success may wait for an election.
+    deadline: Instant,
 }
 
 impl<'a> Failover<'a> {
     pub(crate) fn new(members: &'a Endpoints) -> Failover<'a> {
-        Failover { members, current: 0, channel: None, failures: 0, unreachable: Some(Vec::new()) }
+        let (unreachable, deadline) = (Some(Vec::new()), Instant::now() + TIMEOUT);
+        Failover { members, current: 0, channel: None, failures: 0, unreachable, deadline }
     }
 
     /// The address of the current member.
@@ -83,6 +88,13 @@ impl<'a> Failover<'a> {
             }
             return Ok((self.failures == 1).then_some(error));
         };
+        let lacks_leader = matches!(&error, ClientError::Rejected(status) if status.message() == NO_LEADER);
+        if lacks_leader && Instant::now() < self.deadline {
+            self.failures = 0;
+            earlier.clear();
+            sleep(ROUND_PAUSE).await;
+            return Ok(None);
+        }
         if let ClientError::Unreachable(latest) = &mut error {
             earlier.append(latest);
             if self.failures == count {

@@ -171,6 +171,16 @@ async fn a_follower_answers_keep_alives_in_order_and_batches_them() {
 }
 
 #[test]
+fn keep_alive_waits_for_the_first_leader_after_a_restart() {
+    let mut cluster = Cluster::start("lease-election", 1, "");
+    let id = cluster.grant(600);
+    cluster.members[0] = None;
+    cluster.members[0] = Some(cluster.serve(0));
+    let output = cluster.dkv.run(&format!("lease keep-alive --once {id} {}", cluster.endpoints()));
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn the_remaining_time_survives_a_new_leader_and_a_restart_of_all_members() {
     let mut cluster = Cluster::start("lease-remaining", 3, "");
     let (sent, id) = (Instant::now(), cluster.grant(1000));
