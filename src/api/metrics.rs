@@ -262,9 +262,10 @@ impl MemberMetrics {
         let (client, view) = (&self.client, self.client.view());
         let revision = view.position().revision;
         out.gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", revision.0)?;
-        for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
-            out.gauge(name, "Memory used by keys, values, leases and history.", view.size_bytes())?;
-        }
+        let help = "Memory used by keys, values, leases and history.";
+        out.gauge("etcd_mvcc_db_total_size_in_bytes", help, view.size_bytes())?;
+        let help = "The same without history that is compacted automatically.";
+        out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, client.used_bytes(&view))?;
         out.gauge("etcd_server_quota_backend_bytes", "The quota for the store.", client.quota_bytes())?;
         out.gauge(
             "dkv_disk_has_room",

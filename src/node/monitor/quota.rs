@@ -73,7 +73,7 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
                 }
                 (QuotaUsage::Full, _) => warn(
                     "the store has reached --quota-backend-bytes: puts are refused, deletes and reads \
-                     still work. Delete keys or raise the quota",
+                     still work. Delete keys, compact the history, or raise the quota",
                 ),
             }
             logged = filling;

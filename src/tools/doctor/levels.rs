@@ -38,6 +38,7 @@ impl LevelReport {
                     (highest <= cluster).then(|| format!("it runs with --max-level {highest}")),
                 ),
                 Some((_, None)) => (Some(first), Some("it runs release 0.1.0".to_owned())),
+                None if member.name.is_empty() => (None, Some("it has never started".to_owned())),
                 None => (
                     reported().find_map(|levels| levels.advertised.get(&member.id).copied()),
                     Some("it does not answer".to_owned()),
@@ -79,7 +80,7 @@ mod tests {
 
     #[test]
     fn each_member_that_holds_the_level_back_is_named_with_its_reason() {
-        let members = [1, 2, 3, 4].map(|id| Member { id, ..Member::default() });
+        let members = [1, 2, 3, 4].map(|id| Member { id, name: format!("n{id}"), ..Member::default() });
         let levels = |cluster, highest| Levels { cluster, highest, advertised: [(4, 2)].into() };
         let (ready, limited) = (levels(1, 2), levels(1, 1));
         let report = LevelReport::of(&members, &[(1, Some(&ready)), (2, Some(&limited)), (3, None)]);

@@ -228,10 +228,10 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
         if problems.is_store_full {
             let (size, quota) = (status.db_size_in_use, status.db_size_quota);
             let reason = format!(
-                "the member rejects puts: keys and values use {size} bytes, and the quota is \
-                         {quota} bytes"
+                "the member rejects puts: its store uses {size} bytes, and the quota is {quota} bytes"
             );
-            let remedy = "Delete keys. Or, if the machines have enough memory, restart the members one at \
+            let remedy = "Delete keys. With --auto-compaction off, also run `dkv compact REVISION`, because history \
+                          counts. Or, if the machines have enough memory, restart the members one at \
                           a time with a larger --quota-backend-bytes";
             findings.push(Finding::new(address, Problem::FullStore, reason, remedy));
         }
