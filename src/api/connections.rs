@@ -203,7 +203,7 @@ async fn talk(server: &auto::Builder<TokioExecutor>, stream: Stream, service: Se
         async move {
             Ok::<_, Infallible>(match service {
                 Service::All => api.answer(request).await,
-                Service::Watching => api.page(&request).await,
+                Service::Watching => Box::pin(api.page(&request)).await,
                 Service::Nothing => errors::speaks_tls(&request),
             })
         }

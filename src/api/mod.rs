@@ -138,14 +138,15 @@ impl Api {
     }
 
     async fn answer(self: &Arc<Api>, request: Request<Incoming>) -> Response<Body> {
-        log::told(request, |request| self.call(request)).await
+        // The future of a call is large, and is moved several times on its way into a task.
+        log::told(request, |request| Box::pin(self.call(request))).await
     }
 
     async fn call(self: &Arc<Api>, request: Request<Incoming>) -> Response<Body> {
         let (uri, intake) = (request.uri().clone(), &self.intake);
         match uri.path() {
             // Pages of others can have a browser send anything else here.
-            _ if !is_grpc(&request) => self.page(&request).await,
+            _ if !is_grpc(&request) => Box::pin(self.page(&request)).await,
             _ if health::requires_leader(request.headers()) && self.client.standing().leader.is_none() => {
                 health::refuse(request.into_body()).await
             }
@@ -161,6 +162,14 @@ impl Api {
                 let least = reads::least_revision(request.headers());
                 intake.reply(request, |request, share| self.txn(request, least, share)).await
             }
+            _ => Box::pin(self.call_other(request)).await,
+        }
+    }
+
+    /// Serves the less frequent methods. They are apart so that they do not enlarge the future of every call.
+    async fn call_other(self: &Arc<Api>, request: Request<Incoming>) -> Response<Body> {
+        let (uri, intake) = (request.uri().clone(), &self.intake);
+        match uri.path() {
             "/etcdserverpb.Lease/LeaseGrant" => {
                 intake.unary(request, |request| self.lease_grant(request)).await
             }

@@ -44,7 +44,7 @@ impl Api {
         let response = if self.client.level() >= Level::HISTORY {
             self.submit(&Command::Txn(txn)).await?
         } else {
-            self.submit_at_level_1(txn, &share).await?
+            Box::pin(self.submit_at_level_1(txn, &share)).await?
         };
         let (header, is_short) = (self.header(response.revision), response.size_bytes() <= SHORT_BYTES);
         let Response { outcome: Outcome::Txn(outcome), .. } = response else {

@@ -225,6 +225,9 @@ impl IntoIterator for Changes {
 impl Compare {
     /// Whether the condition holds in the state `view`.
     pub(crate) fn holds(&self, view: &impl View) -> Result<bool, EngineError> {
+        if let KeyRange::One(key) = &self.keys {
+            return Ok(self.holds_for(view.get(key)?.as_ref().map(|found| &found.record)));
+        }
         let mut is_empty = true;
         for found in view.range(&self.keys) {
             is_empty = false;
