@@ -214,7 +214,7 @@ fn metrics_ports_have_their_own_connection_limit_and_refusals_are_logged() {
 }
 
 #[test]
-fn a_connection_has_at_most_256_streams() {
+fn a_connection_has_at_most_2304_streams() {
     const HEADERS: u8 = 1;
     const END_HEADERS: u8 = 4;
     const RST_STREAM: u8 = 3;
@@ -224,10 +224,10 @@ fn a_connection_has_at_most_256_streams() {
     // HPACK for the method POST, the scheme http, the path and the content type. No call sends its message.
     let headers = b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x0f\x10\x10application/grpc";
     let calls: Vec<_> =
-        (0..257).flat_map(|call| frame(HEADERS, END_HEADERS, 2 * call + 1, headers)).collect();
+        (0..2305).flat_map(|call| frame(HEADERS, END_HEADERS, 2 * call + 1, headers)).collect();
     connection.write_all(&calls).expect("it reads");
     let reset = await_frame(&mut connection, RST_STREAM).expect("the connection stays open");
-    assert_eq!(reset, (2 * 256 + 1, REFUSED_STREAM.to_vec()));
+    assert_eq!(reset, (2 * 2304 + 1, REFUSED_STREAM.to_vec()));
 }
 
 #[tokio::test]
