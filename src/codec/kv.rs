@@ -49,6 +49,7 @@ const SNAPSHOT_VERSION: u8 = 1;
 const SNAPSHOT_WITH_NOTES_VERSION: u8 = 2;
 
 const OP_PUT: u8 = 1;
+const OP_TXN: u8 = 3;
 const OP_NOTE: u8 = 6;
 
 /// A failure to apply a committed command. The node must stop.
@@ -98,6 +99,13 @@ pub fn note(bytes: &[u8]) -> Option<MemberNote> {
         Ok(Command { op: Op::Note(note), .. }) => Some(note),
         _ => None,
     }
+}
+
+/// Decodes the transaction of a command. Returns `None` for any other command, without decoding it.
+pub(crate) fn txn(bytes: &[u8]) -> Option<Txn> {
+    let mut reader = Reader::new(bytes);
+    command_head(&mut reader).ok()?;
+    (reader.u8() == Ok(OP_TXN)).then(|| Txn::decode(&mut reader).ok()).flatten()
 }
 
 /// What stands before the operation of a command.
@@ -231,7 +239,7 @@ wire_variants! {
         0 => NoOp {};
         OP_PUT => Put { 0: put };
         2 => Del { 0: delete };
-        3 => Txn { 0: txn };
+        OP_TXN => Txn { 0: txn };
         4 => OpenSession {};
         5 => CloseSession { client: client };
         OP_NOTE => Note { 0: note };

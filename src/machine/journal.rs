@@ -9,7 +9,7 @@ use super::rules::Rules;
 use super::tables::{RowChange, TableEngine};
 use crate::kv::{
     Batch, Blob, Change, Engine, EngineError, KeyRange, KeyValue, LeaseId, Members, Position, Put, Record,
-    Revision, SessionChange, Sessions, Snapshot, View,
+    Revision, SessionChange, Sessions, SimpleOp, Snapshot, Txn, TxnOp, View,
 };
 use crate::raft::EntryId;
 
@@ -39,11 +39,38 @@ impl Journal {
     }
 }
 
+/// The keys that each put and delete of a transaction of level 1 will write in `view`, in the order of the operations.
+pub(super) fn writes_in_order(txn: &Txn, view: &impl View) -> Result<Vec<KeyRange>, EngineError> {
+    let mut ops: Vec<&SimpleOp> = Vec::new();
+    for op in branch(txn, view)? {
+        match op {
+            TxnOp::Simple(op) => ops.push(op),
+            TxnOp::Txn(nested) => ops.extend(branch(nested, view)?),
+        }
+    }
+    let writes = ops.into_iter().filter_map(|op| match op {
+        SimpleOp::Put(put) => Some(KeyRange::One(put.key.clone())),
+        SimpleOp::Delete(delete) => Some(delete.keys.clone()),
+        SimpleOp::Range(_) => None,
+    });
+    Ok(writes.collect())
+}
+
+fn branch<'a, O>(txn: &'a Txn<O>, view: &impl View) -> Result<&'a [O], EngineError> {
+    for compare in &txn.compares {
+        if !compare.holds(view)? {
+            return Ok(&txn.otherwise);
+        }
+    }
+    Ok(&txn.then)
+}
+
 /// An engine that adds the rows to each batch of a [`Store`](crate::kv::Store), which applies the commands of level 1.
-/// Such a batch is sorted by key, so its events are too.
 pub(super) struct Journaled<'a, E, R> {
     pub(super) engine: &'a mut E,
     pub(super) keeps_history: bool,
+    /// The [writes](writes_in_order) of the command. The store sorts a batch by key, but events follow the operations.
+    pub(super) writes: Vec<KeyRange>,
     pub(super) rules: PhantomData<R>,
 }
 
@@ -77,7 +104,14 @@ impl<E: TableEngine, R: Rules> Engine for Journaled<'_, E, R> {
             return self.engine.commit(batch);
         }
         let Batch { changes, sessions, note, position } = batch;
-        let (changes, mut journal) = (Vec::from_iter(changes), Journal::new(position.revision));
+        let (mut changes, mut journal) = (Vec::from_iter(changes), Journal::new(position.revision));
+        if self.writes.len() > 1 {
+            // A key that survives got its record from the last write, and one that is gone went with the first.
+            changes.sort_by_cached_key(|change| match change {
+                Change::Put(kv) => self.writes.iter().rposition(|keys| keys.contains(&kv.key)),
+                Change::Delete(key) => self.writes.iter().position(|keys| keys.contains(key)),
+            });
+        }
         for change in &changes {
             let (key, new) = match change {
                 Change::Put(KeyValue { key, record }) => (key, Some(record)),
@@ -122,5 +156,39 @@ impl<E: TableEngine, R: Rules> Engine for Journaled<'_, E, R> {
 
     fn replace(&mut self, snapshot: Snapshot) -> Result<(), EngineError> {
         self.engine.replace(snapshot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+    use crate::codec::to_bytes;
+    use crate::kv::fixture::put;
+    use crate::kv::{self, Delete};
+    use crate::machine::{Command, Level, Machine, members_digest};
+    use crate::raft::{Index, Term};
+
+    #[test]
+    fn a_transaction_of_level_1_has_its_events_in_the_order_of_its_operations() {
+        let delete = SimpleOp::from(Delete::new(KeyRange::One("b".into())));
+        let nested = Txn { compares: vec![], then: vec![delete], otherwise: vec![] };
+        let put_step = |key| SimpleOp::from(put(key, "1")).into();
+        let then = vec![put_step("c"), TxnOp::Txn(nested), put_step("a")];
+        let commands: [Command; 3] = [
+            Command::Raise { level: Level::HISTORY, digest: members_digest(&Members::default()) },
+            kv::Command::new(put("b", "1").into()).into(),
+            kv::Command::new(kv::Op::Txn(Txn { compares: vec![], then, otherwise: vec![] })).into(),
+        ];
+        let mut machine: Machine = Machine::default();
+        for (command, index) in commands.iter().zip(1..) {
+            machine
+                .apply(EntryId::new(Term(1), Index(index)), &to_bytes(command).into())
+                .expect("it applies");
+        }
+        let changes = history::changes(machine.engine(), ChangeId::first_of(Revision(3)));
+        let keys: Vec<_> = changes.map(|change| change.expect("it is in memory").key).collect();
+        assert_eq!(keys, ["c", "b", "a"].map(Into::into));
     }
 }

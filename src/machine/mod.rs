@@ -49,7 +49,7 @@ use self::history::ChangeId;
 pub use self::history::{Event, count_at, range_at, read_at};
 #[cfg(feature = "std")]
 pub(crate) use self::history::{Visit, visits_at};
-use self::journal::Journaled;
+use self::journal::{Journaled, writes_in_order};
 pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
 pub use self::meta::{Level, Meta, members_digest};
 pub use self::reference::ReferenceEngine;
@@ -59,7 +59,7 @@ use self::tables::commit_rows;
 pub use self::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
 use crate::codec::from_bytes;
 use crate::codec::kv::ApplyError;
-use crate::kv::{Batch, EngineError, Position, Revision, Store};
+use crate::kv::{Batch, EngineError, KeyRange, Position, Revision, Store};
 use crate::raft::{Bytes, Entry, EntryId, Payload};
 
 /// The replicated state machine on top of an engine. It must not be used after an error.
@@ -117,7 +117,7 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         match &entry.payload {
             Payload::Command(command) => self.apply(entry.id, command).map(Some),
             Payload::Noop | Payload::Configuration(_) => {
-                self.store(false).advance(entry.id).map(|()| None).map_err(ApplyError::Engine)
+                self.store(false, Vec::new()).advance(entry.id).map(|()| None).map_err(ApplyError::Engine)
             }
         }
     }
@@ -129,19 +129,23 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
     pub fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Response, ApplyError> {
         let meta = Meta::of(&self.engine).map_err(ApplyError::Engine)?;
         if codec::is_level_1(command) {
-            let mut store = self.store(meta.level >= Level::HISTORY || R::keeps_history_at_level_1());
+            let keeps_history = meta.level >= Level::HISTORY || R::keeps_history_at_level_1();
+            // A member that lags behind the raise, such as one that has just joined, still proposes these.
+            let txn = keeps_history.then(|| crate::codec::kv::txn(command)).flatten();
+            let writes = txn.map_or(Ok(Vec::new()), |txn| writes_in_order(&txn, &self.engine));
+            let mut store = self.store(keeps_history, writes.map_err(ApplyError::Engine)?);
             return crate::codec::kv::apply(&mut store, id, command).map(Response::from);
         }
         let command = from_bytes(command).map_err(ApplyError::Undecodable)?;
         self.execute(id, meta, &command).map_err(ApplyError::Engine)
     }
 
-    fn store(&mut self, keeps_history: bool) -> Store<Journaled<'_, E, R>> {
-        Store::open(Journaled { engine: &mut self.engine, keeps_history, rules: PhantomData })
+    fn store(&mut self, keeps_history: bool, writes: Vec<KeyRange>) -> Store<Journaled<'_, E, R>> {
+        Store::open(Journaled { engine: &mut self.engine, keeps_history, writes, rules: PhantomData })
     }
 
     fn execute(&mut self, id: EntryId, meta: Meta, command: &Command) -> Result<Response, EngineError> {
-        let sessions = self.store(false).expirations(id);
+        let sessions = self.store(false, Vec::new()).expirations(id);
         let mut evaluation = Evaluation::<E, R>::new(&self.engine, meta);
         let outcome = match evaluation.command(id, command) {
             Ok(outcome) => outcome,

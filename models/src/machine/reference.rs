@@ -103,7 +103,7 @@ impl Reference {
         outcome
     }
 
-    /// The events of a command of level 1 are its net changes, in the order of their keys.
+    /// The events of a command of level 1 are its net changes, in the order of the operations, then of the keys.
     fn apply_level_1(&mut self, id: EntryId, command: &kv::Command) -> kv::Outcome {
         let outcome = self.store.apply(id, command).expect(IN_MEMORY).outcome;
         let revision = self.store.revision();
@@ -112,7 +112,17 @@ impl Reference {
             let keys = self.store.snapshot().expect(IN_MEMORY).keys;
             let new: BTreeMap<Key, Record> = keys.into_iter().map(|kv| (kv.key, kv.record)).collect();
             self.states.push(old.clone());
-            for key in old.keys().chain(new.keys()).collect::<BTreeSet<&Key>>() {
+            let mut keys = Vec::from_iter(old.keys().chain(new.keys()).collect::<BTreeSet<&Key>>());
+            let ops = ran(command, &outcome);
+            keys.sort_by_key(|key| {
+                let mut writers = (0..ops.len()).filter(|at| match ops[*at] {
+                    kv::SimpleOp::Put(put) => put.key.as_slice() == key.as_slice(),
+                    kv::SimpleOp::Delete(delete) => delete.keys.contains(key),
+                    kv::SimpleOp::Range(_) => false,
+                });
+                if new.contains_key(*key) { writers.next_back() } else { writers.next() }
+            });
+            for key in keys {
                 if old.get(key) != new.get(key) {
                     self.write(revision, key, new.get(key).cloned());
                 }
@@ -310,4 +320,22 @@ impl Reference {
         }
         Ok(PutOutcome { prev_kv: old.filter(|_| put.prev_kv) })
     }
+}
+
+/// The operations that a transaction of level 1 ran, according to its outcome.
+fn ran<'a>(command: &'a kv::Command, outcome: &kv::Outcome) -> Vec<&'a kv::SimpleOp> {
+    let (kv::Op::Txn(txn), kv::Outcome::Txn(outcome)) = (&command.op, outcome) else { return Vec::new() };
+    let mut ops = Vec::new();
+    for pair in if outcome.succeeded { &txn.then } else { &txn.otherwise }.iter().zip(&outcome.outcomes) {
+        match pair {
+            (kv::TxnOp::Simple(op), _) => ops.push(op),
+            (kv::TxnOp::Txn(nested), kv::TxnOpOutcome::Txn(ran)) => {
+                ops.extend(if ran.succeeded { &nested.then } else { &nested.otherwise });
+            }
+            (kv::TxnOp::Txn(_), kv::TxnOpOutcome::Simple(_)) => {
+                unreachable!("outcomes mirror the operations")
+            }
+        }
+    }
+    ops
 }
