@@ -135,7 +135,7 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         true
     }
 
-    /// How much of the time between two steps counts against leases. Nobody can renew at a paused member.
+    /// How much of the time between two steps counts against leases. Clients cannot renew at a paused member.
     fn lease_time(elapsed: Duration, election: Duration) -> Duration {
         elapsed.min(election)
     }

@@ -106,7 +106,7 @@ fn the_checker_remembers_a_write_that_outlasts_a_recovery_phase() {
     assert_eq!(checker.cancel(1), Ok(()));
 }
 
-/// Nobody can renew at a leader whose store hangs, so that time must not count.
+/// Clients cannot renew at a leader whose store hangs, so that time must not count.
 #[test]
 fn a_lease_outlasts_a_stall_of_the_leader() {
     let settings = Settings { release: Release::Latest, ..Settings::new(1) };

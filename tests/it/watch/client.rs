@@ -57,7 +57,7 @@ pub(crate) fn assert_fails<T>(outcome: Result<T, Status>, code: Code, text: &str
     assert!(status.code() == code && status.message().contains(text), "{status}");
 }
 
-/// One connection. A stream that nobody reads stalls after 64 KiB.
+/// One connection. An unread stream stalls after 64 KiB.
 #[derive(Clone)]
 pub(crate) struct Connection {
     channel: Channel,
