@@ -53,6 +53,15 @@ struct Run {
 }
 
 impl Run {
+    fn new() -> Run {
+        Run {
+            reference: Reference::new(),
+            plain: Machine::default(),
+            server: server(),
+            reported: BTreeMap::new(),
+        }
+    }
+
     fn apply(&mut self, command: &Command) {
         let read_only = match command {
             Command::Txn(txn) if self.reference.level > Level::FIRST => {
@@ -60,13 +69,18 @@ impl Run {
             }
             _ => None,
         };
-        let outcome = self.reference.apply(EntryId::new(TERM, self.plain.applied().index.next()), command);
+        let id = EntryId::new(TERM, self.plain.applied().index.next());
+        // A retry within a session gets the response of its first attempt, with the revision of that time.
+        let of_store = match command {
+            Command::Store(command) => {
+                Some(self.reference.store.clone().apply(id, command).expect(IN_MEMORY))
+            }
+            _ => None,
+        };
+        let outcome = self.reference.apply(id, command);
+        let revision = of_store.map_or(self.reference.revision(), |response| response.revision);
         for response in [apply(&mut self.plain, command), apply(&mut self.server, command)] {
-            assert_eq!(
-                (response.revision, &response.outcome),
-                (self.reference.revision(), &outcome),
-                "{command:?}"
-            );
+            assert_eq!((response.revision, &response.outcome), (revision, &outcome), "{command:?}");
         }
         match (read_only, outcome) {
             (Some(evaluated), Outcome::Txn(outcome)) => assert_eq!(evaluated, Ok(outcome)),
@@ -184,8 +198,7 @@ proptest! {
 
     #[test]
     fn any_log_gives_what_the_reference_gives(starts_raised in any::<bool>(), steps in vec(step(), 0..150)) {
-        let (reference, plain) = (Reference::new(), Machine::default());
-        let mut run = Run { reference, plain, server: server(), reported: BTreeMap::new() };
+        let mut run = Run::new();
         if starts_raised {
             run.apply(&raise());
         }
@@ -204,6 +217,20 @@ proptest! {
             prop_assert_eq!(check_txn(&raised), txn.check());
         }
     }
+}
+
+#[test]
+fn a_retry_gets_the_revision_of_its_first_attempt() {
+    let mut run = Run::new();
+    run.apply(&raise());
+    run.apply(&kv::Command::new(kv::Op::OpenSession).into());
+    let client = kv::ClientId(run.plain.applied().index.0);
+    let tagged = kv::Command::tagged(client, 1, kv::Op::Put(Put::new("a", ""))).into();
+    [&tagged, &put("b"), &tagged].into_iter().for_each(|command| run.apply(command));
+    assert_eq!(
+        (apply(&mut run.server, &tagged).revision, run.reference.revision()),
+        (Revision(2), Revision(3))
+    );
 }
 
 #[test]
