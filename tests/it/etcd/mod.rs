@@ -113,6 +113,12 @@ impl Pair {
         Ok(())
     }
 
+    /// Whether every kind of step has succeeded, and events were compared.
+    fn covers_all(&self) -> bool {
+        self.tallies.values().filter(|tally| tally.responses > 0).count() == Step::KINDS
+            && self.dkv.events > 0
+    }
+
     fn compared(&self) -> usize {
         self.tallies.values().map(|tally| tally.responses + tally.errors).sum()
     }
@@ -128,7 +134,9 @@ fn compare_cases(etcd: Version, seed: u64, operations: usize) -> (usize, usize) 
     let pair = RefCell::new(runtime.block_on(Pair::start(etcd)));
     let limits = Config { max_shrink_iters: 5_000, max_shrink_time: 30_000, ..config(1) };
     let (mut runner, case) = (TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..limits }), case());
-    while pair.borrow().compared() < operations {
+    // Some kinds of steps rarely succeed, so an unlucky seed needs further cases.
+    let goal = |pair: &Pair| if pair.covers_all() { operations } else { operations * 10 };
+    while pair.borrow().compared() < goal(&pair.borrow()) {
         let steps = case.new_tree(&mut runner).expect("no case is rejected");
         let is_shrinking = Cell::new(false);
         let result = runner.run_one(steps, |steps| {
@@ -148,12 +156,7 @@ fn compare_cases(etcd: Version, seed: u64, operations: usize) -> (usize, usize) 
         }
     }
     let pair = pair.into_inner();
-    let answered = pair.tallies.values().filter(|tally| tally.responses > 0).count();
-    assert!(
-        answered == Step::KINDS && pair.dkv.events > 0,
-        "the cases cover too little: {:#?}",
-        pair.tallies
-    );
+    assert!(pair.covers_all(), "the cases cover too little: {:#?}", pair.tallies);
     println!("seed {seed}: {:?}", pair.tallies);
     (pair.compared(), pair.dkv.events)
 }
