@@ -40,6 +40,8 @@ pub mod cli;
 mod client;
 pub mod cluster;
 pub mod codec;
+#[doc(hidden)]
+pub mod engine;
 #[cfg(any(feature = "std", loom, shuttle, threads))]
 #[doc(hidden)]
 pub mod handoff;
