@@ -10,6 +10,7 @@ mod credentials;
 mod del;
 mod demo;
 mod doctor;
+mod engine_flags;
 mod entries;
 mod environment;
 mod get;

@@ -10,10 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::Level;
 
 use super::credentials::{MemberTls, TlsFlagsError};
+use super::engine_flags::{EngineFlags, NoDirectIo};
 use super::history_flags::{HistoryFlags, RetentionIsTime};
 use super::initial_cluster::{InitialClusterError, Url, alone, id, identity, members};
 use super::service::{self, Signals, Stop};
@@ -29,6 +31,7 @@ use crate::node::notes::Note;
 use crate::node::quota;
 use crate::node::recorder;
 use crate::node::server::{Extras, Server, ServerError, Settings};
+use crate::node::storage::engine::forbid_reads_on_this_thread;
 use crate::node::tcp::Tcp;
 use crate::node::transport::rpc::{Introduction, JoinError, try_join};
 use crate::node::wal::SEGMENT_BYTES;
@@ -45,11 +48,17 @@ pub(super) const KEEP_ENTRIES: u64 = 5_000;
 /// However few they are, so many bytes of entries are followed by a snapshot, and no more stay behind one: all are in memory.
 const LOG_BYTES: u64 = 64 << 20;
 
+/// The same for an engine on disk, whose checkpoints are cheap.
+const LOG_BYTES_ON_DISK: u64 = 32 << 20;
+
 /// How many election timeouts a stopping leader spends on transferring leadership.
 const TRANSFER_ELECTIONS: u32 = 3;
 
 /// How long a stopping member waits for standard output to accept its startup line.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The stack of the thread that serves clients. Nested transactions need as much as a main thread has.
+const CLIENT_STACK_BYTES: usize = 8 << 20;
 
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct Arguments {
@@ -91,14 +100,16 @@ pub(super) struct Arguments {
     /// snapshot
     #[arg(long, value_name = "ENTRIES", default_value_t = 100_000)]
     snapshot_count: u64,
-    /// Reject puts when keys and values use more memory than this; 0 means a third of the memory that the
-    /// process may use, and -1 means no limit
+    /// Reject puts when keys and values take more than this; -1 means no limit, and 0 a third of the memory that the
+    /// process may use, or no limit for an engine on disk
     #[arg(long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true)]
     quota_backend_bytes: i128,
     /// Additional addresses that serve only metrics, health checks and the status page; plain HTTP unless the
     /// scheme is https
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     listen_metrics_urls: Vec<String>,
+    #[command(flatten)]
+    engine: EngineFlags,
     #[command(flatten)]
     history: HistoryFlags,
     #[command(flatten)]
@@ -130,6 +141,8 @@ enum ConfigError {
     Tls(#[from] TlsFlagsError),
     #[error(transparent)]
     Retention(#[from] RetentionIsTime),
+    #[error(transparent)]
+    Engine(#[from] NoDirectIo),
     #[error("--initial-cluster-state existing needs --initial-cluster, with at least one running member")]
     NothingToJoin,
     #[error("--initial-advertise-peer-urls is {advertised}, but --initial-cluster has {listed} for {name}")]
@@ -212,7 +225,7 @@ where
     };
     ignored.iter().chain(&plan.warnings).for_each(|warning| tracing::warn!("{warning}"));
     let grace = (TRANSFER_ELECTIONS + 1) * plan.settings.pace.election;
-    // One thread serves clients, peers and consensus. Once it serves, it must not block on any I/O.
+    // One thread serves peers and consensus. Once it serves, it must not block on any I/O.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = runtime.map_err(ServeError::Runtime).and_then(|runtime| {
         let signals = Signals::install(plan.until_input_ends, grace, logger.clone());
@@ -311,6 +324,8 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         told: url.to_string(),
         ..Note::default()
     };
+    let extras = arguments.engine.apply(arguments.history.extras()?)?;
+    let is_on_disk = extras.engine.is_on_disk();
     let founders = members.iter().enumerate().filter(|_| is_founder);
     Ok(Plan {
         peers: arguments
@@ -323,7 +338,7 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         credentials,
         warnings,
         log: arguments.log,
-        extras: arguments.history.extras()?,
+        extras,
         progress_interval: arguments.history.progress_interval(),
         settings: Settings {
             // One that joins does not know yet who it is.
@@ -340,11 +355,11 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
                 every_entries: arguments.snapshot_count,
                 keep_entries: KEEP_ENTRIES,
                 by_size: true,
-                log_bytes: LOG_BYTES,
+                log_bytes: if is_on_disk { LOG_BYTES_ON_DISK } else { LOG_BYTES },
             },
             segment_bytes: SEGMENT_BYTES,
             quota_bytes: match arguments.quota_backend_bytes {
-                0 => quota::default_bytes(),
+                0 if !is_on_disk => quota::default_bytes(),
                 // As in etcd, a negative quota is none. The API reports sizes as signed numbers.
                 bytes => {
                     i64::try_from(bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(i64::MAX).unsigned_abs()
@@ -403,6 +418,32 @@ async fn listen(address: &str, configured: &[SocketAddr]) -> Result<Vec<TcpListe
     })
 }
 
+/// Serves clients on this thread, or on another if their reads may block on the disk. That thread ends with the result.
+fn serve_clients(
+    listeners: Vec<(TcpListener, Port)>,
+    api: &Arc<Api>,
+    is_on_disk: bool,
+) -> io::Result<Option<oneshot::Sender<()>>> {
+    if !is_on_disk {
+        listeners
+            .into_iter()
+            .for_each(|(listener, port)| drop(tokio::spawn(api::serve(listener, port, Arc::clone(api)))));
+        return Ok(None);
+    }
+    forbid_reads_on_this_thread();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (handle, (running, stopped)) = (runtime.handle().clone(), oneshot::channel());
+    std::thread::Builder::new()
+        .name("clients".to_owned())
+        .stack_size(CLIENT_STACK_BYTES)
+        .spawn(move || runtime.block_on(stopped))?;
+    let _context = handle.enter();
+    for (listener, port) in listeners {
+        handle.spawn(api::serve(TcpListener::from_std(listener.into_std()?)?, port, Arc::clone(api)));
+    }
+    Ok(Some(running))
+}
+
 async fn serve<R: Rules, D>(
     plan: Plan,
     signals: &Signals,
@@ -454,9 +495,8 @@ where
         Some(interval) => api.with_progress_interval(interval),
         None => api,
     });
-    for (listener, port) in listeners {
-        tokio::spawn(api::serve(listener, port, Arc::clone(&api)));
-    }
+    let _client_thread =
+        serve_clients(listeners, &api, plan.extras.engine.is_on_disk()).map_err(ServeError::Runtime)?;
     let clients = clients.iter().map(|url| if url.uses_tls { url.to_string() } else { url.address.clone() });
     let (clients, process) = (clients.collect::<Vec<_>>().join(","), std::process::id());
     signals.set_serving();

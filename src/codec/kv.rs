@@ -453,7 +453,7 @@ impl Wire for Snapshot {
     fn decode(reader: &mut Reader<'_>) -> Result<Snapshot, DecodeError> {
         let (mut snapshot, count) = snapshot_head(reader)?;
         for _ in 0..count {
-            let kv = snapshot_key(reader, &snapshot)?;
+            let kv = next_key(reader, &snapshot)?;
             snapshot.keys.push(kv);
         }
         Ok(snapshot)
@@ -461,7 +461,7 @@ impl Wire for Snapshot {
 }
 
 /// A snapshot without its keys, and how many there are.
-fn snapshot_head(reader: &mut Reader<'_>) -> Result<(Snapshot, usize), DecodeError> {
+pub(crate) fn snapshot_head(reader: &mut Reader<'_>) -> Result<(Snapshot, usize), DecodeError> {
     let has_notes = reader.remaining() > 0 && reader.clone().u8()? == SNAPSHOT_WITH_NOTES_VERSION;
     version(reader, if has_notes { SNAPSHOT_WITH_NOTES_VERSION } else { SNAPSHOT_VERSION })?;
     let offset = reader.offset();
@@ -478,21 +478,30 @@ fn snapshot_head(reader: &mut Reader<'_>) -> Result<(Snapshot, usize), DecodeErr
         return Err(DecodeError::new(offset, "empty member metadata list"));
     }
     let count = reader.counted(KeyValue::MIN_BYTES)?;
-    Ok((Snapshot { position, sessions, members, keys: Vec::with_capacity(count) }, count))
+    Ok((Snapshot { position, sessions, members, keys: Vec::new() }, count))
 }
 
 /// The key that comes after those that a snapshot has so far.
-pub(crate) fn snapshot_key(reader: &mut Reader<'_>, so_far: &Snapshot) -> Result<KeyValue, DecodeError> {
+fn next_key(reader: &mut Reader<'_>, so_far: &Snapshot) -> Result<KeyValue, DecodeError> {
+    snapshot_key(reader, so_far.keys.last().map(|last| &last.key), so_far.position.revision)
+}
+
+/// The key that follows `last` in a snapshot at `revision`.
+pub(crate) fn snapshot_key(
+    reader: &mut Reader<'_>,
+    last: Option<&Key>,
+    revision: Revision,
+) -> Result<KeyValue, DecodeError> {
     let offset = reader.offset();
     let kv = KeyValue::decode(reader)?;
-    if so_far.keys.last().is_some_and(|last| last.key >= kv.key) {
+    if last >= Some(&kv.key) {
         return Err(DecodeError::new(offset, "snapshot keys are not strictly ascending"));
     }
     let Record { create_revision, mod_revision, version, .. } = kv.record;
     // Each put after the one that created the key took a revision of its own.
     let is_possible = Revision::FIRST < create_revision
         && create_revision <= mod_revision
-        && mod_revision <= so_far.position.revision
+        && mod_revision <= revision
         && (1..=mod_revision.0 - create_revision.0 + 1).contains(&version);
     if is_possible {
         Ok(kv)
@@ -509,18 +518,10 @@ pub(crate) fn snapshot_key(reader: &mut Reader<'_>, so_far: &Snapshot) -> Result
 pub fn read_snapshot<E: From<DecodeError>>(
     more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
 ) -> Result<Snapshot, E> {
-    snapshot_of(Pieces::new(more))
-}
-
-/// Decodes a whole snapshot of version 1 or 2.
-pub(crate) fn snapshot_of<E, M>(mut pieces: Pieces<M>) -> Result<Snapshot, E>
-where
-    E: From<DecodeError>,
-    M: FnMut(&mut Vec<u8>) -> Result<bool, E>,
-{
+    let mut pieces = Pieces::new(more);
     let (mut snapshot, count) = pieces.next(snapshot_head)?;
     for _ in 0..count {
-        let kv = pieces.next(|reader| snapshot_key(reader, &snapshot))?;
+        let kv = pieces.next(|reader| next_key(reader, &snapshot))?;
         snapshot.keys.push(kv);
     }
     pieces.finish().map(|()| snapshot)

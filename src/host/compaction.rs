@@ -113,6 +113,11 @@ impl Compaction {
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Takes a worker's report.
     pub(super) fn take_report(&mut self, report: ReplicaInput, out: &mut Output) {
+        // A file from an earlier leader may end at the same entry as a checkpoint, but it is no copy.
+        if matches!(report, ReplicaInput::SnapshotInstalled(last) if self.incoming_checkpoint() == Some(last))
+        {
+            return;
+        }
         let ReplicaInput::SnapshotWritten { last, size_bytes, checksum } = report else {
             return self.step_replica(report, out);
         };
@@ -251,11 +256,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if node.log().configuration_at(applied.max(node.log().snapshot().last.index)).voters.is_empty() {
             return true;
         }
-        if self.replica.is_taking_snapshot()
-            || state.is_writing
-            || state.failed.is_some()
-            || self.transfers.is_withholding()
-        {
+        if self.is_snapshot_under_way() {
             return false;
         }
         let mut followers = node.progress().into_iter().flatten();
@@ -267,6 +268,19 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.step_replica(ReplicaInput::Compact, out);
         }
         false
+    }
+
+    fn is_snapshot_under_way(&self) -> bool {
+        self.replica.is_taking_snapshot()
+            || self.compaction.is_writing
+            || self.compaction.failed.is_some()
+            || self.transfers.is_withholding()
+    }
+
+    pub(super) fn order_snapshot_if_idle(&mut self, out: &mut Output) {
+        if !self.is_snapshot_under_way() {
+            self.order_snapshot(out);
+        }
     }
 
     /// Orders a snapshot of everything that was handed to the store.

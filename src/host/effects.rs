@@ -6,12 +6,13 @@ use core::time::Duration;
 
 use super::metadata::Roster;
 use super::recorded::{self, RecordedStep, recorded_effects};
-use super::{MembershipError, Packet, ReplicaEffects, ReplicaInput, SnapshotFault, Thread};
+use super::{CopyWork, MembershipError, Packet, ReplicaEffects, ReplicaInput, SnapshotFault, Thread};
 use crate::kv::{LeaseId, Revision};
 use crate::machine::{Level, Report, Response};
 use crate::raft::ready::Stage;
 use crate::raft::{
-    Bytes, Configuration, Entry, EntryId, Envelope, MemberChange, NodeId, RequestId, SnapshotMeta, Write,
+    Bytes, Configuration, Entry, EntryId, Envelope, Index, MemberChange, NodeId, RequestId, SnapshotMeta,
+    Write,
 };
 use crate::replica::{self, Failure};
 
@@ -106,6 +107,11 @@ pub enum Input {
     SnapshotFailed(SnapshotFault, EntryId, String),
     /// A [`SnapshotWork::RemoveBefore`] is done.
     SnapshotsRemoved(EntryId),
+    /// The copy of a [`CopyWork::Reach`] is durable and stands at this entry. It must not change until
+    /// [`CopyWork::Accepted`] or [`CopyWork::Declined`] answers.
+    Copied(EntryId),
+    /// A follower's copy needs a snapshot at or after this entry.
+    CheckpointWanted(Index),
     /// The store takes about this many bytes now.
     StoreSize(u64),
     /// Applied entries changed the members. This comes before the report of those entries.
@@ -142,6 +148,8 @@ pub enum Effect {
     Apply(ApplyWork),
     /// Queue this for the snapshot files.
     Snapshot(SnapshotWork),
+    /// Queue this for the copy of the leader's store.
+    Copy(CopyWork),
     /// Tell the operator of this failure and its reason.
     SnapshotFailed(SnapshotFault, String),
     /// Tell the operator that this fault has ended.

@@ -17,6 +17,7 @@
 //! | when a snapshot file may be removed | `snapshots` |
 //! | when a snapshot is taken to free space or to replace a damaged one | `compaction` |
 //! | when a failed transfer is repeated, and how long the log waits for a follower | `transfers` |
+//! | when a follower copies the leader's store, and installs the copy | `checkpoints` |
 //! | when the feature level rises | `levels` |
 //! | when a lease expires | `leases` |
 //! | when history is compacted and swept | `retention` |
@@ -38,6 +39,7 @@ pub(crate) mod address;
 pub mod admission;
 mod backoff;
 mod changes;
+mod checkpoints;
 mod chores;
 mod compaction;
 mod effects;
@@ -63,6 +65,7 @@ use core::marker::PhantomData;
 use core::time::Duration;
 
 pub use self::changes::MembershipError;
+pub use self::checkpoints::CopyWork;
 use self::chores::Chores;
 use self::compaction::Compaction;
 pub use self::effects::{ApplyWork, Effect, Input, Outcome, Output, Reply, Request, SnapshotWork, Ticket};
@@ -86,8 +89,9 @@ pub use self::transfers::SnapshotFault;
 use self::transfers::Transfers;
 pub use self::watchdog::Thread;
 use self::watchdog::Watchdog;
+use crate::engine::is_checkpoint;
 use crate::machine::{Level, Report, Response};
-use crate::raft::{Bytes, Index, Message, Node, NodeId, Raft, Term, Timer};
+use crate::raft::{Bytes, EntryId, Index, Message, Node, NodeId, Raft, Term, Timer};
 use crate::random::Random;
 use crate::replica::{self, Forward, Replica};
 
@@ -144,6 +148,8 @@ pub struct Config {
     pub max_level: Level,
     /// How much history this member keeps when it leads.
     pub retention: Retention,
+    /// Whether the engine is on disk. From feature level 2 on, its snapshots are then checkpoints.
+    pub is_on_disk: bool,
 }
 
 impl Config {
@@ -161,6 +167,7 @@ impl Config {
             ids_per_generation,
             max_level,
             retention,
+            is_on_disk: false,
         }
     }
 }
@@ -194,6 +201,8 @@ pub struct Host<R = Raft, H = Shipped> {
     snapshots: SnapshotFiles,
     compaction: Compaction,
     transfers: Transfers,
+    /// The donor and the checkpoint of the copy that is under way.
+    copying: Option<(NodeId, EntryId)>,
     levels: Levels,
     lease_timers: LeaseTimers,
     history: History,
@@ -215,6 +224,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             snapshots: SnapshotFiles::new(replica.node().log().snapshot().last),
             compaction: Compaction::new(replica.node().log().snapshot().size_bytes),
             transfers: Transfers::default(),
+            copying: None,
             levels: Levels::new(
                 config.max_level > Level::FIRST && replica.node().applied_index() == Index::ZERO,
             ),
@@ -301,6 +311,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::Report(report) => self.take_report(report, out),
             Input::SnapshotFailed(fault, last, reason) => self.take_fault(fault, last, reason, out),
             Input::SnapshotsRemoved(last) => self.compaction.removed_before(last),
+            Input::Copied(last) => self.take_copy(last, out),
+            Input::CheckpointWanted(least) => self.take_checkpoint_request(least, out),
             Input::StoreSize(size_bytes) => self.take_store_size(size_bytes),
             Input::Roster(roster) => self.roster = roster,
             Input::Machine(report) => self.take_machine_report(&report),
@@ -349,6 +361,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.advance_procedures(out);
             self.follow_transfers(out);
             self.advance_compaction(out);
+            self.follow_checkpoints(out);
             self.advance_sweep(out);
             self.advance_chores();
             let has_stepped = self.dispatch(out) | self.begin_read(out);
@@ -387,7 +400,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             out.effects.push(Effect::Send(Packet::Forward { from: self.node().id(), to, forward }));
         }
         let stage = effects.stage.map(|(stage, chunk)| SnapshotWork::Stage(stage, chunk));
-        let install = effects.install.map(SnapshotWork::Install);
+        let install = effects.install.filter(|snapshot| !is_checkpoint(snapshot)).map(SnapshotWork::Install);
         out.effects.extend(stage.into_iter().chain(install).map(Effect::Snapshot));
         out.effects.extend(effects.load.map(|snapshot| Effect::Apply(ApplyWork::Load(snapshot))));
         let log = self.node().log();

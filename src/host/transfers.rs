@@ -16,6 +16,7 @@ use core::time::Duration;
 use super::backoff::Backoff;
 use super::compaction::payload_bytes;
 use super::{Effect, Host, Output, Packet, ReplicaInput, Rules, SnapshotWork};
+use crate::engine::is_checkpoint;
 use crate::raft::progress::Flow;
 use crate::raft::{Bytes, EntryId, Envelope, Index, Message, NodeId};
 use crate::replica;
@@ -27,6 +28,9 @@ const VERIFY_BYTES_PER_SECOND: u64 = 32 << 20;
 /// While a report is withheld, the log may grow by this much, or by twice the snapshot. A follower that needs more
 /// is slower than the writes, and the log is in memory.
 const WITHHELD_LOG_BYTES_MIN: u64 = 256 << 20;
+
+/// The same for a member on disk, which is expected to have less memory.
+const WITHHELD_LOG_BYTES_ON_DISK: u64 = 64 << 20;
 
 /// What can go wrong with a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -83,6 +87,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Sends a chunk, unless its file is damaged or its transfer pauses.
     pub(super) fn send_chunk(&mut self, envelope: Envelope<Bytes>, out: &mut Output) {
         let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message else { return };
+        if is_checkpoint(snapshot) {
+            return out.effects.push(Effect::Send(Packet::Raft { envelope, chunk: Some(Bytes::default()) }));
+        }
         if self.compaction.is_damaged(snapshot.last) {
             return;
         }
@@ -158,7 +165,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let (mut is_needed, mut progress) = (false, (0, 0));
         for (id, follower) in followers {
             let is_heard = self.heard.get(id).is_some_and(|at| self.now <= *at + 2 * election);
-            is_needed |= is_heard && follower.match_index < withheld.last;
+            // A copy needs no log until it is installed.
+            let is_copying = is_checkpoint(log.snapshot()) && matches!(follower.flow, Flow::Snapshot { .. });
+            is_needed |= is_heard && !is_copying && follower.match_index < withheld.last;
             progress.0 += follower.match_index.min(withheld.last).0;
             if let Flow::Snapshot { offset, .. } = follower.flow {
                 progress.1 += offset;
@@ -173,8 +182,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
         let size_bytes = log.snapshot().size_bytes;
         let stall = election * STALL_ELECTIONS + Duration::from_secs(size_bytes / VERIFY_BYTES_PER_SECOND);
+        let grown_bytes_min =
+            if self.config.is_on_disk { WITHHELD_LOG_BYTES_ON_DISK } else { WITHHELD_LOG_BYTES_MIN };
         is_needed
             && self.now < withheld.progress.1 + stall
-            && withheld.grown_bytes < WITHHELD_LOG_BYTES_MIN.max(2 * size_bytes)
+            && withheld.grown_bytes < grown_bytes_min.max(2 * size_bytes)
     }
 }

@@ -1,6 +1,6 @@
 //! The storage engine interface, and an in-memory implementation.
 //!
-//! The traits allow for a disk-based engine, though dkv has none. Reads return owned values, and key
+//! The traits allow for an engine on disk. Reads return owned values, and key
 //! operations can fail. A command's effects arrive as one atomic batch with the resulting position. Another
 //! thread can read a view while the engine keeps changing.
 

@@ -7,6 +7,7 @@
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::borrow::Borrow;
 use core::marker::PhantomData;
 
 use super::rules::{Rules, Shipped};
@@ -28,27 +29,48 @@ pub struct Counts<R = Shipped, const MAX: u32 = 512> {
 impl<R: Rules, const MAX: u32> Counts<R, MAX> {
     /// The counts of a map with these ascending keys.
     pub fn of<'a>(keys: impl Iterator<Item = &'a Key>) -> Self {
-        let (mut starts, mut sizes, mut size) = (vec![Key::from("")], Vec::new(), 0);
-        for key in keys {
-            if size == MAX / 2 {
-                starts.push(key.clone());
-                sizes.push(core::mem::take(&mut size));
+        let (starts, sizes) = (Arc::new(vec![Key::from("")]), Arc::new(vec![0]));
+        let mut counts = Counts { starts, sizes, rules: PhantomData };
+        keys.for_each(|key| counts.push(key));
+        counts
+    }
+
+    /// The counts with these [`buckets`](Counts::buckets), unless the first one is missing.
+    pub fn from_buckets(buckets: Vec<(Key, u32)>) -> Option<Self> {
+        let (starts, sizes): (Vec<Key>, Vec<u32>) = buckets.into_iter().unzip();
+        starts.first()?.is_empty().then(|| Counts {
+            starts: Arc::new(starts),
+            sizes: Arc::new(sizes),
+            rules: PhantomData,
+        })
+    }
+
+    /// The lower bound and the size of each bucket, in ascending order.
+    pub fn buckets(&self) -> impl Iterator<Item = (&Key, u32)> {
+        self.starts.iter().zip(self.sizes.iter().copied())
+    }
+
+    /// The map has gained a key that is greater than all that it ever had.
+    pub fn push(&mut self, key: &Key) {
+        let sizes = Arc::make_mut(&mut self.sizes);
+        match sizes.last_mut() {
+            Some(size) if *size < MAX / 2 => *size += 1,
+            _ => {
+                sizes.push(1);
+                Arc::make_mut(&mut self.starts).push(key.clone());
             }
-            size += 1;
         }
-        sizes.push(size);
-        Counts { starts: Arc::new(starts), sizes: Arc::new(sizes), rules: PhantomData }
     }
 
     /// The map has gained `key`.
-    pub fn insert<'a, I: Iterator<Item = &'a Key>>(&mut self, key: &[u8], keys_from: impl Fn(&[u8]) -> I) {
+    pub fn insert<I: Iterator<Item: Borrow<Key>>>(&mut self, key: &[u8], keys_from: impl Fn(&[u8]) -> I) {
         let at = self.bucket(key);
         Arc::make_mut(&mut self.sizes)[at] += 1;
         self.split_if_full(at, keys_from);
     }
 
     /// The map has lost `key`.
-    pub fn remove<'a, I: Iterator<Item = &'a Key>>(&mut self, key: &[u8], keys_from: impl Fn(&[u8]) -> I) {
+    pub fn remove<I: Iterator<Item: Borrow<Key>>>(&mut self, key: &[u8], keys_from: impl Fn(&[u8]) -> I) {
         let at = self.bucket(key);
         let sizes = Arc::make_mut(&mut self.sizes);
         sizes[at] -= u32::from(R::bucket_counts_delete());
@@ -60,7 +82,7 @@ impl<R: Rules, const MAX: u32> Counts<R, MAX> {
     }
 
     /// The number of keys in a range.
-    pub fn count<'a, I: Iterator<Item = &'a Key>>(
+    pub fn count<I: Iterator<Item: Borrow<Key>>>(
         &self,
         keys: &KeyRange,
         keys_from: impl Fn(&[u8]) -> I,
@@ -69,13 +91,17 @@ impl<R: Rules, const MAX: u32> Counts<R, MAX> {
             KeyRange::Between(from, until) if self.bucket(from) < self.bucket(until) => (from, Some(until)),
             KeyRange::From(from) => (from, None),
             KeyRange::One(from) | KeyRange::Between(from, _) => {
-                return keys_from(from).take_while(|key| keys.contains(key)).count() as u64;
+                return keys_from(from).take_while(|key| keys.contains(key.borrow())).count() as u64;
             }
         };
         // The bucket of a key, and how many of that bucket's keys precede the key.
         let locate = |key: &[u8]| {
             let at = self.bucket(key);
-            (at, keys_from(&self.starts[at]).take_while(|found| found.as_slice() < key).count() as u64)
+            (
+                at,
+                keys_from(&self.starts[at]).take_while(|found| found.borrow().as_slice() < key).count()
+                    as u64,
+            )
         };
         let (first, before) = locate(from);
         let (last, within) = until.map_or((self.sizes.len(), 0), |until| locate(until));
@@ -86,12 +112,12 @@ impl<R: Rules, const MAX: u32> Counts<R, MAX> {
         self.starts.partition_point(|start| start.as_slice() <= key) - 1
     }
 
-    fn split_if_full<'a, I: Iterator<Item = &'a Key>>(&mut self, at: usize, keys_from: impl Fn(&[u8]) -> I) {
+    fn split_if_full<I: Iterator<Item: Borrow<Key>>>(&mut self, at: usize, keys_from: impl Fn(&[u8]) -> I) {
         let (size, half) = (self.sizes[at], self.sizes[at] / 2);
         if size > MAX
             && let Some(middle) = keys_from(&self.starts[at]).nth(half as usize)
         {
-            Arc::make_mut(&mut self.starts).insert(at + 1, middle.clone());
+            Arc::make_mut(&mut self.starts).insert(at + 1, middle.borrow().clone());
             Arc::make_mut(&mut self.sizes).splice(at..=at, [half, size - half]);
         }
     }

@@ -17,7 +17,7 @@ use core::iter;
 use super::meta::Meta;
 use super::rules::Rules;
 use super::tables::{Row, RowChange, Table, Tables};
-use crate::kv::{EngineError, Key, KeyRange, KeyValue, LeaseId, Range, RangeOutcome, Record, Revision};
+use crate::kv::{EngineError, Key, KeyRange, KeyValue, Range, RangeOutcome, Record, Revision};
 use crate::raft::Bytes;
 
 /// After this many rows of one key, a seek is cheaper than further steps.
@@ -85,11 +85,6 @@ fn past_key(mut escaped: Vec<u8>, id: ChangeId) -> Key {
     escaped.as_slice().into()
 }
 
-fn record_of(Row { words: [created, modified, version, lease], bytes }: Row) -> Record {
-    let (create_revision, mod_revision) = (Revision(created), Revision(modified));
-    Record { value: bytes, create_revision, mod_revision, version, lease: LeaseId(lease.cast_signed()) }
-}
-
 /// What a change did to its key. The numbers are part of the snapshot format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -114,13 +109,10 @@ pub(super) fn log(rows: &mut Vec<RowChange>, id: ChangeId, key: &[u8], old: Opti
     };
     let event = Row { words: [kind as u64, 0, 0, 0], bytes: key.into() };
     rows.push(RowChange { table: Table::Events, key: id.to_bytes()[..].into(), row: Some(event) });
-    rows.extend(old.map(|Record { value, create_revision, mod_revision, version, lease }| {
-        let words = [create_revision.0, mod_revision.0, version, lease.0.cast_unsigned()];
-        RowChange {
-            table: Table::Past,
-            key: past_key(escape(key), id),
-            row: Some(Row { words, bytes: value }),
-        }
+    rows.extend(old.map(|old| RowChange {
+        table: Table::Past,
+        key: past_key(escape(key), id),
+        row: Some(old.into()),
     }));
 }
 
@@ -169,7 +161,7 @@ impl Logged {
         let (mut previous, mut record) = (None, None);
         for found in view.rows(Table::Past, past_key(escaped.clone(), ChangeId::first_of(revision))) {
             let (row_key, row) = found?;
-            let ((key, id), replaced) = (ChangeId::split(&row_key), record_of(row));
+            let ((key, id), replaced) = (ChangeId::split(&row_key), Record::from(row));
             if key != escaped {
                 break;
             }
@@ -217,7 +209,7 @@ fn replaced_after(
             }
             match rows.peek() {
                 Some(Ok((next, row))) if ChangeId::split(next).0 == escaped => {
-                    record = Some(record_of(row.clone()))
+                    record = Some(Record::from(row.clone()))
                 }
                 Some(Err(error)) => return Some(Err(error.clone())),
                 _ => break,

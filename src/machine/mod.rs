@@ -54,6 +54,8 @@ pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
 pub use self::meta::{Level, Meta, members_digest};
 pub use self::reference::ReferenceEngine;
 pub use self::rules::{Rules, Shipped};
+#[cfg(feature = "std")]
+pub(crate) use self::snapshot::{Item, read_items};
 pub use self::snapshot::{Snapshot, write_snapshot};
 use self::tables::commit_rows;
 pub use self::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
@@ -100,6 +102,12 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
     #[must_use]
     pub fn engine(&self) -> &E {
         &self.engine
+    }
+
+    /// The engine, for work that changes none of its content.
+    #[cfg(feature = "std")]
+    pub(crate) fn engine_mut(&mut self) -> &mut E {
+        &mut self.engine
     }
 
     /// The last applied entry.

@@ -78,10 +78,46 @@ pub struct Snapshot {
     rows: Vec<RowChange>,
 }
 
-enum Item {
-    End,
+/// A part of a snapshot.
+pub(crate) enum Item {
+    /// The first part. It has no keys.
+    Head(kv::Snapshot),
     Key(KeyValue),
     Row(RowChange),
+}
+
+/// Decodes a snapshot of any version, and passes each part to `take`. `more` appends the next piece to the buffer, and
+/// returns false at the end.
+pub(crate) fn read_items<E: From<DecodeError>>(
+    more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
+    mut take: impl FnMut(Item) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut pieces = Pieces::new(more);
+    // Older versions count their keys and have no rows.
+    let (head, mut keys_left) = if pieces.next(|reader| reader.clone().u8())? == VERSION {
+        (pieces.next(head)?, None)
+    } else {
+        pieces.next(v1::snapshot_head).map(|(head, count)| (head, Some(count)))?
+    };
+    let mut order = Order { revision: head.position.revision, last_key: None, last_row: None };
+    take(Item::Head(head))?;
+    loop {
+        let item = match &mut keys_left {
+            None => pieces.next(|reader| order.item(reader))?,
+            Some(0) => None,
+            Some(count) => {
+                *count -= 1;
+                Some(pieces.next(|reader| order.key(reader))?)
+            }
+        };
+        let Some(item) = item else { return pieces.finish() };
+        match &item {
+            Item::Key(kv) => order.last_key = Some(kv.key.clone()),
+            Item::Row(row) => order.last_row = Some((row.table, row.key.clone())),
+            Item::Head(_) => {}
+        }
+        take(item)?;
+    }
 }
 
 impl Snapshot {
@@ -92,18 +128,16 @@ impl Snapshot {
     pub fn read<E: From<DecodeError>>(
         more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
     ) -> Result<Snapshot, E> {
-        let mut pieces = Pieces::new(more);
-        if pieces.next(|reader| reader.clone().u8())? != VERSION {
-            return Ok(Snapshot { store: v1::snapshot_of(pieces)?, rows: Vec::new() });
-        }
-        let mut snapshot = Snapshot { store: pieces.next(head)?, rows: Vec::new() };
-        loop {
-            match pieces.next(|reader| snapshot.item(reader))? {
-                Item::End => return pieces.finish().map(|()| snapshot),
-                Item::Key(kv) => snapshot.store.keys.push(kv),
-                Item::Row(row) => snapshot.rows.push(row),
+        let (mut head, mut keys, mut rows) = (None, Vec::new(), Vec::new());
+        read_items(more, |item| {
+            match item {
+                Item::Head(store) => head = Some(store),
+                Item::Key(kv) => keys.push(kv),
+                Item::Row(row) => rows.push(row),
             }
-        }
+            Ok(())
+        })?;
+        Ok(Snapshot { store: kv::Snapshot { keys, ..head.expect("the head comes first") }, rows })
     }
 
     /// Decodes a snapshot that is all in memory.
@@ -126,13 +160,27 @@ impl Snapshot {
         engine.replace(store)?;
         commit_rows(engine, rows)
     }
+}
 
-    fn item(&self, reader: &mut Reader<'_>) -> Result<Item, DecodeError> {
+/// What the next item of a snapshot is checked against.
+struct Order {
+    revision: Revision,
+    last_key: Option<Key>,
+    last_row: Option<(Table, Key)>,
+}
+
+impl Order {
+    fn key(&self, reader: &mut Reader<'_>) -> Result<Item, DecodeError> {
+        v1::snapshot_key(reader, self.last_key.as_ref(), self.revision).map(Item::Key)
+    }
+
+    /// Decodes an item, or the end.
+    fn item(&self, reader: &mut Reader<'_>) -> Result<Option<Item>, DecodeError> {
         let invalid = reader.error("a snapshot item is out of order or malformed");
         match reader.tag(3)? {
-            END if self.rows.is_empty() => Err(reader.error("the snapshot lacks its feature level")),
-            END => Ok(Item::End),
-            KEY if self.rows.is_empty() => v1::snapshot_key(reader, &self.store).map(Item::Key),
+            END if self.last_row.is_none() => Err(reader.error("the snapshot lacks its feature level")),
+            END => Ok(None),
+            KEY if self.last_row.is_none() => self.key(reader).map(Some),
             KEY => Err(invalid),
             _ => {
                 let (table, key) =
@@ -140,15 +188,14 @@ impl Snapshot {
                 let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
                 let row = Row { words, bytes: Wire::decode(reader)? };
                 if table == Table::Meta {
-                    check_meta(&Meta::of_row(&row), self.position().revision)
-                        .map_err(|why| reader.error(why))?;
+                    check_meta(&Meta::of_row(&row), self.revision).map_err(|why| reader.error(why))?;
                 }
-                let ascends = match self.rows.last() {
-                    Some(last) => (last.table, &last.key) < (table, &key),
+                let ascends = match &self.last_row {
+                    Some((last_table, last_key)) => (*last_table, last_key) < (table, &key),
                     None => table == Table::Meta,
                 };
                 let is_valid = ascends && is_row_key(table, &key);
-                if is_valid { Ok(Item::Row(RowChange { table, key, row: Some(row) })) } else { Err(invalid) }
+                is_valid.then_some(Some(Item::Row(RowChange { table, key, row: Some(row) }))).ok_or(invalid)
             }
         }
     }

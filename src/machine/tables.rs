@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use crate::kv::{Batch, Change, Engine, EngineError, Key, KeyRange, View};
+use crate::kv::{Batch, Change, Engine, EngineError, Key, KeyRange, LeaseId, Record, Revision, View};
 use crate::raft::Bytes;
 
 /// A table. The numbers are part of the snapshot format.
@@ -31,6 +31,19 @@ impl Table {
 pub struct Row {
     pub(crate) words: [u64; 4],
     pub(crate) bytes: Bytes,
+}
+
+impl From<Record> for Row {
+    fn from(Record { value, create_revision, mod_revision, version, lease }: Record) -> Row {
+        Row { words: [create_revision.0, mod_revision.0, version, lease.0.cast_unsigned()], bytes: value }
+    }
+}
+
+impl From<Row> for Record {
+    fn from(Row { words: [created, modified, version, lease], bytes }: Row) -> Record {
+        let (create_revision, mod_revision) = (Revision(created), Revision(modified));
+        Record { value: bytes, create_revision, mod_revision, version, lease: LeaseId(lease.cast_signed()) }
+    }
 }
 
 /// Sets a row, or removes it.

@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use super::group::donations::Donations;
 use super::group::driver::Call;
 use super::membership::admission::Refusals;
 use super::monitor::metrics::Metrics;
 use super::monitor::quota::Filling;
 use super::monitor::stalls::Stall;
 use super::monitor::status::Status;
-use super::storage::engine::SharedEngine;
+use super::storage::engine::{Monitor, Options, SharedEngine};
 use crate::codec::to_bytes;
-use crate::handoff::{Refused, Sender, Watch, answer};
+use crate::handoff::{Refused, Responder, Sender, Watch, answer};
 use crate::host::admission::PEERS_MAX;
 use crate::host::metadata::{Metadata, Roster, advertised_level};
 use crate::host::{Outcome, Reply, Request, Retention, Timeouts};
@@ -64,6 +65,11 @@ pub struct Client {
     pub(super) retention: Retention,
     /// The highest revision in any response to a proposal.
     pub(super) highest_revision: Arc<AtomicU64>,
+    pub(super) engine: Options,
+    pub(super) monitor: Arc<Monitor>,
+    pub(super) donations: Donations,
+    /// Asks for a rewrite of the store on disk.
+    pub(super) defragment: Sender<Responder<bool>>,
     pub(super) calls: Sender<Call>,
     pub(super) view: Watch<Index, SharedEngine>,
     pub(super) status: Watch<u64, RaftStatus>,
@@ -201,10 +207,27 @@ impl Client {
         Ok(self.view())
     }
 
-    /// Frees compacted history, takes a snapshot, purges the log, and waits until their old files are gone.
+    /// Frees compacted history, takes a snapshot, purges the log, rewrites a store on disk, and waits until the old
+    /// files are gone.
     pub(crate) async fn defragment(&self) -> Result<(), Failure> {
         self.await_sweep().await?;
-        self.request(Request::Defragment).await.map(drop)
+        self.request(Request::Defragment).await?;
+        if !self.engine.is_on_disk() {
+            return Ok(());
+        }
+        let (responder, had_space) = answer();
+        drop(self.defragment.push(responder));
+        had_space.await.map_err(|_| Failure::Unknown)?.then_some(()).ok_or(Failure::Refused(Refusal::NoRoom))
+    }
+
+    /// The settings of this member's engine.
+    pub(crate) fn engine(&self) -> Options {
+        self.engine
+    }
+
+    /// The figures of this member's engine.
+    pub(crate) fn engine_monitor(&self) -> &Monitor {
+        &self.monitor
     }
 
     /// Hands a request to the host and waits for its outcome.
@@ -234,7 +257,7 @@ impl Client {
     /// Whether this member's disk has free space for writes. A leader with a full disk transfers leadership.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.has_space.latest().value
+        self.has_space.latest().value && !self.monitor.is_full()
     }
 
     /// How much of its quota this member uses. History that is compacted automatically gives way, so it does not count.
@@ -289,7 +312,7 @@ impl Client {
 }
 
 fn meta(view: &SharedEngine) -> Meta {
-    Meta::of(view).expect("an engine in memory does not fail")
+    Meta::of(view).expect("the Meta table is in memory")
 }
 
 impl RaftStatus {

@@ -1,6 +1,7 @@
 //! The settings of a server that came after [`Settings`](super::server::Settings), whose fields are frozen.
 
 use super::monitor::quota;
+use super::storage::engine::{EngineKind, Options};
 pub use crate::host::Keep;
 use crate::host::Retention;
 use crate::machine::Level;
@@ -15,12 +16,18 @@ pub struct Extras {
     pub(super) max_level: Level,
     compacts_by_size: bool,
     keep: Option<Keep>,
+    pub(crate) engine: Options,
 }
 
 impl Default for Extras {
-    /// The latest feature level, and compaction by size.
+    /// The latest feature level, compaction by size, and the engine in memory.
     fn default() -> Extras {
-        Extras { max_level: Level::LATEST, compacts_by_size: true, keep: None }
+        Extras {
+            max_level: Level::LATEST,
+            compacts_by_size: true,
+            keep: None,
+            engine: Options::new(EngineKind::Memory),
+        }
     }
 }
 
@@ -42,6 +49,26 @@ impl Extras {
     #[must_use]
     pub fn keep(self, keep: Option<Keep>) -> Extras {
         Extras { keep, ..self }
+    }
+
+    /// Chooses the engine. A data directory of another engine is converted at the start.
+    ///
+    /// Reads of a view on disk block. Do not make them on the thread that [runs](super::server::Server::run) the server.
+    #[must_use]
+    pub fn engine(self, kind: EngineKind) -> Extras {
+        Extras { engine: Options { kind, ..self.engine }, ..self }
+    }
+
+    /// Sets the size of the cache of an engine on disk. The default is 128 MiB.
+    #[must_use]
+    pub fn cache_bytes(self, cache_bytes: u64) -> Extras {
+        Extras { engine: Options { cache_bytes, ..self.engine }, ..self }
+    }
+
+    /// Sets whether redb bypasses the page cache of the operating system.
+    #[must_use]
+    pub fn direct_io(self, direct_io: bool) -> Extras {
+        Extras { engine: Options { direct_io, ..self.engine }, ..self }
     }
 
     pub(super) fn retention(&self, quota_bytes: u64) -> Retention {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`server`], [`client`] | start and stop a server; send requests to it |
 //! | `group` | one Raft group: its event loop and worker threads |
-//! | `storage` | the write-ahead log, snapshots and other files of a data directory |
+//! | `storage` | the write-ahead log, the engines, snapshots and other files of a data directory |
 //! | [`transport`] | packets and RPCs between members |
 //! | [`membership`] | membership calls and the admission of peers |
 //! | `monitor` | metrics, status, log events and the quota |
@@ -43,7 +43,9 @@ pub use self::group::recorder;
 pub(crate) use self::membership::admission::PeerRefusal;
 pub use self::membership::member_file as member;
 pub use self::monitor::{metrics, quota, status};
-pub use self::storage::engine::SharedEngine;
+pub use self::storage::engine::{EngineKind, SharedEngine};
+#[doc(hidden)]
+pub use self::storage::engine::{Options as EngineOptions, StoredEngine};
 pub use self::storage::{backup, disk};
 pub use self::transport::{links, tcp};
 pub(crate) use crate::host::address::Address;

@@ -25,7 +25,7 @@ use super::storage::disk::{Directory, Disk};
 use super::storage::guard::Guard;
 use super::transport::{Context, Transport};
 use crate::codec::kv::note;
-use crate::handoff::{Receiver, Responder, Sender, Watch, answer, queue, watch};
+use crate::handoff::{Receiver, Responder, Sender, answer, queue, watch};
 use crate::host::admission::{Identity, LogPosition};
 use crate::host::metadata::{Metadata, Roster};
 use crate::host::{self, Timeouts};
@@ -35,6 +35,9 @@ use crate::replica::{Rules, SnapshotPolicy};
 
 /// How often the positions that peers have acknowledged are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the disk's state is checked for a log message.
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a stopping server waits for the error of a worker, and for its last save.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
@@ -62,7 +65,7 @@ pub struct Settings {
     pub snapshots: SnapshotPolicy,
     /// The size of a write-ahead log segment.
     pub segment_bytes: usize,
-    /// The quota for the memory of keys and values. The member refuses puts once it is reached.
+    /// The quota for the size of keys and values. The member refuses puts once it is reached.
     pub quota_bytes: u64,
     /// Where to record the replica's inputs for `dkv replay`. `None` disables recording.
     pub recording: Option<recorder::Settings>,
@@ -135,7 +138,7 @@ impl<R: Rules> Server<R> {
         let (wal, durable) = group::open_log(&directory, settings, found.is_none())?;
         let position = LogPosition::by(&durable);
         let (files, incarnation) = AdmissionFiles::begin(&watched, identity, found, random)?;
-        let restored = Restored::<D, R>::new(directory, (wal, durable), settings)?;
+        let restored = Restored::<D, R>::new(directory, (wal, durable), (settings, extras)).await?;
         let peers = peer_addresses(restored.node(), restored.roster(), settings)?;
 
         let (report, events) = queue(usize::MAX);
@@ -169,6 +172,7 @@ impl<R: Rules> Server<R> {
             host::Config::new(settings.pace, incarnation.generation, random()?, settings.note.clone());
         config.initial_members = BTreeMap::clone(&client.initial_members);
         (config.max_level, config.retention) = (client.max_level, client.retention);
+        config.is_on_disk = extras.engine.is_on_disk();
         let group = standby.start(config, &process);
         Ok(Server { client, group, events, admission, guard, withdrawals, linger: settings.pace.election })
     }
@@ -201,7 +205,7 @@ impl<R: Rules> Server<R> {
                 Err(error.unwrap_or(ServerError::WorkerEnded))
             }
             error = handle_events(&mut events, &log, linger, &admission) => Err(error),
-            never = log_disk_space(&client.has_space, &log) => never,
+            never = log_disk_space(&client, &log) => never,
             never = quota::watch(&client, &log) => never,
             never = stalls::watch(&client, &log) => never,
             never = event_log::watch(&client, &log) => never,
@@ -283,11 +287,14 @@ async fn save_positions<N>(admission: &Sender<Command>) -> N {
 }
 
 /// Logs when the disk becomes full, and when it has space again.
-async fn log_disk_space<N>(has_space: &Watch<u64, bool>, log: &impl Fn(Level, &str)) -> N {
-    let mut seen = 0;
-    while let Ok(now) = has_space.reached(seen + 1).await {
-        seen = now.version;
-        let line = if now.value {
+async fn log_disk_space<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
+    let mut has_space = true;
+    loop {
+        while client.has_room() == has_space {
+            sleep(DISK_POLL_INTERVAL).await;
+        }
+        has_space = !has_space;
+        let line = if has_space {
             "the disk has free space again"
         } else {
             "the disk is full: this member leaves leadership to a voter with free space. If there is \
@@ -295,8 +302,6 @@ async fn log_disk_space<N>(has_space: &Watch<u64, bool>, log: &impl Fn(Level, &s
         };
         log(Level::WARN, line);
     }
-    // The preallocator has stopped with the log writer, which reports why.
-    pending().await
 }
 
 /// The addresses of the peers according to the log, committed or not, and to the settings.

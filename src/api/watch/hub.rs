@@ -23,7 +23,7 @@ use super::backlog::{Backlog, Charge};
 use super::encode::Encoder;
 use crate::api::errors;
 use crate::api::messages::ResponseHeader;
-use crate::kv::{Revision, View};
+use crate::kv::{EngineError, Revision, View};
 use crate::machine::Event;
 use crate::machine::watch::{Body, Create, Message, Rejection, StreamId, WatchId, Watchers};
 use crate::node::SharedEngine;
@@ -44,8 +44,6 @@ const PART_BYTES: usize = 96;
 
 /// How often the hub looks whether a full backlog has shrunk.
 const BACKLOG_POLL: Duration = Duration::from_millis(5);
-
-const IN_MEMORY: &str = "an engine in memory does not fail";
 
 /// A request of a client.
 pub(super) enum Request {
@@ -246,10 +244,14 @@ impl Worker {
                 progress_timer.set(sleep(interval));
             }
             let view = self.client.view();
-            for (stream, command) in commands.drain(..) {
-                self.execute(stream, command, &view);
-            }
-            has_more = self.watchers.advance(&view, &mut self.unencoded).expect(IN_MEMORY);
+            let executed =
+                commands.drain(..).try_for_each(|(stream, command)| self.execute(stream, command, &view));
+            // A store that cannot be read stops the server, which logs the reason. All streams end here.
+            let Ok(is_unfinished) = executed.and_then(|()| self.watchers.advance(&view, &mut self.unencoded))
+            else {
+                return;
+            };
+            has_more = is_unfinished;
             revision = view.position().revision;
             // An old view would keep replaced values alive.
             drop(view);
@@ -272,24 +274,24 @@ impl Worker {
         }
     }
 
-    fn execute(&mut self, id: StreamId, command: Command, view: &SharedEngine) {
+    fn execute(&mut self, id: StreamId, command: Command, view: &SharedEngine) -> Result<(), EngineError> {
         match command {
             Command::Open(mut sink) => {
                 self.watchers.open(id, CREDIT_BYTES);
                 if let Sink::Once(watchers, _) = &mut sink {
-                    watchers.drain(..).for_each(|create| self.create(id, create, view));
+                    watchers.drain(..).try_for_each(|create| self.create(id, create, view))?;
                 }
                 self.streams.insert(id, Stream { sink, credit_max: CREDIT_BYTES, batch: None });
             }
             Command::Request { request, turn, .. } => {
-                let Some(stream) = self.streams.get_mut(&id) else { return };
+                let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
                 match request {
                     Request::Create(create) => {
                         if stream.credit_max < CREDIT_BYTES_MAX {
                             stream.credit_max += CREDIT_BYTES;
                             self.watchers.add_credit(id, CREDIT_BYTES);
                         }
-                        self.create(id, create, view);
+                        self.create(id, create, view)?;
                     }
                     Request::NegativeStart => {
                         self.watchers.reject(id, Rejection::NegativeStart, view, &mut self.unencoded)
@@ -304,11 +306,12 @@ impl Worker {
             Command::Credit(bytes) => self.watchers.add_credit(id, bytes),
             Command::Close => drop(self.close(id)),
         }
+        Ok(())
     }
 
-    fn create(&mut self, id: StreamId, create: Create, view: &SharedEngine) {
+    fn create(&mut self, id: StreamId, create: Create, view: &SharedEngine) -> Result<(), EngineError> {
         let seen = self.client.highest_revision();
-        self.watchers.create(id, create, (view, seen), &mut self.unencoded).expect(IN_MEMORY);
+        self.watchers.create(id, create, (view, seen), &mut self.unencoded)
     }
 
     fn close(&mut self, id: StreamId) -> Option<Sink> {

@@ -1,20 +1,25 @@
 //! The thread that applies committed entries, and publishes views of the store and the roster.
 
-use std::sync::Arc;
+use std::future::poll_fn;
+use std::io;
+use std::sync::{Arc, mpsc};
+use std::task::Poll;
 
+use super::flusher;
 use super::pulse::Pulse;
 use super::snapshot_worker::Job;
 use crate::codec::kv::ApplyError;
+use crate::engine::{FlushId, is_checkpoint};
 use crate::handoff::{Publisher, Receiver, Sender, block_on};
 use crate::host::metadata::Roster;
 use crate::host::{ApplyWork, Input, ReplicaInput};
-use crate::kv::{Engine, SESSION_TTL_ENTRIES, View};
-use crate::machine::{Machine, Response, Snapshot};
+use crate::kv::{Engine, View};
+use crate::machine::{Level, Machine, Meta, Response};
 use crate::node::error::ServerError;
 use crate::node::monitor::metrics::Metrics;
 use crate::node::storage::applied_hint::AppliedHint;
 use crate::node::storage::disk::{Disk, DiskFile};
-use crate::node::storage::engine::SharedEngine;
+use crate::node::storage::engine::{Base, SharedEngine, StoredEngine, Stores, start};
 use crate::node::storage::snapshots::Snapshots;
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, Index, Payload, SnapshotMeta};
 
@@ -27,39 +32,41 @@ const SWEEP_CHANGES: usize = 4096;
 /// The state machine of a server.
 pub(crate) type ServerStore = Machine<SharedEngine>;
 
-/// Restores the store from the latest snapshot and the entries up to `committed`. Also returns the configuration there.
+/// Applies the entries up to `committed` that a store lacks, and calls `after_each`. Returns the store's configuration.
 ///
 /// # Errors
-/// The snapshot is missing or corrupt, or an entry cannot be applied.
-pub(crate) fn restore<D: Disk>(
-    files: &Snapshots<D>,
-    durable: &Durable<Bytes>,
+/// An entry cannot be applied, or `after_each` failed.
+pub(crate) fn replay(
+    store: &mut ServerStore,
+    log: &Durable<Bytes>,
     committed: EntryId,
-) -> Result<(ServerStore, Configuration), ServerError> {
-    let mut store: ServerStore = Machine::open(SharedEngine::new(SESSION_TTL_ENTRIES));
-    if durable.snapshot.last.index > Index::ZERO {
-        load(&mut store, files, &durable.snapshot)?;
-    }
-    for entry in durable.committed_up_to(committed) {
+    mut after_each: impl FnMut(&mut SharedEngine) -> io::Result<()>,
+) -> Result<Configuration, ServerError> {
+    let stored = store.applied();
+    for entry in log.committed_up_to(committed).filter(|entry| entry.id.index > stored.index) {
         store.apply_entry(entry)?;
+        after_each(store.engine_mut())?;
     }
-    Ok((store, durable.configuration_after(committed).clone()))
+    Ok(log.configuration_after(store.applied()).clone())
 }
 
-/// Replaces the content of the store by a snapshot. After an error the store is unchanged.
-fn load<D: Disk>(
-    store: &mut ServerStore,
-    files: &Snapshots<D>,
-    snapshot: &SnapshotMeta,
-) -> Result<(), ServerError> {
-    let content = files.load(snapshot, |more| Snapshot::read(more));
-    let content = content.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })?;
-    Ok(store.restore(content).map_err(ApplyError::Engine)?)
+/// Why the thread ends. `None` means that another thread has ended first, and reports the reason.
+type End = Option<ServerError>;
+
+/// The apply thread's ends of its channels to the [flusher] and the [copier](super::copier).
+pub(super) struct StoreChannels {
+    pub(super) flushes: mpsc::Sender<flusher::Job>,
+    pub(super) bases: Receiver<(Base, FlushId)>,
+    pub(super) copies: Receiver<StoredEngine>,
+    /// The copies that were taken from their queue.
+    pub(super) accepted: Vec<StoredEngine>,
 }
 
 /// The state of the apply thread.
 pub(super) struct Applier<D: Disk, F> {
     pub(super) store: ServerStore,
+    pub(super) stores: Arc<Stores>,
+    pub(super) channels: StoreChannels,
     pub(super) hint: AppliedHint<F>,
     pub(super) roster: Roster,
     pub(super) files: Snapshots<Arc<D>>,
@@ -70,62 +77,159 @@ pub(super) struct Applier<D: Disk, F> {
     pub(super) metrics: Arc<Metrics>,
 }
 
+/// What one batch of work has to tell, once its view is published.
+#[derive(Default)]
+struct Outcomes {
+    reports: Vec<Input>,
+    snapshots: Vec<Job>,
+    /// The checkpoints that have become durable.
+    checkpoints: Vec<EntryId>,
+    configuration: Option<Arc<Configuration>>,
+}
+
 impl<D: Disk, F: DiskFile> Applier<D, F> {
     /// Runs until the server stops.
     ///
     /// # Errors
     /// An entry or a snapshot cannot be applied. No member may skip one.
     pub(super) fn run(mut self, mut work: Receiver<ApplyWork>, pulse: &Pulse) -> Result<(), ServerError> {
-        let mut batch = Vec::new();
-        while block_on(work.take(&mut batch)).is_ok() {
+        let (mut batch, mut bases) = (Vec::new(), Vec::new());
+        loop {
+            let is_open = block_on(poll_fn(|context| {
+                let has_bases = self.channels.bases.poll_take(context, &mut bases) == Poll::Ready(Ok(()));
+                match work.poll_take(context, &mut batch) {
+                    Poll::Pending if has_bases => Poll::Ready(true),
+                    taken => taken.map(|taken| taken.is_ok()),
+                }
+            }));
             let _busy = pulse.busy();
-            let (mut reports, mut snapshots, mut configuration) = (Vec::new(), Vec::new(), None);
-            let size_before = self.store.engine().size_bytes();
-            for work in batch.drain(..) {
-                match work {
-                    ApplyWork::Load(snapshot) => {
-                        load(&mut self.store, &self.files, &snapshot)?;
-                        configuration = Some(snapshot.configuration.clone());
-                        let last = snapshot.last.index;
-                        reports.push(Input::Report(ReplicaInput::Applied { last, responses: Vec::new() }));
-                    }
-                    ApplyWork::Sweep(compacted) => {
-                        let is_complete =
-                            self.store.sweep(compacted, SWEEP_CHANGES).map_err(ApplyError::Engine)?;
-                        reports.push(Input::Swept { is_complete });
-                    }
-                    ApplyWork::Entries { entries, wants_responses, snapshot } => {
-                        let mut responses = Vec::new();
-                        for entry in &entries {
-                            pulse.beat();
-                            let response = self.apply(entry)?.filter(|_| wants_responses);
-                            responses.extend(response.map(|response| (entry.id, response)));
-                            if let Payload::Configuration(next) = &entry.payload {
-                                configuration = Some(next.clone());
-                            }
+            if let Err(end) = if is_open { self.work(&mut batch, &mut bases, pulse) } else { Err(None) } {
+                return end.map_or(Ok(()), Err);
+            }
+        }
+    }
+
+    fn work(
+        &mut self,
+        batch: &mut Vec<ApplyWork>,
+        bases: &mut Vec<(Base, FlushId)>,
+        pulse: &Pulse,
+    ) -> Result<(), End> {
+        let (size_before, mut out) = (self.store.engine().size_bytes(), Outcomes::default());
+        bases.drain(..).for_each(|base| self.store.engine_mut().flushed(base, &mut out.checkpoints));
+        self.flush_if_due(&mut out, pulse)?;
+        for work in batch.drain(..) {
+            match work {
+                ApplyWork::Load(snapshot) => {
+                    self.load(&snapshot, &mut out, pulse)?;
+                    out.configuration = Some(snapshot.configuration.clone());
+                    let last = snapshot.last.index;
+                    out.reports.push(Input::Report(ReplicaInput::Applied { last, responses: Vec::new() }));
+                }
+                ApplyWork::Sweep(compacted) => {
+                    let is_complete = self.store.sweep(compacted, SWEEP_CHANGES).map_err(engine_failed)?;
+                    out.reports.push(Input::Swept { is_complete });
+                    self.flush_if_due(&mut out, pulse)?;
+                }
+                ApplyWork::Entries { entries, wants_responses, snapshot } => {
+                    let mut responses = Vec::new();
+                    for entry in &entries {
+                        pulse.beat();
+                        let response =
+                            self.apply(entry).map_err(ServerError::Apply)?.filter(|_| wants_responses);
+                        responses.extend(response.map(|response| (entry.id, response)));
+                        if let Payload::Configuration(next) = &entry.payload {
+                            out.configuration = Some(next.clone());
                         }
-                        let last = entries.last().map(|last| last.id.index);
-                        reports.extend(
-                            last.map(|last| Input::Report(ReplicaInput::Applied { last, responses })),
-                        );
-                        snapshots
-                            .extend(snapshot.map(|members| Job::Write(self.store.engine().view(), members)));
+                        self.flush_if_due(&mut out, pulse)?;
                     }
+                    let last = entries.last().map(|last| last.id.index);
+                    out.reports
+                        .extend(last.map(|last| Input::Report(ReplicaInput::Applied { last, responses })));
+                    snapshot.map_or(Ok(()), |configuration| self.take_snapshot(configuration, &mut out))?;
                 }
             }
-            let size_bytes = self.store.engine().size_bytes();
-            if size_bytes / SIZE_STEP_BYTES != size_before / SIZE_STEP_BYTES {
-                drop(self.report.push(Input::StoreSize(size_bytes)));
-            }
-            self.publish(configuration);
-            let machine = self.store.take_report().map_err(ApplyError::Engine)?.map(Input::Machine);
-            if machine.into_iter().chain(reports).any(|report| self.report.push(report).is_err()) {
-                return Ok(());
-            }
-            // The replica must learn that entries are applied before it learns of a snapshot that holds them.
-            snapshots.into_iter().for_each(|snapshot| drop(self.jobs.push(snapshot)));
+        }
+        let size_bytes = self.store.engine().size_bytes();
+        if size_bytes / SIZE_STEP_BYTES != size_before / SIZE_STEP_BYTES {
+            drop(self.report.push(Input::StoreSize(size_bytes)));
+        }
+        self.publish(out.configuration);
+        let machine = self.store.take_report().map_err(engine_failed)?.map(Input::Machine);
+        // The replica must learn that entries are applied before it learns of a snapshot that holds them.
+        let written =
+            |last| Input::Report(ReplicaInput::SnapshotWritten { last, size_bytes: 0, checksum: 0 });
+        for report in machine.into_iter().chain(out.reports).chain(out.checkpoints.into_iter().map(written)) {
+            self.report.push(report).map_err(|_| None)?;
+        }
+        out.snapshots.into_iter().for_each(|snapshot| drop(self.jobs.push(snapshot)));
+        Ok(())
+    }
+
+    /// Begins a checkpoint or a snapshot file. At level 1 the peers need a file, and so does a rollback.
+    fn take_snapshot(&mut self, configuration: Configuration, out: &mut Outcomes) -> Result<(), End> {
+        let engine = self.store.engine();
+        let is_on_disk = engine.is_on_disk();
+        let is_checkpoint = is_on_disk && Meta::of(engine).map_err(engine_failed)?.level >= Level::HISTORY;
+        if !is_checkpoint {
+            out.snapshots.push(Job::Write(engine.view(), configuration));
+        }
+        if is_on_disk { self.flush(is_checkpoint, out) } else { Ok(()) }
+    }
+
+    fn flush(&mut self, is_checkpoint: bool, out: &mut Outcomes) -> Result<(), End> {
+        let flush = self.store.engine_mut().freeze(is_checkpoint, &mut out.checkpoints);
+        self.channels.flushes.send(flusher::Job::Flush(flush)).map_err(|_| None)
+    }
+
+    /// Begins a flush if enough has changed. While one is under way the changes collect, up to a limit.
+    fn flush_if_due(&mut self, out: &mut Outcomes, pulse: &Pulse) -> Result<(), End> {
+        let (unflushed_bytes, options) = (self.store.engine().unflushed_bytes(), self.stores.options);
+        if unflushed_bytes >= options.unflushed_bytes_max() && self.store.engine().is_flushing() {
+            self.stores.monitor.waits.add(1);
+            self.await_flushes(out, pulse)?;
+        }
+        if unflushed_bytes >= options.flush_bytes() && !self.store.engine().is_flushing() {
+            self.flush(false, out)?;
         }
         Ok(())
+    }
+
+    fn await_flushes(&mut self, out: &mut Outcomes, pulse: &Pulse) -> Result<(), End> {
+        while self.store.engine().is_flushing() {
+            let mut bases = Vec::new();
+            pulse.while_waiting(|| block_on(self.channels.bases.take(&mut bases))).map_err(|_| None)?;
+            bases.into_iter().for_each(|base| self.store.engine_mut().flushed(base, &mut out.checkpoints));
+        }
+        Ok(())
+    }
+
+    /// Replaces the store by a snapshot that the durable log names. After an error the store is unchanged.
+    fn load(&mut self, snapshot: &SnapshotMeta, out: &mut Outcomes, pulse: &Pulse) -> Result<(), End> {
+        self.await_flushes(out, pulse)?;
+        let StoredEngine { engine, writer, .. } = if is_checkpoint(snapshot) {
+            self.take_copy(snapshot.last)?
+        } else {
+            start::load(&self.stores, &self.files, snapshot)?
+        };
+        self.store = Machine::open(engine);
+        writer.map_or(Ok(()), |writer| {
+            self.channels.flushes.send(flusher::Job::Switch(writer)).map_err(|_| None)
+        })
+    }
+
+    /// Takes the copy at this entry. An earlier one was overtaken before it was loaded.
+    fn take_copy(&mut self, last: EntryId) -> Result<StoredEngine, End> {
+        loop {
+            if self.channels.accepted.is_empty() {
+                block_on(self.channels.copies.take(&mut self.channels.accepted)).map_err(|_| None)?;
+            }
+            let copy = self.channels.accepted.remove(0);
+            if copy.position().applied == last {
+                return Ok(copy);
+            }
+            copy.discard().map_err(ServerError::Storage)?;
+        }
     }
 
     /// Applies an entry, and counts what it does to leases.
@@ -150,13 +254,20 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
     }
 }
 
+fn engine_failed(error: crate::kv::EngineError) -> End {
+    Some(ApplyError::Engine(error).into())
+}
+
 #[cfg(test)]
 mod tests {
     use std::task::{Context, Waker};
 
     use super::*;
     use crate::handoff::{queue, watch};
+    use crate::kv::SESSION_TTL_ENTRIES;
+    use crate::node::storage::disk::any::AnyDisk;
     use crate::node::storage::disk::simulated::SimulatedDisk;
+    use crate::node::storage::engine::{EngineKind, Options};
     use crate::raft::Term;
 
     fn count<T>(mut queue: Receiver<T>) -> usize {
@@ -175,10 +286,29 @@ mod tests {
         let (views, rosters) =
             (watch(Index::ZERO, store.engine().clone()).0, watch(Index::ZERO, Roster::default()).0);
         let (hint, _) = AppliedHint::open(&disk, 1).expect("the disk works");
+        let stores = Stores::new(AnyDisk::new(Arc::clone(&disk)), Options::new(EngineKind::Memory), 1);
+        let stores = Arc::new(stores.expect("the disk works"));
+        let channels = StoreChannels {
+            flushes: mpsc::channel().0,
+            bases: queue(1).1,
+            copies: queue(1).1,
+            accepted: Vec::new(),
+        };
         let (files, roster) = (Snapshots::new(disk), Roster::default());
-        let ended =
-            Applier { store, hint, roster, files, views, rosters, jobs, report, metrics: Arc::default() }
-                .run(batch, &Pulse::default());
+        let ended = Applier {
+            store,
+            stores,
+            channels,
+            hint,
+            roster,
+            files,
+            views,
+            rosters,
+            jobs,
+            report,
+            metrics: Arc::default(),
+        }
+        .run(batch, &Pulse::default());
         (ended.is_ok(), count(reports), count(snapshots))
     }
 
@@ -192,7 +322,7 @@ mod tests {
             snapshot: Some(Configuration::default()),
         };
         assert_eq!(outcome(vec![with_snapshot()]), (true, 1, 1));
-        let missing = ApplyWork::Load(SnapshotMeta { last: first, ..SnapshotMeta::default() });
+        let missing = ApplyWork::Load(SnapshotMeta { last: first, size_bytes: 1, ..SnapshotMeta::default() });
         assert_eq!(
             outcome(vec![with_snapshot(), missing]),
             (false, 0, 0),

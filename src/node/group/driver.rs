@@ -15,13 +15,15 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use super::Running;
+use super::backlog::Backlog;
 use super::pulse::Pulse;
 use super::recorder::Recorder;
 use super::snapshot_worker::Job;
 use crate::handoff::{Publisher, Receiver, Responder, Sender, Watch, answer};
 use crate::host::admission::LogPosition;
 use crate::host::{
-    ApplyWork, Effect, Host, Input, Outcome, Output, Packet, Request, SnapshotWork, Thread, Ticket,
+    ApplyWork, CopyWork, Effect, Host, Input, Outcome, Output, Packet, Request, SnapshotWork, Thread, Ticket,
 };
 use crate::machine::Level;
 use crate::node::client::RaftStatus;
@@ -32,7 +34,7 @@ use crate::node::monitor::status::Status;
 use crate::node::process::{Event, Process};
 use crate::node::transport::ForwardedChange;
 use crate::node::transport::peers::{Lane, Peers};
-use crate::raft::{Bytes, MemberChange, Message, NodeId, Refusal, RequestId, Write};
+use crate::raft::{Bytes, Index, MemberChange, Message, NodeId, Refusal, RequestId, Write};
 use crate::replica::{Failure, Rules};
 
 /// How often the loop looks for waiting requests whose clients have gone.
@@ -45,6 +47,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) enum Call {
     Request(Request, Responder<Outcome>),
     Status(Responder<Status>),
+    /// See [`Input::CheckpointWanted`].
+    Checkpoint(Index),
 }
 
 /// The loop's ends of its channels.
@@ -62,6 +66,8 @@ pub(super) struct Channels {
     pub(super) log: Sender<Write<Bytes>>,
     pub(super) apply: Sender<ApplyWork>,
     pub(super) snapshots: Sender<Job>,
+    pub(super) copy: Sender<CopyWork>,
+    pub(super) running: Running,
     pub(super) admission: Sender<admission::Command>,
     pub(super) peers: Peers,
     pub(super) forwarded_changes: Sender<ForwardedChange>,
@@ -90,6 +96,8 @@ pub(crate) struct Driver<R> {
     sample_at: Instant,
     samples: [Option<u64>; Thread::ALL.len()],
     admission_sample: Option<u64>,
+    store_sample: Option<u64>,
+    backlog: Backlog,
     stalls: (u64, Vec<Stall>),
     is_disk_full: bool,
     status: RaftStatus,
@@ -122,6 +130,8 @@ impl<R: Rules> Driver<R> {
             sample_at: epoch,
             samples: [None; Thread::ALL.len()],
             admission_sample: None,
+            store_sample: None,
+            backlog: Backlog::default(),
             stalls: (0, Vec::new()),
             is_disk_full: false,
         };
@@ -166,6 +176,7 @@ impl<R: Rules> Driver<R> {
             self.sample_threads();
             self.cancel_abandoned();
             reports.drain(..).for_each(|report| self.step(report));
+            self.backlog.applied(self.host.replica().node().applied_index());
             levels.drain(..).for_each(|(peer, level)| self.step(Input::PeerLevel(peer, level)));
             packets.drain(..).for_each(|packet| self.receive(packet));
             if self.host.deadline().is_some_and(|at| at <= self.epoch.elapsed()) {
@@ -185,7 +196,8 @@ impl<R: Rules> Driver<R> {
     }
 
     fn follow_disk(&mut self) {
-        if self.is_disk_full == self.channels.has_space.latest().value {
+        let is_full = !self.channels.has_space.latest().value || self.channels.running.0.is_full();
+        if self.is_disk_full != is_full {
             self.is_disk_full = !self.is_disk_full;
             self.step(Input::DiskFull(self.is_disk_full));
         }
@@ -200,6 +212,8 @@ impl<R: Rules> Driver<R> {
             // An idle member writes only to admit a peer. If that write hangs, so would the log's.
             are_stuck[Thread::Log as usize] |=
                 self.channels.admission_pulse.is_stuck(&mut self.admission_sample);
+            are_stuck[Thread::Snapshots as usize] |=
+                self.channels.running.0.pulse.is_stuck(&mut self.store_sample);
             self.step(Input::Stuck(are_stuck));
         }
     }
@@ -220,6 +234,12 @@ impl<R: Rules> Driver<R> {
 
     fn receive(&mut self, packet: Packet) {
         if let Packet::Raft { envelope, .. } = &packet
+            && matches!(&envelope.message, Message::AppendEntries { entries, .. } if !entries.is_empty())
+            && self.backlog.is_full()
+        {
+            return;
+        }
+        if let Packet::Raft { envelope, .. } = &packet
             && let Message::HeartbeatResponse { .. } = envelope.message
             && let Some(sent) = self.heartbeats.remove(&envelope.from)
         {
@@ -232,6 +252,10 @@ impl<R: Rules> Driver<R> {
         let mut requests = Vec::with_capacity(calls.len());
         for call in calls.drain(..) {
             match call {
+                Call::Request(Request::Propose(_), responder) if self.backlog.is_full() => {
+                    responder.answer(Err(Failure::Refused(Refusal::Busy)));
+                }
+                Call::Checkpoint(least) => self.step(Input::CheckpointWanted(least)),
                 Call::Request(request, responder) => {
                     self.next_ticket += 1;
                     self.responders.insert(self.next_ticket, responder);
@@ -249,10 +273,14 @@ impl<R: Rules> Driver<R> {
     fn execute(&mut self, now: Instant) {
         let mut effects = take(&mut self.output.effects);
         for effect in effects.drain(..) {
-            let Channels { log, apply, snapshots, peers, .. } = &mut self.channels;
+            let Channels { log, apply, snapshots, copy, peers, .. } = &mut self.channels;
             match effect {
                 Effect::Write(write) => drop(log.push(write)),
-                Effect::Apply(work) => drop(apply.push(work)),
+                Effect::Apply(work) => {
+                    self.backlog.add(&work);
+                    drop(apply.push(work));
+                }
+                Effect::Copy(work) => drop(copy.push(work)),
                 Effect::Send(packet) => {
                     if let Packet::Raft { envelope, .. } = &packet
                         && let Message::Heartbeat { .. } = envelope.message

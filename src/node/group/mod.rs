@@ -3,7 +3,9 @@
 //! ```text
 //!   Client ──► driver ──► log_writer ──► wal          term, vote and entries
 //!               │  ▲           └──► preallocator      the next WAL segment
-//!               │  ├──── apply ──► engine             the store and its views
+//!               │  ├──── apply ──► engine             the state machine and its views
+//!               │  │       └──► flusher ──► store     for an engine on disk
+//!               │  ├──── copier                       a copy of the leader's store
 //!               │  └──── snapshot_worker              snapshot files
 //!               │           └──► memory                returns freed memory
 //!               ├──► recorder                         the replica's inputs, if asked for
@@ -13,20 +15,26 @@
 //! Everything here exists once per group. What a process has once is in [`Process`].
 
 pub(crate) mod apply;
+mod backlog;
+mod copier;
+pub(crate) mod donations;
 pub(crate) mod driver;
+mod flusher;
 mod log_writer;
 mod memory;
-pub(super) mod pulse;
+pub(crate) mod pulse;
 pub mod recorder;
 mod snapshot_worker;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use self::apply::{Applier, ServerStore};
+use self::apply::{Applier, ServerStore, StoreChannels};
+use self::donations::Donations;
 use self::driver::{Channels, Driver};
+use self::flusher::Flusher;
 use self::pulse::{Pulse, Pulsing};
 use self::recorder::{Recorder, now_us};
 use super::client::{Client, RaftStatus};
@@ -37,6 +45,9 @@ use super::server::{Extras, Settings};
 use super::storage::applied_hint::{self, AppliedHint};
 use super::storage::corruption::REPLACE;
 use super::storage::disk::Disk;
+use super::storage::disk::any::AnyDisk;
+use super::storage::engine::copy::Source;
+use super::storage::engine::{Monitor, StoredEngine, Stores, Writer, start};
 use super::storage::guard::Guard;
 use super::storage::preallocator;
 use super::storage::snapshots::Snapshots;
@@ -48,7 +59,7 @@ use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
 use crate::host::{self, Host, Input, Output, ReplicaEffects, Thread};
 use crate::kv::View;
-use crate::machine::Response;
+use crate::machine::{Machine, Response};
 use crate::raft::{Bytes, Configuration, Durable, Limits, Node, SnapshotMeta};
 use crate::recording::format::Start;
 use crate::replica::{Replica, Rules};
@@ -68,7 +79,10 @@ pub(crate) struct Restored<D: Disk, R> {
     wal: Wal<Arc<D>>,
     durable: Durable<Bytes>,
     hint: AppliedHint<D::File>,
+    stores: Arc<Stores>,
     store: ServerStore,
+    writer: Option<Writer>,
+    running: Running,
     roster: Roster,
     replica: (Replica<Bytes, Response, R>, ReplicaEffects),
 }
@@ -79,6 +93,15 @@ pub(crate) struct Standby<R> {
     roster: Roster,
     channels: Channels,
     recorder: Recorder,
+}
+
+/// Ends the long work and the waits of the stores when the group is dropped.
+struct Running(Arc<Monitor>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
 }
 
 /// A random number from the operating system.
@@ -114,19 +137,33 @@ pub(crate) fn open_log<D: Disk>(
 }
 
 impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
-    /// Restores the store and the replica from the latest snapshot and the log.
-    pub(crate) fn new(
+    /// Restores the store and the replica from the directory. A conversion takes long, so it has a thread of its own.
+    pub(crate) async fn new(
         directory: Arc<D>,
         (wal, durable): (Wal<Arc<D>>, Durable<Bytes>),
-        settings: &Settings,
+        (settings, extras): (&Settings, &Extras),
     ) -> Result<Self, ServerError> {
         let (hint, applied) = AppliedHint::open(&directory, wal.id())?;
-        let (store, configuration) =
-            apply::restore(&Snapshots::new(Arc::clone(&directory)), &durable, applied)?;
+        let stores = Arc::new(Stores::new(AnyDisk::new(Arc::clone(&directory)), extras.engine, wal.id())?);
+        let (running, quota_bytes) = (Running(Arc::clone(&stores.monitor)), settings.quota_bytes);
+        let restore = move || {
+            let StoredEngine { engine, mut writer, .. } = start::open(&stores, &durable, quota_bytes)?;
+            let mut store = Machine::open(engine);
+            // Only a conversion replays more than fitted into memory before.
+            let configuration = apply::replay(&mut store, &durable, applied, |engine| match &mut writer {
+                Some(writer) if engine.unflushed_bytes() >= 4 * stores.options.unflushed_bytes_max() => {
+                    stores.monitor.check_running().and_then(|()| writer.flush(engine, true))
+                }
+                _ => Ok(()),
+            })?;
+            Ok::<_, ServerError>((stores, durable, store, writer, configuration))
+        };
+        let (stores, durable, store, writer, configuration) =
+            tokio::task::spawn_blocking(restore).await.map_err(|_| ServerError::WorkerEnded)??;
         let roster = Roster { configuration, members: store.engine().members().clone() };
         let (id, applied) = (settings.identity.member, store.applied().index);
         let replica = Replica::restore(id, Limits::default(), settings.snapshots, &durable, applied);
-        Ok(Restored { directory, wal, durable, hint, store, roster, replica })
+        Ok(Restored { directory, wal, durable, hint, stores, store, writer, running, roster, replica })
     }
 
     pub(crate) fn node(&self) -> &Node<Bytes, R> {
@@ -146,7 +183,8 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         (admission, refusals): (Sender<admission::Command>, Watch<u64, Refusals>),
         admission_pulse: Arc<Pulse>,
     ) -> io::Result<(Standby<R>, Client, GroupQueues, Guard)> {
-        let Restored { directory, wal, durable, hint, mut store, roster, replica } = self;
+        let Restored { directory, wal, durable, hint, stores, mut store, writer, running, roster, replica } =
+            self;
         let (node, applied) = (replica.0.node(), store.applied().index);
         let recorder = match &settings.recording {
             Some(recording) => {
@@ -197,13 +235,42 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         process
             .spawn("snapshots", move || Ok(snapshot_worker::run(worker_files, jobs, &finished, &purged)?))?;
 
+        let (monitor, source) = (Arc::clone(&stores.monitor), Arc::<Source>::default());
+        let ((flushes, flush_jobs), (new_bases, bases)) = (mpsc::channel(), queue(UNBOUNDED));
+        let (defragment, defragments) = queue(WAITING_REQUESTS_MAX);
+        if let Some(writer) = writer {
+            let (stores, source) = (Arc::clone(&stores), Arc::clone(&source));
+            let flusher = Flusher { stores, source, bases: new_bases, defragments };
+            process.spawn("flush", move || Ok(flusher.run(writer, &flush_jobs)?))?;
+        }
+
+        let ((copy, work), (fetch, fetches), (accepted, copies)) =
+            (queue(UNBOUNDED), queue(UNBOUNDED), queue(UNBOUNDED));
+        let (of_copier, channels) = (
+            Arc::clone(&stores),
+            copier::Channels { work, fetches: fetch, accepted, reports: report.clone() },
+        );
+        process.spawn("copy", move || Ok(copier::run(of_copier, channels)?))?;
+
+        let channels = StoreChannels { flushes, bases, copies, accepted: Vec::new() };
         let (apply, work) = queue(UNBOUNDED);
         let (views, view) = watch(applied, store.engine().clone());
         let (rosters, latest_roster) = watch(applied, roster.clone());
         let (files, jobs) = (apply_files, snapshots.clone());
         let metrics = Arc::clone(&process.metrics);
-        let applier =
-            Applier { store, hint, roster: roster.clone(), files, views, rosters, jobs, report, metrics };
+        let applier = Applier {
+            store,
+            stores,
+            channels,
+            hint,
+            roster: roster.clone(),
+            files,
+            views,
+            rosters,
+            jobs,
+            report,
+            metrics,
+        };
         process.spawn("apply", move || applier.run(work, &apply_pulse))?;
 
         let (call, calls) = queue(WAITING_REQUESTS_MAX);
@@ -221,6 +288,10 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             max_level: extras.max_level,
             retention: extras.retention(settings.quota_bytes),
             highest_revision: Arc::default(),
+            engine: extras.engine,
+            monitor,
+            donations: Donations { source, calls: call.clone(), status: latest_status.clone() },
+            defragment,
             calls: call,
             view,
             status: latest_status,
@@ -235,7 +306,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         let (new_queues, outgoing) = queue(UNBOUNDED);
         let (forwarded_changes, changes) = queue(WAITING_REQUESTS_MAX);
         let (position, leader_position) = watch(LogPosition::default(), ());
-        let queues = GroupQueues { incoming, peer_levels, outgoing, changes, leader_position };
+        let queues = GroupQueues { incoming, peer_levels, outgoing, changes, fetches, leader_position };
         let peers = Peers::new(new_queues);
         let channels = Channels {
             calls,
@@ -249,6 +320,8 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             log,
             apply,
             snapshots,
+            copy,
+            running,
             admission,
             peers,
             forwarded_changes,

@@ -24,13 +24,22 @@ impl Pulse {
         Busy(self)
     }
 
-    pub(super) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
         let _busy = self.busy();
         work()
     }
 
+    /// Takes a busy thread as idle while it waits for another, which has a pulse of its own.
+    pub(super) fn while_waiting<T>(&self, wait: impl FnOnce() -> T) -> T {
+        self.busy.fetch_sub(1, Ordering::Relaxed);
+        let outcome = wait();
+        self.busy.fetch_add(1, Ordering::Relaxed);
+        self.beat();
+        outcome
+    }
+
     /// Records progress within a piece of work.
-    pub(super) fn beat(&self) {
+    pub(crate) fn beat(&self) {
         self.beats.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -53,7 +53,7 @@ pub struct Times {
 
 impl Times {
     /// A histogram with `bounded` buckets that have an upper bound, and one that has none.
-    fn new(first: Duration, bounded: usize) -> Times {
+    pub(crate) fn new(first: Duration, bounded: usize) -> Times {
         let counts = (0..=bounded).map(|_| Counter::default()).collect();
         Times { first, counts, total_micros: Counter::default() }
     }

@@ -21,12 +21,12 @@ use std::io;
 use std::sync::Arc;
 
 use crate::kv::View;
-use crate::machine::{Meta, Shipped, write_snapshot};
+use crate::machine::{Machine, Meta, Shipped, write_snapshot};
 use crate::node::group::apply;
 use crate::node::membership::member_file::{self, Identity, Record};
 use crate::node::storage::applied_hint;
 use crate::node::storage::disk::Disk;
-use crate::node::storage::engine::SharedEngine;
+use crate::node::storage::engine::{SharedEngine, start};
 use crate::node::storage::layout::{self, Contents, is_member_file};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
 use crate::node::storage::wal::{SEGMENT_MAGIC, Wal, inspect, segment_name};
@@ -250,7 +250,8 @@ pub fn remains<D: Disk>(disk: &D) -> io::Result<Survivor> {
     let known = applied_hint::Found::read(disk);
     let (summary, durable) = inspect(disk, |_| ()).map_err(io::Error::other)?;
     let known = known.in_log(summary.log);
-    let (mut store, mut configuration) = apply::restore(&Snapshots::new(disk), &durable, known)?;
+    let mut store = Machine::open(start::inspect(disk, summary.log, &durable)?);
+    let mut configuration = apply::replay(&mut store, &durable, known, |_| Ok(()))?;
     let committed = store.applied();
     for entry in durable.entries.iter().filter(|entry| entry.id.index > committed.index) {
         if let Payload::Configuration(later) = &entry.payload {

@@ -8,6 +8,7 @@ use std::io;
 use super::bootstrap::{self, BEFORE};
 use super::corruption::{Corruption, Kind};
 use super::disk::{Disk, DiskFile};
+use super::engine::EngineKind;
 use super::wal::SEGMENT_MAGIC;
 use crate::node::membership::member_file::Record;
 use crate::raft::{EntryId, Index, Term};
@@ -18,11 +19,15 @@ pub(crate) const LOCK: &str = "lock";
 /// The file that says which member the directory belongs to.
 pub(crate) const MEMBER: &str = "member";
 
-/// A member's files, except for log segments and snapshots.
+/// An image on its way to its name.
+pub(crate) const IMAGE_WRITING: &str = "image-writing";
+
+/// A member's files, except for log segments, snapshots, images and stores.
 const FIXED_NAMES: &[&str] = &[
     "arriving",
     "committed",
     "committed-writing",
+    IMAGE_WRITING,
     MEMBER,
     "member-writing",
     "next",
@@ -48,8 +53,33 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
 
 /// The last entry of the snapshot with this name, if the name is `snapshot-TERM-INDEX`.
 pub(crate) fn snapshot_end(name: &str) -> Option<EntryId> {
-    let (term, index) = name.strip_prefix("snapshot-")?.split_once('-')?;
+    entry(name.strip_prefix("snapshot-")?)
+}
+
+fn entry(digits: &str) -> Option<EntryId> {
+    let (term, index) = digits.split_once('-')?;
     Some(EntryId { term: Term(number(term)?), index: Index(number(index)?) })
+}
+
+pub(crate) fn image_name(last: EntryId) -> String {
+    format!("image-{:020}-{:020}", last.term.0, last.index.0)
+}
+
+/// The last entry of the image with this name.
+pub(crate) fn image_end(name: &str) -> Option<EntryId> {
+    entry(name.strip_prefix("image-")?)
+}
+
+pub(crate) fn store_name(number: u64, kind: EngineKind) -> String {
+    format!("store-{number:020}.{kind}")
+}
+
+/// The number and the engine of the store with this name.
+pub(crate) fn store_of(name: &str) -> Option<(u64, EngineKind)> {
+    let (digits, extension) = name.strip_prefix("store-")?.split_once('.')?;
+    let kind =
+        [EngineKind::Redb, EngineKind::Fjall].into_iter().find(|kind| kind.to_string() == extension)?;
+    Some((number(digits)?, kind))
 }
 
 pub(crate) fn is_snapshot(name: &str) -> bool {
@@ -58,7 +88,11 @@ pub(crate) fn is_snapshot(name: &str) -> bool {
 
 /// Whether a member writes a file with this name.
 pub(crate) fn is_member_file(name: &str) -> bool {
-    FIXED_NAMES.contains(&name) || segment_number(name).is_some() || is_snapshot(name)
+    FIXED_NAMES.contains(&name)
+        || segment_number(name).is_some()
+        || is_snapshot(name)
+        || image_end(name).is_some()
+        || store_of(name).is_some()
 }
 
 /// Durably removes a member's files, and nothing else.
@@ -143,7 +177,10 @@ mod tests {
     #[test]
     fn names_are_matched_exactly() {
         let snapshot = format!("snapshot-{:020}-{:020}", 1, u64::MAX);
-        for name in [&segment_name(1), &segment_name(u64::MAX), &snapshot, "member", "told-writing"] {
+        let (image, store) = (image_name(EntryId::ZERO), store_name(7, EngineKind::Fjall));
+        for name in
+            [&segment_name(1), &segment_name(u64::MAX), &snapshot, &image, &store, "member", "told-writing"]
+        {
             assert!(is_member_file(name), "{name}");
             for similar in [format!("{name}.bak"), format!("{name}0"), format!("old-{name}")] {
                 assert!(!is_member_file(&similar), "{similar}");

@@ -14,6 +14,7 @@ use crate::codec::packet::{open_snapshot_file, snapshot_file};
 use crate::codec::{Crc32c, DecodeError};
 use crate::node::storage::corruption::{Damage, Kind, PUT_BACK};
 use crate::node::storage::disk::{Disk, DiskFile};
+use crate::node::storage::layout::{image_end, is_snapshot};
 use crate::raft::ready::Stage;
 use crate::raft::{Configuration, EntryId, SnapshotMeta};
 
@@ -216,7 +217,7 @@ impl<D: Disk> Snapshots<D> {
         }
     }
 
-    /// Removes the snapshots before this one, which nobody needs once the log has marked it.
+    /// Removes the snapshots and images before this one, which nobody needs once the log has marked it.
     ///
     /// # Errors
     /// The disk failed.
@@ -224,7 +225,10 @@ impl<D: Disk> Snapshots<D> {
         // Their names are in the order of what they end at.
         let marked = name(last);
         let names = self.disk.names()?;
-        let mut earlier = names.iter().filter(|name| super::layout::is_snapshot(name) && **name < marked);
+        let has_file = names.contains(&marked);
+        let is_old_image = |name| image_end(name).is_some_and(|end| end < last || end == last && has_file);
+        let mut earlier =
+            names.iter().filter(|name| is_snapshot(name) && **name < marked || is_old_image(name));
         earlier.try_for_each(|name| self.disk.remove(name))
     }
 }

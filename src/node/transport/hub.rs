@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::peers::Outgoing;
-use super::{Context, Transport, for_each};
+use super::{Context, FetchCall, Transport, for_each};
 use crate::handoff::Sender;
 use crate::host::Packet;
 use crate::machine::Level;
+use crate::node::group::donations::Donations;
 use crate::raft::NodeId;
 
 /// A [`Transport`] for members in one process. Give each member a clone of the same hub. Membership changes
@@ -22,6 +23,7 @@ struct Member {
     incoming: Sender<Packet>,
     peer_levels: Sender<(NodeId, Level)>,
     max_level: Level,
+    donations: Donations,
 }
 
 impl Hub {
@@ -51,9 +53,20 @@ impl Hub {
 impl Transport for Hub {
     async fn connect(self, member: Context) -> Result<(), String> {
         let (id, max_level) = (member.identity.member, member.client.max_level());
-        let own =
-            Member { incoming: member.queues.incoming, peer_levels: member.queues.peer_levels, max_level };
+        let donations = member.client.donations.clone();
+        let own = Member {
+            incoming: member.queues.incoming,
+            peer_levels: member.queues.peer_levels,
+            max_level,
+            donations,
+        };
         self.join(id, own);
+        let hub = self.clone();
+        tokio::spawn(for_each(member.queues.fetches, move |FetchCall { donor, fetch, responder }| {
+            if let Some(donations) = hub.members().get(&donor).map(|donor| donor.donations.clone()) {
+                tokio::spawn(async move { responder.answer(donations.answer(id, fetch).await) });
+            }
+        }));
         let carry = move |outgoing| drop(tokio::spawn(self.clone().carry(outgoing)));
         tokio::spawn(for_each(member.queues.outgoing, carry));
         Ok(())

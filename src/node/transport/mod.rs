@@ -14,6 +14,7 @@ pub mod rpc;
 pub mod tcp;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 pub use self::Context as Newcomer;
@@ -24,6 +25,7 @@ use super::client::Client;
 use super::error::ServerError;
 use super::membership::admission;
 use super::process::Process;
+use super::storage::engine::copy::Fetch;
 use crate::handoff::{Receiver, Responder, Sender, Watch};
 use crate::host::admission::{Identity, Incarnation, LogPosition};
 use crate::host::{Outcome, Packet};
@@ -81,6 +83,7 @@ pub(crate) struct GroupQueues {
     /// Yields a queue for each peer and lane, when the group first uses it.
     pub(crate) outgoing: Receiver<Outgoing>,
     pub(crate) changes: Receiver<ForwardedChange>,
+    pub(crate) fetches: Receiver<FetchCall>,
     /// The member's durable position while it leads.
     pub(crate) leader_position: Watch<LogPosition, ()>,
 }
@@ -90,6 +93,13 @@ pub(crate) struct ForwardedChange {
     pub(crate) leader: NodeId,
     pub(crate) changes: Vec<MemberChange>,
     pub(crate) responder: Responder<Outcome>,
+}
+
+/// A request for the next piece of another member's store.
+pub(crate) struct FetchCall {
+    pub(crate) donor: NodeId,
+    pub(crate) fetch: Fetch,
+    pub(crate) responder: Responder<io::Result<Vec<u8>>>,
 }
 
 /// Calls `act` for each value in a queue, until the queue is closed.

@@ -6,13 +6,15 @@
 //!           1 u8  cluster u64  changes: list  change the configuration, if you lead
 //!           2 u8  cluster u64  member u64     report your status in JSON, if you are this member
 //!           3 u8  content of a hello: bytes   forget this incarnation
+//!           4 u8  cluster u64  from u64  fetch   send the next piece of your store
 //! change    0 add a learner, 1 promote, 2 remove: u8  member u64
 //! response  length u32  content
 //! ```
 //!
 //! A member that [joins](try_join) a running cluster uses the first to learn its id. A follower uses the second to
 //! forward a membership change. The status page and the list of alarms use the third. A member whose start was refused
-//! sends the fourth. Release 0.1.0 knows only the first two, and closes the connection at the others.
+//! sends the fourth, and one that [copies](crate::engine::copy) its leader's store the fifth.
+//! Release 0.1.0 knows only the first two, and closes the connection at the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,14 +37,18 @@ use crate::host::{self, MembershipError, Outcome, Reply};
 use crate::node::client::Client;
 use crate::node::membership::admission::{Command, ask};
 use crate::node::monitor::report::Reporter;
+use crate::node::storage::engine::copy::{Fetch, PIECE_BYTES_MAX, decode_fetch, encode_fetch};
 use crate::raft::{Bytes, MemberChange, NodeId, Refusal};
 use crate::replica::Failure;
 
 const MAGIC: &[u8; 8] = b"DKVASKS1";
 const VERSION: u32 = 1;
 
-/// The largest request or response.
-const CONTENT_BYTES_MAX: usize = 1 << 20;
+/// The largest request or response, except for a piece of a store. A fetch names a key, whose history may be twice as long.
+const CONTENT_BYTES_MAX: usize = 4 << 20;
+
+/// How long a fetch may take.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The pause between two attempts to transfer leadership.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(50);
@@ -63,6 +69,8 @@ enum Request {
     Status(Identity),
     /// Forget the incarnation that sent this hello.
     Withdraw(Hello),
+    /// Send a piece of the store to this member.
+    Fetch(Identity, Fetch),
 }
 
 /// What a joining member learns from the cluster.
@@ -112,6 +120,12 @@ impl Request {
                 content.put_u8(3);
                 content.put_bytes(&hello.content());
             }
+            Request::Fetch(Identity { cluster, member }, fetch) => {
+                content.put_u8(4);
+                content.put_u64(*cluster);
+                member.encode(&mut content);
+                encode_fetch(fetch, &mut content);
+            }
         }
         let mut bytes = MAGIC.to_vec();
         bytes.put_u32(VERSION);
@@ -121,7 +135,7 @@ impl Request {
 
     fn of(content: &[u8]) -> Result<Request, DecodeError> {
         let mut reader = Reader::new(content);
-        let request = match reader.tag(4)? {
+        let request = match reader.tag(5)? {
             0 => Request::Identify(String::from_utf8_lossy(reader.bytes()?).into_owned()),
             1 => {
                 let cluster = reader.u64()?;
@@ -129,7 +143,11 @@ impl Request {
                 Request::Change(cluster, changes.collect::<Result<_, _>>()?)
             }
             2 => Request::Status(Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? }),
-            _ => Request::Withdraw(Hello::decode(reader.bytes()?)?),
+            3 => Request::Withdraw(Hello::decode(reader.bytes()?)?),
+            _ => {
+                let from = Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? };
+                Request::Fetch(from, decode_fetch(&mut reader)?)
+            }
         };
         reader.finish()?;
         Ok(request)
@@ -188,8 +206,12 @@ fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
     })
 }
 
-async fn read_content(stream: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<Vec<u8>> {
-    if length as usize > CONTENT_BYTES_MAX {
+async fn read_content(
+    stream: &mut (impl AsyncRead + Unpin),
+    length: u32,
+    bytes_max: usize,
+) -> io::Result<Vec<u8>> {
+    if length as usize > bytes_max {
         return Err(io::ErrorKind::InvalidData.into());
     }
     let mut content = Vec::new();
@@ -200,7 +222,19 @@ async fn read_content(stream: &mut (impl AsyncRead + Unpin), length: u32) -> io:
 async fn call(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), request: &Request) -> io::Result<Vec<u8>> {
     send(stream, &request.to_bytes()).await?;
     let length = stream.read_u32_le().await?;
-    read_content(stream, length).await
+    let bytes_max = if matches!(request, Request::Fetch(..)) { PIECE_BYTES_MAX } else { CONTENT_BYTES_MAX };
+    read_content(stream, length, bytes_max).await
+}
+
+/// Asks the member at `address` for the next piece of its store.
+pub(super) async fn fetch(
+    links: &Links,
+    address: &Address,
+    own: Identity,
+    fetch: Fetch,
+) -> io::Result<Vec<u8>> {
+    let ask = async { call(&mut links.connect(address.as_str()).await?, &Request::Fetch(own, fetch)).await };
+    timeout(FETCH_TIMEOUT, ask).await?
 }
 
 /// Sends a configuration change to the leader, if it was found.
@@ -276,13 +310,17 @@ pub(super) async fn serve(
     reporter: &OnceLock<Reporter>,
     admission: &Sender<Command>,
 ) -> io::Result<()> {
-    let content = read_content(stream, length).await?;
+    let content = read_content(stream, length, CONTENT_BYTES_MAX).await?;
     let bytes = match Request::of(&content)? {
         Request::Identify(url) => match identify(&url, own, client).await {
             Ok(introduction) => [vec![1], introduction.to_bytes()].concat(),
             Err(error) => [vec![0], error.to_string().into_bytes()].concat(),
         },
-        Request::Change(cluster, _) | Request::Withdraw(Hello { cluster, .. }) if cluster != own.cluster => {
+        Request::Change(cluster, _)
+        | Request::Withdraw(Hello { cluster, .. })
+        | Request::Fetch(Identity { cluster, .. }, _)
+            if cluster != own.cluster =>
+        {
             return Err(io::ErrorKind::InvalidData.into());
         }
         Request::Status(asked) if asked != own => return Err(io::ErrorKind::InvalidData.into()),
@@ -294,6 +332,7 @@ pub(super) async fn serve(
             take_back(claim, own.member, client, admission).await.ok_or(io::ErrorKind::BrokenPipe)?;
             Vec::new()
         }
+        Request::Fetch(from, fetch) => client.donations.answer(from.member, fetch).await?,
         Request::Change(_, changes) => {
             encode_outcome(&client.request(host::Request::ForwardedChange(changes)).await)
         }
@@ -419,7 +458,8 @@ mod tests {
             MemberChange::Remove(member),
         ];
         let status = Request::Status(Identity { cluster: 7, member });
-        for request in [Request::Identify("a:2380".to_owned()), Request::Change(7, changes), status] {
+        let fetch = Request::Fetch(Identity { cluster: 7, member }, Fetch::Checkpoint(crate::raft::Index(3)));
+        for request in [Request::Identify("a:2380".to_owned()), Request::Change(7, changes), status, fetch] {
             let bytes = request.to_bytes();
             assert_eq!(Request::of(&bytes[16..]), Ok(request));
             (16..bytes.len()).for_each(|end| assert!(Request::of(&bytes[16..end]).is_err()));

@@ -4,20 +4,22 @@
 //! [`Directory`] is a real directory. [`SimulatedDisk`](simulated::SimulatedDisk) is in memory, loses what was not synced,
 //! and injects faults.
 //!
-//! Left out: read-ahead, memory mapping and direct I/O.
+//! Left out: read-ahead and memory mapping.
 
+pub(crate) mod any;
 pub mod simulated;
 pub(crate) mod tracking;
 
 use std::fs::{self, DirBuilder, OpenOptions, TryLockError};
 use std::io;
 use std::ops::Deref;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use self::tracking::Tracker;
-use super::layout::{LOCK, MEMBER};
+use super::engine::EngineKind;
+use super::layout::{LOCK, MEMBER, store_of};
 
 /// A flat directory of files. Implement it to run a member on other storage.
 pub trait Disk {
@@ -65,6 +67,20 @@ pub trait Disk {
     fn tracker(&self) -> Option<Arc<Tracker>> {
         None
     }
+
+    /// The path of the directory, if it is in the local file system. The fjall engine needs it.
+    fn path(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// Like [`open`](Disk::open), but bypasses the page cache if this disk has one. Offsets, lengths and the addresses
+    /// of buffers must then be multiples of 4096.
+    ///
+    /// # Errors
+    /// As for [`open`](Disk::open), or the file system does not support direct I/O.
+    fn open_direct(&self, name: &str) -> io::Result<Self::File> {
+        self.open(name)
+    }
 }
 
 /// An open file.
@@ -94,6 +110,22 @@ pub trait DiskFile {
     /// The sync failed. It is then unknown what is durable, even if a retry succeeds. Do not write to the
     /// file again.
     fn sync(&mut self) -> io::Result<()>;
+
+    /// Truncates the file, or extends it with zeros. The redb engine needs this.
+    ///
+    /// # Errors
+    /// The file system failed. The provided method always fails.
+    fn set_length(&mut self, _length_bytes: u64) -> io::Result<()> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "this disk cannot change the length of a file"))
+    }
+
+    /// Returns the disk space that the file takes, which is less than its length if it has holes.
+    ///
+    /// # Errors
+    /// The file system failed.
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.length_bytes()
+    }
 }
 
 impl<D: Disk, P: Deref<Target = D>> Disk for P {
@@ -125,6 +157,14 @@ impl<D: Disk, P: Deref<Target = D>> Disk for P {
 
     fn tracker(&self) -> Option<Arc<Tracker>> {
         (**self).tracker()
+    }
+
+    fn path(&self) -> Option<PathBuf> {
+        (**self).path()
+    }
+
+    fn open_direct(&self, name: &str) -> io::Result<D::File> {
+        (**self).open_direct(name)
     }
 }
 
@@ -163,6 +203,11 @@ pub fn create_for_owner(path: &Path) -> io::Result<fs::File> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => OpenOptions::new().create_new(true).write(true).mode(OWNER_ONLY_FILE).open(path),
     }
+}
+
+/// Creates a directory that only its owner can read.
+pub(crate) fn create_directory_for_owner(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(OWNER_ONLY_DIRECTORY).create(path)
 }
 
 /// Makes the directory entry of `path` durable.
@@ -256,7 +301,7 @@ impl Directory {
     /// The name is taken ([`io::ErrorKind::AlreadyExists`]), or the directory cannot be created.
     pub fn make_directory(&self, name: &str) -> io::Result<()> {
         let path = self.path.join(name);
-        match DirBuilder::new().mode(OWNER_ONLY_DIRECTORY).create(&path) {
+        match create_directory_for_owner(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match fs::read_dir(&path)?.next() {
                 None => Ok(()),
                 Some(_) => Err(error),
@@ -309,7 +354,11 @@ impl Disk for Directory {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path_to_change(name)?)
+        let path = self.path_to_change(name)?;
+        match store_of(name) {
+            Some((_, EngineKind::Fjall)) => fs::remove_dir_all(path),
+            _ => fs::remove_file(path),
+        }
     }
 
     fn sync_names(&self) -> io::Result<()> {
@@ -318,6 +367,18 @@ impl Disk for Directory {
 
     fn tracker(&self) -> Option<Arc<Tracker>> {
         self.tracker.clone()
+    }
+
+    fn path(&self) -> Option<PathBuf> {
+        Some(self.path.clone())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn open_direct(&self, name: &str) -> io::Result<fs::File> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(self.tracker.is_some()).custom_flags(nix::fcntl::OFlag::O_DIRECT.bits());
+        let explain = |error: io::Error| io::Error::new(error.kind(), format!("direct I/O failed: {error}"));
+        options.open(self.path.join(name)).map_err(explain)
     }
 }
 
@@ -336,5 +397,13 @@ impl DiskFile for fs::File {
 
     fn sync(&mut self) -> io::Result<()> {
         self.sync_data()
+    }
+
+    fn set_length(&mut self, length_bytes: u64) -> io::Result<()> {
+        self.set_len(length_bytes)
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.metadata().map(|metadata| metadata.blocks() * 512)
     }
 }

@@ -286,6 +286,28 @@ impl DiskFile for SimulatedFile {
         if fault == Some(Fault::PowerLoss) { Err(broken("power failure")) } else { Ok(()) }
     }
 
+    /// The new length is durable at once. A failed call has no effect.
+    fn set_length(&mut self, length_bytes: u64) -> io::Result<()> {
+        let mut state = self.disk.state();
+        if let Some(Fault::PowerLoss | Fault::Broken) = state.begin()? {
+            return Err(broken("the length cannot be changed"));
+        }
+        let (is_full, length) =
+            (state.is_full, usize::try_from(length_bytes).map_err(|_| io::ErrorKind::FileTooLarge)?);
+        let content = &mut state.files[self.number];
+        if is_full && length > content.bytes.len() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        content.bytes.resize(length, 0);
+        content.durable.resize(length, 0);
+        content
+            .unsynced
+            .iter_mut()
+            .for_each(|(offset, bytes)| bytes.truncate(length.saturating_sub(*offset)));
+        content.unsynced.retain(|(_, bytes)| !bytes.is_empty());
+        Ok(())
+    }
+
     fn sync(&mut self) -> io::Result<()> {
         let mut state = self.disk.state();
         let fault = state.begin()?;

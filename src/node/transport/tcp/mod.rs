@@ -13,19 +13,21 @@
 mod accept;
 mod dial;
 
+use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
+use tokio::sync::Mutex;
 
 use self::accept::Acceptor;
 use self::dial::Dialer;
 use super::addresses::{Addresses, Advertised};
 use super::links::Links;
-use super::{Context, ForwardedChange, GroupQueues, Transport, for_each, rpc};
+use super::{Context, FetchCall, ForwardedChange, GroupQueues, Transport, for_each, rpc};
 use crate::codec::{Reader, Writer, crc32c};
-use crate::handoff::watch;
-use crate::host::admission::LogPosition;
+use crate::handoff::{Receiver, watch};
+use crate::host::admission::{Identity, LogPosition};
 use crate::node::error::ServerError;
 use crate::node::membership::admission::{Command, ask};
 use crate::raft::{Index, Term};
@@ -61,7 +63,8 @@ impl Transport for Tcp {
         let Context {
             identity: own, incarnation, position, connect_timeout, client, admission, process, ..
         } = member;
-        let GroupQueues { incoming, peer_levels, outgoing, changes, leader_position } = member.queues;
+        let GroupQueues { incoming, peer_levels, outgoing, changes, fetches, leader_position } =
+            member.queues;
         let Tcp { listener, links } = self;
         // It has never run, and was not asked to join a cluster.
         let bootstraps = incarnation.generation == 1
@@ -121,6 +124,7 @@ impl Transport for Tcp {
         tokio::spawn(for_each(outgoing, move |queue| {
             drop(tokio::spawn(Arc::clone(&sender).send_all(queue)))
         }));
+        tokio::spawn(fetch_all(Arc::clone(&dialer), own, fetches, connect_timeout));
         tokio::spawn(for_each(changes, move |ForwardedChange { leader, changes, responder }| {
             let dialer = Arc::clone(&dialer);
             tokio::spawn(async move {
@@ -132,6 +136,35 @@ impl Transport for Tcp {
         }));
         Ok(())
     }
+}
+
+/// Carries the fetches of a copy. It keeps the donor's address for as long as that answers.
+async fn fetch_all(
+    dialer: Arc<Dialer>,
+    own: Identity,
+    calls: Receiver<FetchCall>,
+    connect_timeout: Duration,
+) {
+    let known = Arc::new(Mutex::new(None));
+    for_each(calls, |FetchCall { donor, fetch, responder }| {
+        let (dialer, known) = (Arc::clone(&dialer), Arc::clone(&known));
+        tokio::spawn(async move {
+            let last = known.lock().await.take();
+            let address = match last {
+                Some((member, address)) if member == donor => Some(address),
+                _ => dialer.locate(donor, connect_timeout).await,
+            };
+            let Some(address) = address else {
+                return responder.answer(Err(io::ErrorKind::HostUnreachable.into()));
+            };
+            let piece = rpc::fetch(&dialer.links, &address, own, fetch).await;
+            if piece.is_ok() {
+                *known.lock().await = Some((donor, address));
+            }
+            responder.answer(piece);
+        });
+    })
+    .await;
 }
 
 /// Appends a frame whose content `write` produces.

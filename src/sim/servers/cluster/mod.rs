@@ -390,6 +390,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
                 Effect::Apply(work) => process.apply.push_back(work),
                 Effect::Snapshot(work) => process.snapshots.push_back(SnapshotJob::Host(work)),
                 Effect::Stalled(..) => {}
+                Effect::Copy(_) => unreachable!("simulated members are in memory, and take no checkpoints"),
                 Effect::SnapshotFailed(..) | Effect::SnapshotRecovered(_) => {}
                 Effect::ReserveGeneration(generation) => process.reservation = Some(generation),
                 Effect::ForwardChange { request, leader, changes } => {

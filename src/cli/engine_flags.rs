@@ -1,0 +1,87 @@
+//! The flags that choose a member's engine.
+
+use crate::node::server::Extras;
+use crate::node::{EngineKind, EngineOptions};
+
+/// The smallest cache.
+const CACHE_BYTES_MIN: u64 = 1 << 20;
+
+#[derive(clap::Args, Debug, Clone)]
+pub(super) struct EngineFlags {
+    /// Where to keep the keys: memory, redb (a B-tree on disk), fjall (an LSM tree on disk), or disk, which means
+    /// redb; a data directory of another engine is converted
+    #[arg(long, value_name = "ENGINE", default_value = "memory", value_parser = engine)]
+    engine: EngineKind,
+    /// Size of the cache of an engine on disk, such as 64MiB or 2GiB; at least 1MiB [default: 128MiB]
+    #[arg(long, value_name = "SIZE", value_parser = cache_size)]
+    cache_bytes: Option<u64>,
+    /// Bypass the page cache of the operating system; only for redb
+    #[arg(long)]
+    direct_io: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("--direct-io needs --engine redb, but the engine is {0}")]
+pub(super) struct NoDirectIo(EngineKind);
+
+/// Parses the name of an engine.
+pub(super) fn engine(text: &str) -> Result<EngineKind, &'static str> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "memory" => Ok(EngineKind::Memory),
+        "redb" | "disk" => Ok(EngineKind::Redb),
+        "fjall" => Ok(EngineKind::Fjall),
+        _ => Err("expected memory, redb, fjall or disk"),
+    }
+}
+
+/// Parses a number of bytes, with an optional unit.
+pub(super) fn size(text: &str) -> Result<u64, &'static str> {
+    let text = text.trim();
+    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let factor: Option<u64> = match unit.trim_start().to_ascii_lowercase().as_str() {
+        "" | "b" => Some(1),
+        "kib" | "ki" => Some(1 << 10),
+        "mib" | "mi" => Some(1 << 20),
+        "gib" | "gi" => Some(1 << 30),
+        "kb" => Some(1_000),
+        "mb" => Some(1_000_000),
+        "gb" => Some(1_000_000_000),
+        _ => None,
+    };
+    let bytes = digits.parse::<u64>().ok().zip(factor).and_then(|(count, factor)| count.checked_mul(factor));
+    bytes.ok_or("expected a whole number of bytes, KiB, MiB or GiB, such as 256MiB")
+}
+
+/// Parses the size of a cache.
+pub(super) fn cache_size(text: &str) -> Result<u64, &'static str> {
+    Some(size(text)?).filter(|bytes| *bytes >= CACHE_BYTES_MIN).ok_or("the cache must have at least 1MiB")
+}
+
+impl EngineFlags {
+    /// Adds these settings to those of a server.
+    pub(super) fn apply(&self, extras: Extras) -> Result<Extras, NoDirectIo> {
+        if self.direct_io && self.engine != EngineKind::Redb {
+            return Err(NoDirectIo(self.engine));
+        }
+        let cache_bytes = self.cache_bytes.unwrap_or(EngineOptions::CACHE_BYTES);
+        Ok(extras.engine(self.engine).cache_bytes(cache_bytes).direct_io(self.direct_io))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_optional_units() {
+        for (text, bytes) in
+            [("7", 7), ("256MiB", 256 << 20), ("2 gib", 2 << 30), ("64Mi", 64 << 20), ("3MB", 3_000_000)]
+        {
+            assert_eq!(size(text), Ok(bytes));
+        }
+        for text in ["", "MiB", "-1", "1.5GiB", "1 parsec", "99999999999999GiB"] {
+            assert!(size(text).is_err(), "{text}");
+        }
+        assert!(cache_size("1023KiB").is_err());
+    }
+}

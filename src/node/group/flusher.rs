@@ -1,0 +1,142 @@
+//! The thread that writes the live store: flushes, and between them the steps of a rewrite.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::task::{Context, Waker};
+use std::time::{Duration, Instant};
+
+use crate::engine::FlushId;
+use crate::handoff::{Receiver, Responder, Sender};
+use crate::node::storage::disk::is_full;
+use crate::node::storage::engine::copy::Source;
+use crate::node::storage::engine::{Base, Flush, Store, Stores, Writer};
+
+/// How often an idle thread looks for failed reads, requested rewrites and stores to remove.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often the store's size is measured.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a store must stay too large before it is rewritten. It may be filled again at once.
+const BLOATED_FOR: Duration = Duration::from_secs(5);
+
+/// The pause after a rewrite for which the disk had no space.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(60);
+
+/// Work for the store, done in order.
+pub(super) enum Job {
+    Flush(Flush),
+    /// Go on with another store. The log no longer needs the current one.
+    Switch(Writer),
+}
+
+pub(super) struct Flusher {
+    pub(super) stores: Arc<Stores>,
+    pub(super) source: Arc<Source>,
+    /// Takes each new base to the apply thread.
+    pub(super) bases: Sender<(Base, FlushId)>,
+    /// Requests for a rewrite. The answer says whether the disk had space for it.
+    pub(super) defragments: Receiver<Responder<bool>>,
+}
+
+/// When the next rewrite is due, and who waits for it.
+#[derive(Default)]
+struct Rewrites {
+    due_at: Option<Instant>,
+    /// The requests that the running rewrite answers, once its old store is removed.
+    served: Vec<Responder<bool>>,
+    /// Replaced stores, until their last view has ended.
+    retired: Vec<Arc<Store>>,
+}
+
+impl Flusher {
+    /// Runs until the server stops.
+    ///
+    /// # Errors
+    /// The store cannot be written or read.
+    pub(super) fn run(mut self, writer: Writer, jobs: &mpsc::Receiver<Job>) -> io::Result<()> {
+        let outcome = self.work(writer, jobs);
+        self.source.close();
+        outcome
+    }
+
+    fn work(&mut self, mut writer: Writer, jobs: &mpsc::Receiver<Job>) -> io::Result<()> {
+        let (monitor, mut rewrites, mut measure_at) =
+            (Arc::clone(&self.stores.monitor), Rewrites::default(), Instant::now());
+        writer.go_live();
+        self.source.follow(&writer, None);
+        loop {
+            match jobs.recv_timeout(if writer.is_rewriting() { Duration::ZERO } else { POLL_INTERVAL }) {
+                Ok(Job::Flush(flush)) => {
+                    let begun = Instant::now();
+                    let batch = writer.write(flush, true)?;
+                    monitor.flushes.add(begun.elapsed());
+                    drop(self.bases.push(writer.base()));
+                    let followed = writer.follow(&batch);
+                    self.source.follow(&writer, Some(batch));
+                    followed.or_else(|error| rewrites.give_up(&mut writer, error))?;
+                }
+                Ok(Job::Switch(next)) => {
+                    rewrites.retired.push(std::mem::replace(&mut writer, next).into_store());
+                    writer.go_live();
+                    self.source.follow(&writer, None);
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+            if let Some(reason) = monitor.failure.get() {
+                return Err(io::Error::other(reason.as_str()));
+            }
+            let now = Instant::now();
+            if measure_at <= now {
+                measure_at = now + MEASURE_INTERVAL;
+                let is_bloated = writer.is_bloated(writer.measure()?);
+                rewrites.due_at = is_bloated.then(|| rewrites.due_at.unwrap_or(now + BLOATED_FOR));
+            }
+            self.rewrite(&mut writer, &mut rewrites).or_else(|error| rewrites.give_up(&mut writer, error))?;
+        }
+    }
+
+    /// Takes one step of a rewrite, if one is due or under way.
+    fn rewrite(&mut self, writer: &mut Writer, rewrites: &mut Rewrites) -> io::Result<()> {
+        let mut is_due = writer.is_rewriting() || rewrites.due_at.is_some_and(|at| at <= Instant::now());
+        if !writer.is_rewriting() && rewrites.served.is_empty() {
+            _ = self.defragments.poll_take(&mut Context::from_waker(Waker::noop()), &mut rewrites.served);
+            is_due |= !rewrites.served.is_empty();
+        }
+        if is_due && let Some(old) = writer.rewrite()? {
+            rewrites.due_at = None;
+            rewrites.retired.push(old);
+            self.stores.monitor.rewrites.add(1);
+            self.source.follow(writer, None);
+            drop(self.bases.push(writer.base()));
+            tracing::info!(
+                "rewrote the store to free disk space: it takes {} MiB now",
+                writer.measure()? >> 20
+            );
+            // The apply thread lets go of the old store within moments. A client's view may keep it for longer.
+            return Ok(());
+        }
+        for store in rewrites.retired.extract_if(.., |store| Arc::strong_count(store) == 1) {
+            self.stores.remove(store)?;
+        }
+        if !writer.is_rewriting() {
+            rewrites.served.drain(..).for_each(|request| request.answer(true));
+        }
+        Ok(())
+    }
+}
+
+impl Rewrites {
+    /// Ends a rewrite for which the disk has no space. Passes any other error on.
+    fn give_up(&mut self, writer: &mut Writer, error: io::Error) -> io::Result<()> {
+        if !is_full(&error) {
+            return Err(error);
+        }
+        tracing::warn!("cannot rewrite the store: the disk needs free space for a second copy of the data");
+        self.due_at = Some(Instant::now() + FULL_DISK_PAUSE);
+        self.served.drain(..).for_each(|request| request.answer(false));
+        writer.cancel_rewrite()
+    }
+}

@@ -1,0 +1,307 @@
+//! The file beneath redb, with a checksum for every block. redb itself verifies its pages only during a repair.
+//!
+//! ```text
+//! file    group…
+//! group   a block of 1024 CRC-32Cs, then those 1024 blocks of 4 KiB
+//! ```
+//!
+//! redb copies on write, so a crash can tear only blocks that no commit refers to yet. Rewriting a block of checksums keeps
+//! those of all other blocks. The exception is redb's header in block 0, which is overwritten in place. It fits into
+//! one sector, and has its checksum at the end of that sector.
+//!
+//! Writes are collected and go to the file in long runs. If the disk is full they stay in memory, and the sync waits for
+//! space, because redb cannot go on after an error. A read-only file keeps its writes in memory for ever.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::{fmt, io};
+
+use super::store::Role;
+use crate::codec::crc32c;
+use crate::node::storage::disk::any::AnyFile;
+use crate::node::storage::disk::{DiskFile, is_full};
+
+const BLOCK_BYTES: usize = 4096;
+const BLOCK: u64 = BLOCK_BYTES as u64;
+
+/// How many checksums fit into a block.
+const GROUP_BLOCKS: u64 = BLOCK / 4;
+
+/// Where block 0 has its own checksum.
+const HEADER_SUM_AT: usize = 508;
+
+/// How many blocks are collected before they are written.
+const PENDING_BLOCKS_MAX: usize = 1024;
+
+/// How many threads can read at once. A [`DiskFile`] need not be `Sync`, so each has its own handle.
+pub(super) const READERS: usize = 4;
+
+type Block = [u8; BLOCK_BYTES];
+
+pub(super) struct Blocks {
+    role: Arc<Role>,
+    readers: [Mutex<AnyFile>; READERS],
+    next_reader: AtomicUsize,
+    /// `None` if the file is read-only.
+    writer: Option<Mutex<AnyFile>>,
+    state: Mutex<State>,
+    first_error: OnceLock<(io::ErrorKind, String)>,
+}
+
+/// No I/O happens under the lock of this state.
+#[derive(Default)]
+struct State {
+    length_blocks: u64,
+    /// The blocks that the file does not have yet, by their place in the file.
+    pending: BTreeMap<u64, Arc<Block>>,
+    /// The checksums of each group that was used.
+    sums: BTreeMap<u64, Box<Block>>,
+    /// The groups whose checksums have changed since the last sync.
+    changed: BTreeSet<u64>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The place of a block in the file.
+fn place(block: u64) -> u64 {
+    block + block / GROUP_BLOCKS + 1
+}
+
+/// The place of a group's checksums.
+fn sums_place(group: u64) -> u64 {
+    group * (GROUP_BLOCKS + 1)
+}
+
+/// Where a block's checksum is among those of its group.
+fn sum_range(block: u64) -> std::ops::Range<usize> {
+    let at = (block % GROUP_BLOCKS) as usize * 4;
+    at..at + 4
+}
+
+/// A buffer of `blocks` blocks at the alignment that direct I/O needs.
+fn aligned(buffer: &mut Vec<u8>, blocks: usize) -> &mut [u8] {
+    buffer.resize((blocks + 1) * BLOCK_BYTES, 0);
+    let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+    &mut buffer[start..start + blocks * BLOCK_BYTES]
+}
+
+impl Blocks {
+    pub(super) fn new(
+        role: Arc<Role>,
+        readers: [AnyFile; READERS],
+        writer: Option<AnyFile>,
+    ) -> io::Result<Blocks> {
+        let places = readers[0].length_bytes()? / BLOCK;
+        let state = State { length_blocks: places - places.div_ceil(GROUP_BLOCKS + 1), ..State::default() };
+        Ok(Blocks {
+            role,
+            readers: readers.map(Mutex::new),
+            next_reader: AtomicUsize::new(0),
+            writer: writer.map(Mutex::new),
+            state: Mutex::new(state),
+            first_error: OnceLock::new(),
+        })
+    }
+
+    pub(super) fn length_bytes(&self) -> u64 {
+        lock(&self.state).length_blocks * BLOCK
+    }
+
+    pub(super) fn disk_bytes(&self) -> io::Result<u64> {
+        self.reader().allocated_bytes()
+    }
+
+    /// Remembers the first error that passes.
+    pub(super) fn noted(&self, outcome: io::Result<()>) -> io::Result<()> {
+        outcome.inspect_err(|error| _ = self.first_error.get_or_init(|| (error.kind(), error.to_string())))
+    }
+
+    pub(super) fn first_error(&self) -> Option<io::Error> {
+        self.first_error.get().map(|(kind, reason)| io::Error::new(*kind, reason.as_str()))
+    }
+
+    fn reader(&self) -> MutexGuard<'_, AnyFile> {
+        let idle = self.readers.iter().find_map(|reader| reader.try_lock().ok());
+        idle.unwrap_or_else(|| {
+            lock(&self.readers[self.next_reader.fetch_add(1, Ordering::Relaxed) % READERS])
+        })
+    }
+
+    /// The file to write to, unless it is read-only.
+    fn writer(&self) -> io::Result<Option<MutexGuard<'_, AnyFile>>> {
+        if self.role.is_closed.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the store is closed"));
+        }
+        Ok(self.writer.as_ref().map(lock))
+    }
+
+    /// Locks the state, with the checksums of this group in it.
+    fn state_with(&self, group: u64) -> io::Result<MutexGuard<'_, State>> {
+        let state = lock(&self.state);
+        if state.sums.contains_key(&group) {
+            return Ok(state);
+        }
+        drop(state);
+        let mut buffer = Vec::new();
+        let sums = aligned(&mut buffer, 1);
+        match self.reader().read_at(sums_place(group) * BLOCK, sums) {
+            // A read-only file does not grow.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => sums.fill(0),
+            outcome => outcome?,
+        }
+        let mut state = lock(&self.state);
+        state
+            .sums
+            .entry(group)
+            .or_insert_with(|| Box::new(Block::try_from(&*sums).expect("it is one block")));
+        Ok(state)
+    }
+
+    pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let end = offset + out.len() as u64;
+        if end > self.length_bytes() {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file is truncated"));
+        }
+        let (first, mut buffer) = (offset / BLOCK, Vec::new());
+        let blocks = aligned(&mut buffer, (end.div_ceil(BLOCK) - first) as usize);
+        let mut done = 0;
+        while done < blocks.len() {
+            done += self.read_run(first + (done / BLOCK_BYTES) as u64, &mut blocks[done..])?;
+        }
+        out.copy_from_slice(&blocks[(offset % BLOCK) as usize..][..out.len()]);
+        Ok(())
+    }
+
+    /// Reads and verifies as many blocks from `first` on as one read can. Returns the number of bytes.
+    fn read_run(&self, first: u64, out: &mut [u8]) -> io::Result<usize> {
+        let group = first / GROUP_BLOCKS;
+        let state = self.state_with(group)?;
+        let mut count = (out.len() as u64 / BLOCK).min(GROUP_BLOCKS - first % GROUP_BLOCKS);
+        match state.pending.range(place(first)..place(first) + count).next() {
+            Some((at, block)) if *at == place(first) => {
+                out[..BLOCK_BYTES].copy_from_slice(&block[..]);
+                return Ok(BLOCK_BYTES);
+            }
+            Some((at, _)) => count = at - place(first),
+            None => {}
+        }
+        let sums = state.sums[&group][sum_range(first).start..][..count as usize * 4].to_vec();
+        drop(state);
+
+        let out = &mut out[..count as usize * BLOCK_BYTES];
+        self.reader().read_at(place(first) * BLOCK, out)?;
+        for ((block, bytes), sum) in (first..).zip(out.chunks_mut(BLOCK_BYTES)).zip(sums.chunks(4)) {
+            let is_intact = if block == 0 {
+                let (header, sum) = bytes[..HEADER_SUM_AT + 4].split_at_mut(HEADER_SUM_AT);
+                let is_intact = crc32c(header).to_le_bytes() == *sum;
+                sum.fill(0);
+                is_intact
+            } else {
+                crc32c(bytes).to_le_bytes() == *sum
+            };
+            if !is_intact {
+                let reason =
+                    format!("the block at byte {} is damaged: checksum mismatch", place(block) * BLOCK);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+            }
+        }
+        Ok(out.len())
+    }
+
+    /// Writes whole blocks, or the header.
+    pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut file = self.writer()?;
+        if offset == 0 && bytes.len() <= HEADER_SUM_AT {
+            let mut block = [0; BLOCK_BYTES];
+            block[..bytes.len()].copy_from_slice(bytes);
+            let sum = crc32c(&block[..HEADER_SUM_AT]).to_le_bytes();
+            block[HEADER_SUM_AT..HEADER_SUM_AT + 4].copy_from_slice(&sum);
+            lock(&self.state).pending.insert(place(0), Arc::new(block));
+            return Ok(());
+        }
+        let (blocks, rest) = bytes.as_chunks::<BLOCK_BYTES>();
+        if offset == 0 || !offset.is_multiple_of(BLOCK) || !rest.is_empty() {
+            return Err(io::Error::other(format!("{} bytes at {offset} are not whole blocks", bytes.len())));
+        }
+        let mut pending = 0;
+        for (block, bytes) in (offset / BLOCK..).zip(blocks) {
+            let (group, sum, bytes) = (block / GROUP_BLOCKS, crc32c(bytes).to_le_bytes(), Arc::new(*bytes));
+            let mut state = self.state_with(group)?;
+            state.sums.get_mut(&group).expect("they are loaded")[sum_range(block)].copy_from_slice(&sum);
+            state.changed.insert(group);
+            state.pending.insert(place(block), bytes);
+            pending = state.pending.len();
+        }
+        match &mut file {
+            Some(file) if pending >= PENDING_BLOCKS_MAX && !self.role.monitor.is_full() => {
+                match self.drain(file) {
+                    // redb holds locks that readers need, so only the sync may wait.
+                    Err(error) if is_full(&error) && self.role.is_live() => {
+                        self.role.monitor.is_full.store(true, Ordering::Relaxed);
+                        Ok(())
+                    }
+                    outcome => outcome,
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes the pending blocks to the file. They stay readable throughout.
+    fn drain(&self, file: &mut AnyFile) -> io::Result<()> {
+        let pending: Vec<_> =
+            lock(&self.state).pending.iter().map(|(at, block)| (*at, Arc::clone(block))).collect();
+        let mut buffer = Vec::new();
+        for run in pending
+            .chunk_by(|(at, _), (next, _)| at + 1 == *next)
+            .flat_map(|run| run.chunks(PENDING_BLOCKS_MAX))
+        {
+            let bytes = aligned(&mut buffer, run.len());
+            bytes
+                .chunks_mut(BLOCK_BYTES)
+                .zip(run)
+                .for_each(|(out, (_, block))| out.copy_from_slice(&block[..]));
+            self.role.monitor.pulse.during(|| file.write_at(run[0].0 * BLOCK, bytes))?;
+        }
+        // Only the holder of the file adds blocks.
+        lock(&self.state).pending.clear();
+        Ok(())
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        let Some(mut file) = self.writer()? else { return Ok(()) };
+        let mut state = lock(&self.state);
+        for group in std::mem::take(&mut state.changed) {
+            let sums = Arc::new(*state.sums[&group]);
+            state.pending.insert(sums_place(group), sums);
+        }
+        drop(state);
+        self.role.with_space(|| self.drain(&mut file))?;
+        self.role.monitor.pulse.during(|| file.sync())
+    }
+
+    pub(super) fn set_length(&self, length_bytes: u64) -> io::Result<()> {
+        let blocks = length_bytes.div_ceil(BLOCK);
+        let (groups, mut file) = (blocks.div_ceil(GROUP_BLOCKS), self.writer()?);
+        if let Some(file) = &mut file {
+            self.role.with_space(|| file.set_length((blocks + groups) * BLOCK))?;
+            // Otherwise a crash could keep later writes but not this length, and leave a length that redb never set.
+            self.role.monitor.pulse.during(|| file.sync())?;
+        }
+        let mut state = lock(&self.state);
+        state.length_blocks = blocks;
+        state.pending.split_off(&(blocks + groups));
+        state.sums.split_off(&groups);
+        state.changed.split_off(&groups);
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Blocks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.role.name)
+    }
+}

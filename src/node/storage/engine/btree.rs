@@ -1,0 +1,132 @@
+//! The B-tree: one table of plain bytes in redb.
+//!
+//! Every commit has two phases and saves the allocator's state, so opening the file after a crash does not walk it. The
+//! file is never closed cleanly, which makes recovery the only way to start.
+
+use std::io;
+use std::iter;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use redb::{
+    BackendError, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
+};
+
+use super::blocks::Blocks;
+use super::store::{Rows, Tree, TreeView, Write, decode_row, encode_row};
+use crate::machine::Row;
+
+const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
+
+pub(super) struct BTree {
+    database: Database,
+    blocks: Arc<Blocks>,
+}
+
+/// After an I/O error redb fails every call without a cause, so the cause comes from the blocks.
+fn failure(blocks: &Blocks, error: impl Into<redb::Error>) -> io::Error {
+    blocks.first_error().unwrap_or_else(|| io::Error::other(error.into()))
+}
+
+impl BTree {
+    /// Opens the tree in a file, or creates it if the file is empty.
+    pub(super) fn open(blocks: Blocks, cache_bytes: u64) -> io::Result<BTree> {
+        let (is_new, blocks) = (blocks.length_bytes() == 0, Arc::new(blocks));
+        let mut builder = Database::builder();
+        builder.set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX));
+        let database = builder.create_with_backend(Backend(Arc::clone(&blocks)));
+        let tree = BTree { database: database.map_err(|error| failure(&blocks, error))?, blocks };
+        if is_new {
+            tree.write(&[])?;
+        }
+        Ok(tree)
+    }
+
+    fn commit(&self, batch: &[Write]) -> Result<(), redb::Error> {
+        let mut transaction = self.database.begin_write()?;
+        transaction.set_quick_repair(true);
+        let (mut table, mut value) = (transaction.open_table(TABLE)?, Vec::new());
+        for (key, row) in batch {
+            match row {
+                Some(row) => {
+                    value.clear();
+                    encode_row(row, &mut value);
+                    table.insert(key.as_slice(), value.as_slice())?;
+                }
+                None => drop(table.remove(key.as_slice())?),
+            }
+        }
+        drop(table);
+        Ok(transaction.commit()?)
+    }
+}
+
+impl Tree for BTree {
+    fn write(&self, batch: &[Write]) -> io::Result<()> {
+        self.commit(batch).map_err(|error| failure(&self.blocks, error))
+    }
+
+    fn view(&self) -> io::Result<Box<dyn TreeView>> {
+        let transaction = self.database.begin_read().map_err(|error| failure(&self.blocks, error))?;
+        let table = transaction.open_table(TABLE).map_err(|error| failure(&self.blocks, error))?;
+        Ok(Box::new(View { table, blocks: Arc::clone(&self.blocks) }))
+    }
+
+    fn disk_bytes(&self) -> io::Result<u64> {
+        self.blocks.disk_bytes()
+    }
+
+    fn cache_reads(&self) -> [u64; 2] {
+        let statistics = self.database.cache_stats();
+        [statistics.read_hits(), statistics.read_misses()]
+    }
+}
+
+struct View {
+    table: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    blocks: Arc<Blocks>,
+}
+
+impl TreeView for View {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Row>> {
+        let value = self.table.get(key).map_err(|error| failure(&self.blocks, error))?;
+        value.map(|value| decode_row(value.value(), true)).transpose()
+    }
+
+    fn scan(&self, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows<'_> {
+        let bounds =
+            (Bound::Included(from.as_slice()), until.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+        match self.table.range(bounds) {
+            Ok(rows) => Box::new(rows.map(move |row| {
+                let (key, value) = row.map_err(|error| failure(&self.blocks, error))?;
+                Ok((key.value().into(), decode_row(value.value(), has_bytes)?))
+            })),
+            Err(error) => Box::new(iter::once(Err(failure(&self.blocks, error)))),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Backend(Arc<Blocks>);
+
+impl StorageBackend for Backend {
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.length_bytes())
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.noted(self.0.read(offset, out))?)
+    }
+
+    fn set_len(&self, length_bytes: u64) -> Result<(), BackendError> {
+        Ok(self.0.noted(self.0.set_length(length_bytes))?)
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.noted(self.0.sync())?)
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.noted(self.0.write(offset, bytes))?)
+    }
+}

@@ -1,0 +1,94 @@
+//! One layer of changes in memory. An engine in memory consists of a single layer.
+//!
+//! The maps are persistent: a clone shares their nodes, and a writer copies a shared node before it changes it.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use super::store::Write;
+use crate::kv::Key;
+use crate::machine::{Row, Table};
+
+/// The estimated memory of a change, without its key and its bytes.
+const CHANGE_OVERHEAD_BYTES: usize = 160;
+
+/// The live keys or a table. Its number is the first byte of its keys in a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Space {
+    Live,
+    Table(Table),
+}
+
+impl Space {
+    pub(super) const COUNT: u8 = 1 + Table::ALL.len() as u8;
+
+    pub(super) fn number(self) -> u8 {
+        match self {
+            Space::Live => 0,
+            Space::Table(table) => 1 + table as u8,
+        }
+    }
+
+    /// Splits the key of a store into its space and the rest.
+    pub(super) fn split(stored: &[u8]) -> Option<(Space, &[u8])> {
+        match stored.split_first()? {
+            (0, key) => Some((Space::Live, key)),
+            (number, key) => Some((Space::Table(*Table::ALL.get(usize::from(number - 1))?), key)),
+        }
+    }
+}
+
+/// A key as a store has it.
+pub(super) fn stored_key(prefix: u8, key: &[u8]) -> Vec<u8> {
+    [&[prefix], key].concat()
+}
+
+/// The estimated memory of a change.
+pub(super) fn change_bytes(key: &[u8], row: Option<&Row>) -> u64 {
+    (key.len() + row.map_or(0, |row| row.bytes.len()) + CHANGE_OVERHEAD_BYTES) as u64
+}
+
+/// The new row of each changed key, or `None` for a delete.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Layer {
+    maps: Arc<[OrdMap<Key, Option<Row>>; Space::COUNT as usize]>,
+    /// The estimated memory of all [`insert`](Layer::insert)s.
+    pub(super) size_bytes: u64,
+}
+
+impl Layer {
+    pub(super) fn get(&self, space: Space, key: &[u8]) -> Option<(&Key, &Option<Row>)> {
+        self.maps[usize::from(space.number())].get_key_value(key)
+    }
+
+    pub(super) fn range<'a>(
+        &'a self,
+        space: Space,
+        bounds: (Bound<&[u8]>, Bound<&[u8]>),
+    ) -> impl Iterator<Item = (Key, Option<Row>)> + use<'a> {
+        self.maps[usize::from(space.number())]
+            .range::<_, [u8]>(bounds)
+            .map(|(key, row)| (key.clone(), row.clone()))
+    }
+
+    /// Records a change, and returns the row that this layer had.
+    pub(super) fn insert(&mut self, space: Space, key: Key, row: Option<Row>) -> Option<Row> {
+        self.size_bytes += change_bytes(&key, row.as_ref());
+        Arc::make_mut(&mut self.maps)[usize::from(space.number())].insert(key, row).flatten()
+    }
+
+    /// Removes a row without a trace, for an engine in memory.
+    pub(super) fn remove(&mut self, space: Space, key: &[u8]) -> Option<Row> {
+        Arc::make_mut(&mut self.maps)[usize::from(space.number())].remove(key).flatten()
+    }
+
+    /// All changes, in the order of a store.
+    pub(super) fn writes(&self) -> impl Iterator<Item = Write> {
+        let maps = (0..).zip(self.maps.iter());
+        maps.flat_map(|(number, map)| {
+            map.iter().map(move |(key, row)| (stored_key(number, key), row.clone()))
+        })
+    }
+}

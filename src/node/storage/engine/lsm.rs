@@ -1,0 +1,237 @@
+//! The LSM tree: one keyspace in fjall.
+//!
+//! The overlay is this tree's memtable, and the Raft log is its journal. So each batch is ingested as a sorted table in
+//! level 0, and fjall's own journal stays empty. fjall compacts in the background, and verifies every block that it reads.
+//!
+//! fjall limits the length of keys. A longer key is stored as its first [`PREFIX_BYTES`] and its SHA-256, with the rest
+//! of the key before the row. A scan sorts the keys that share such a prefix in memory.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io, iter, thread};
+
+use fjall::compaction::Leveled;
+use fjall::config::{PartitioningPolicy, PinningPolicy};
+use fjall::{
+    AbstractTree, Database, Keyspace, KeyspaceCreateOptions, KvPair, LsmError, PersistMode, Readable,
+    Snapshot,
+};
+use sha2::{Digest, Sha256};
+
+use super::layer::change_bytes;
+use super::store::{Role, Rows, Tree, TreeView, Write, decode_row, encode_row};
+use crate::codec::{Reader, Writer};
+use crate::kv::Key;
+use crate::machine::Row;
+
+const KEYSPACE: &str = "rows";
+
+/// The longest key that is stored as it is.
+const PREFIX_BYTES: usize = 16 << 10;
+
+/// The size of the tables that a compaction writes.
+const TABLE_BYTES: u64 = 32 << 20;
+
+/// A write waits while level 0 has this many sorted runs, because a read may have to search each of them.
+const LEVEL_0_RUNS_MAX: usize = 20;
+const LEVEL_0_PAUSE: Duration = Duration::from_millis(20);
+
+/// The most that one compaction writes before it frees its input. fjall cannot go on after a compaction has failed.
+const COMPACTION_BYTES_MAX: u64 = 512 << 20;
+
+/// The settings of the keyspace. Indexes and Bloom filters are in small blocks in the cache, so memory does not grow with
+/// the data.
+pub(crate) fn keyspace_options() -> KeyspaceCreateOptions {
+    KeyspaceCreateOptions::default()
+        .index_block_partitioning_policy(PartitioningPolicy::all(true))
+        .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+        .index_block_pinning_policy(PinningPolicy::all(false))
+        .filter_block_pinning_policy(PinningPolicy::all(false))
+        .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES)))
+}
+
+fn failure(error: fjall::Error) -> io::Error {
+    match error {
+        fjall::Error::Io(error) | fjall::Error::Storage(LsmError::Io(error)) => error,
+        fjall::Error::Locked => io::Error::new(io::ErrorKind::WouldBlock, "it is in use"),
+        fjall::Error::Poisoned => {
+            io::Error::other("a compaction failed: the disk is full, or a table is damaged")
+        }
+        fjall::Error::Storage(LsmError::ChecksumMismatch { .. }) => {
+            io::Error::new(io::ErrorKind::InvalidData, "a block is damaged: checksum mismatch")
+        }
+        error => {
+            io::Error::new(io::ErrorKind::InvalidData, format!("a file is damaged or missing: {error:?}"))
+        }
+    }
+}
+
+fn stored_key(key: &[u8]) -> Vec<u8> {
+    if key.len() > PREFIX_BYTES {
+        [&key[..PREFIX_BYTES], &Sha256::digest(key)].concat()
+    } else {
+        key.to_vec()
+    }
+}
+
+fn decode(stored: &[u8], value: &[u8], has_bytes: bool) -> io::Result<(Key, Row)> {
+    if stored.len() <= PREFIX_BYTES {
+        return Ok((stored.into(), decode_row(value, has_bytes)?));
+    }
+    let mut reader = Reader::new(value);
+    let key = [&stored[..PREFIX_BYTES], reader.bytes()?].concat();
+    Ok((key.as_slice().into(), decode_row(&value[reader.offset()..], has_bytes)?))
+}
+
+/// The space that the files below a directory take. Files that vanish meanwhile count as empty.
+fn directory_bytes(path: &Path) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
+        metadata => metadata.map_or(0, |metadata| metadata.blocks() * 512),
+    };
+    fs::read_dir(path).into_iter().flatten().flatten().map(size).sum()
+}
+
+pub(super) struct Lsm {
+    keyspace: Keyspace,
+    database: Database,
+    path: PathBuf,
+    role: Arc<Role>,
+}
+
+impl Lsm {
+    /// Opens the tree in a directory, or creates it if the directory is empty.
+    pub(super) fn open(path: PathBuf, role: Arc<Role>, cache_bytes: u64) -> io::Result<Lsm> {
+        let database =
+            Database::builder(&path).cache_size(cache_bytes).worker_threads(1).open().map_err(failure)?;
+        let keyspace = database.keyspace(KEYSPACE, keyspace_options).map_err(failure)?;
+        Ok(Lsm { keyspace, database, path, role })
+    }
+
+    /// Fails unless the disk has room for a batch of this size and for the compaction that it may start.
+    fn check_space(&self, batch_bytes: u64) -> io::Result<()> {
+        let system = nix::sys::statvfs::statvfs(&self.path)?;
+        let free_bytes = u128::from(system.blocks_available()) * u128::from(system.fragment_size());
+        let needed_bytes = 2 * batch_bytes + self.keyspace.disk_space().min(COMPACTION_BYTES_MAX);
+        if free_bytes < needed_bytes.into() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    /// Waits until compaction has caught up.
+    fn admit(&self) -> io::Result<()> {
+        loop {
+            // The journal is empty. This only asks whether a compaction has failed.
+            self.database.persist(PersistMode::Buffer).map_err(failure)?;
+            if self.keyspace.tree.l0_run_count() < LEVEL_0_RUNS_MAX {
+                return Ok(());
+            }
+            self.role.monitor.check_running()?;
+            if self.database.active_compactions() == 0 {
+                // Each ingestion starts one step of compaction.
+                self.check_space(0)?;
+                self.ingest(&[]).map_err(failure)?;
+            }
+            thread::sleep(LEVEL_0_PAUSE);
+        }
+    }
+
+    fn ingest(&self, batch: &[Write]) -> fjall::Result<()> {
+        let mut sorted: Vec<_> = batch.iter().map(|(key, row)| (stored_key(key), key, row)).collect();
+        sorted.sort_by(|a, b| a.0.cmp(&b.0));
+        let (mut ingestion, mut value) = (self.keyspace.start_ingestion()?, Vec::new());
+        for (stored, key, row) in sorted {
+            self.role.monitor.pulse.beat();
+            let Some(row) = row else {
+                ingestion.write_tombstone(stored)?;
+                continue;
+            };
+            value.clear();
+            if key.len() > PREFIX_BYTES {
+                value.put_bytes(&key[PREFIX_BYTES..]);
+            }
+            encode_row(row, &mut value);
+            ingestion.write(stored, value.as_slice())?;
+        }
+        ingestion.finish()
+    }
+}
+
+impl Tree for Lsm {
+    fn write(&self, batch: &[Write]) -> io::Result<()> {
+        let batch_bytes = batch.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
+        self.role.with_space(|| {
+            self.admit()?;
+            self.check_space(batch_bytes)?;
+            self.role.monitor.pulse.during(|| self.ingest(batch)).map_err(failure)
+        })
+    }
+
+    fn view(&self) -> io::Result<Box<dyn TreeView>> {
+        Ok(Box::new(View { snapshot: self.database.snapshot(), keyspace: self.keyspace.clone() }))
+    }
+
+    fn disk_bytes(&self) -> io::Result<u64> {
+        Ok(directory_bytes(&self.path))
+    }
+
+    fn cache_reads(&self) -> [u64; 2] {
+        let metrics = self.keyspace.metrics();
+        [metrics.block_load_cached_count() as u64, metrics.block_load_io_count() as u64]
+    }
+}
+
+struct View {
+    snapshot: Snapshot,
+    keyspace: Keyspace,
+}
+
+impl TreeView for View {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Row>> {
+        let stored = stored_key(key);
+        let value = self.snapshot.get(&self.keyspace, &stored).map_err(failure)?;
+        value.map(|value| decode(&stored, &value, true).map(|(_, row)| row)).transpose()
+    }
+
+    fn scan(&self, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows<'_> {
+        // A long bound is widened to all keys with its prefix.
+        let first = Bound::Included(from[..from.len().min(PREFIX_BYTES)].to_vec());
+        let end = match &until {
+            Some(until) if until.len() > PREFIX_BYTES => {
+                Bound::Included([&until[..PREFIX_BYTES], &[0xFF; 32]].concat())
+            }
+            Some(until) => Bound::Excluded(until.clone()),
+            None => Bound::Unbounded,
+        };
+        let mut pairs =
+            self.snapshot.range(&self.keyspace, (first, end)).map(|guard| guard.into_inner()).peekable();
+        let mut sorted = VecDeque::new();
+        let mut next = move || -> io::Result<Option<(Key, Row)>> {
+            if sorted.is_empty() {
+                let Some((stored, value)) = pairs.next().transpose().map_err(failure)? else {
+                    return Ok(None);
+                };
+                let row = decode(&stored, &value, has_bytes)?;
+                if stored.len() <= PREFIX_BYTES {
+                    return Ok(Some(row));
+                }
+                sorted.push_back(row);
+                let is_alike = |pair: &fjall::Result<KvPair>| {
+                    pair.as_ref().map_or(true, |(other, _)| other.starts_with(&stored[..PREFIX_BYTES]))
+                };
+                while let Some((stored, value)) = pairs.next_if(is_alike).transpose().map_err(failure)? {
+                    sorted.push_back(decode(&stored, &value, has_bytes)?);
+                }
+                sorted.make_contiguous().sort_by(|a, b| a.0.cmp(&b.0));
+            }
+            Ok(sorted.pop_front())
+        };
+        let is_inside = move |key: &[u8]| *from <= *key && until.as_deref().is_none_or(|until| key < until);
+        Box::new(
+            iter::from_fn(move || next().transpose())
+                .filter(move |row| row.as_ref().map_or(true, |(key, _)| is_inside(key))),
+        )
+    }
+}

@@ -1,0 +1,40 @@
+//! The server's storage engines. [`engine`](crate::engine) has their decisions, and `docs/engines.md` their formats.
+//!
+//! ```text
+//! SharedEngine = layers in memory ──flush──► Writer ──► Store ──► btree (redb) ──► blocks ──► one file
+//!                over a Base ◄──────────────────────────┘    └──► lsm (fjall) ─────────────► a directory
+//! ```
+//!
+//! | file | content |
+//! |---|---|
+//! | `shared`, `layer`, `head` | the engine that the state machine and all readers use |
+//! | `store` | what redb and fjall have in common: an ordered map of rows with atomic, durable writes |
+//! | `btree`, `blocks`, `lsm` | the two libraries, and the checksums beneath redb |
+//! | `stores`, `start` | the stores of a directory, and which one a member starts from |
+//! | `writer`, `stored` | write flushes; fill a new engine |
+//! | `copy` | the messages and the donor of a copy to another member |
+//! | `monitor` | counters, and what a store tells the server |
+
+mod blocks;
+mod btree;
+pub(crate) mod copy;
+mod head;
+mod layer;
+pub(crate) mod lsm;
+mod monitor;
+mod options;
+mod shared;
+pub(crate) mod start;
+mod store;
+mod stored;
+mod stores;
+mod writer;
+
+pub(crate) use self::monitor::Monitor;
+pub use self::options::{EngineKind, Options};
+pub(crate) use self::shared::Flush;
+pub use self::shared::SharedEngine;
+pub(crate) use self::store::{Base, Store, forbid_reads_on_this_thread};
+pub use self::stored::StoredEngine;
+pub(crate) use self::stores::Stores;
+pub(crate) use self::writer::Writer;

@@ -1,0 +1,69 @@
+//! What the stores of a member and its server tell each other.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crate::node::group::pulse::Pulse;
+use crate::node::monitor::metrics::{Counter, Times};
+
+/// The shared state and the counters of a member's engine.
+#[derive(Debug)]
+pub(crate) struct Monitor {
+    /// Shows the watchdog whether writes to a store make progress.
+    pub(crate) pulse: Arc<Pulse>,
+    /// Whether a flush waits for disk space.
+    pub(super) is_full: AtomicBool,
+    is_stopping: AtomicBool,
+    /// The first read of the live store that failed. The server stops for it.
+    pub(crate) failure: OnceLock<String>,
+    /// The disk space of the live store.
+    pub(crate) disk_bytes: AtomicU64,
+    /// The hits and misses of the live store's cache.
+    pub(crate) cache_reads: [AtomicU64; 2],
+    pub(crate) flushes: Times,
+    /// How often entries waited for a flush.
+    pub(crate) waits: Counter,
+    pub(crate) rewrites: Counter,
+    /// The bytes that this member has copied from leaders.
+    pub(crate) copied_bytes: Counter,
+}
+
+impl Default for Monitor {
+    fn default() -> Monitor {
+        Monitor {
+            pulse: Arc::default(),
+            is_full: false.into(),
+            is_stopping: false.into(),
+            failure: OnceLock::new(),
+            disk_bytes: 0.into(),
+            cache_reads: Default::default(),
+            flushes: Times::new(Duration::from_millis(1), 14),
+            waits: Counter::default(),
+            rewrites: Counter::default(),
+            copied_bytes: Counter::default(),
+        }
+    }
+}
+
+impl Monitor {
+    /// Whether a flush waits for disk space.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Makes long work and waits give up.
+    pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Fails if the server is stopping.
+    pub(crate) fn check_running(&self) -> io::Result<()> {
+        if self.is_stopping.load(Ordering::Relaxed) {
+            Err(io::Error::other("the member is stopping"))
+        } else {
+            Ok(())
+        }
+    }
+}

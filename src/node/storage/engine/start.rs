@@ -1,0 +1,220 @@
+//! Finds the state that a member starts from, and converts it to the configured engine.
+//!
+//! If the log names a snapshot file, every store is only a cache of that file and the log. If it names a checkpoint, a
+//! store or an image must have the state. A conversion builds a complete new store before it removes the old one, so a
+//! crash leaves one of them or both.
+
+use std::cmp::Reverse;
+use std::io;
+use std::sync::Arc;
+
+use super::options::{EngineKind, Options};
+use super::shared::SharedEngine;
+use super::store::REMEDY;
+use super::stored::StoredEngine;
+use super::stores::Stores;
+use crate::engine::{Fitness, Shipped, fitness, is_checkpoint};
+use crate::kv::{SESSION_TTL_ENTRIES, View};
+use crate::machine::Snapshot;
+use crate::node::error::ServerError;
+use crate::node::storage::backup;
+use crate::node::storage::corruption::GO_ON_WITHOUT;
+use crate::node::storage::disk::any::AnyDisk;
+use crate::node::storage::disk::{Directory, Disk};
+use crate::node::storage::layout::{IMAGE_WRITING, image_end, image_name, store_of};
+use crate::node::storage::snapshots::Snapshots;
+use crate::raft::{Bytes, Durable, Index, SnapshotMeta};
+
+/// The stores and images of a directory, in the order to try them: the configured kind first, then the newest.
+pub(super) fn candidates(stores: &Stores) -> io::Result<Vec<(String, EngineKind)>> {
+    let kind_of =
+        |name: &str| store_of(name).map(|(_, kind)| kind).or(image_end(name).map(|_| EngineKind::Memory));
+    let names = stores.disk.names()?.into_iter();
+    let mut found: Vec<_> = names.filter_map(|name| kind_of(&name).map(|kind| (name, kind))).collect();
+    found.sort_by_key(|(name, kind)| (*kind != stores.options.kind, Reverse(name.clone())));
+    Ok(found)
+}
+
+/// What the search of a directory found.
+#[derive(Default)]
+struct Search {
+    usable: Option<(StoredEngine, EngineKind)>,
+    /// Whether that store has entries that the log has lost.
+    log_is_short: bool,
+    /// Why stores cannot be used.
+    problems: Vec<String>,
+}
+
+impl Search {
+    fn run(stores: &Arc<Stores>, log: &Durable<Bytes>) -> io::Result<Search> {
+        let mut search = Search::default();
+        for (name, kind) in candidates(stores)? {
+            let open = || match image_end(&name) {
+                Some(last) if fitness::<Shipped, _>(last, false, log) != Fitness::Usable => Ok(None),
+                Some(_) => {
+                    let image = backup::read(&stores.disk.open(&name)?)?;
+                    Ok::<_, io::Error>(Some((StoredEngine::new(stores, image.state, None), false)))
+                }
+                None => {
+                    let found = StoredEngine::of_store(stores, &name, kind)?;
+                    Ok(found
+                        .filter(|(_, origin)| origin.log == stores.log)
+                        .map(|(found, origin)| (found, origin.was_live)))
+                }
+            };
+            match open() {
+                Ok(Some((found, was_live))) => {
+                    match fitness::<Shipped, _>(found.position().applied, was_live, log) {
+                        Fitness::Behind => {
+                            search.problems.push(format!("{name} ends at entry {}", found.position().applied))
+                        }
+                        Fitness::Uninstalled => {}
+                        verdict => {
+                            return Ok(Search {
+                                usable: Some((found, kind)),
+                                log_is_short: verdict != Fitness::Usable,
+                                ..search
+                            });
+                        }
+                    }
+                }
+                Ok(None) => {}
+                Err(error) => search.problems.push(format!("cannot open {name}: {}", cause(&error))),
+            }
+        }
+        Ok(search)
+    }
+
+    /// The error if a checkpoint has no store.
+    fn missing(&self, checkpoint: &SnapshotMeta) -> io::Error {
+        let cause = if self.problems.is_empty() {
+            "the store is missing".to_owned()
+        } else {
+            self.problems.join("; ")
+        };
+        let reason = format!(
+            "{cause}, and the log starts after entry {}. Nothing was changed. {REMEDY}",
+            checkpoint.last
+        );
+        io::Error::new(io::ErrorKind::InvalidData, reason)
+    }
+}
+
+/// The message of an error without the remedy.
+fn cause(error: &io::Error) -> String {
+    error.to_string().replace(&format!(". {REMEDY}"), "")
+}
+
+/// A new engine with the content of a snapshot file.
+pub(crate) fn load<D: Disk>(
+    stores: &Arc<Stores>,
+    files: &Snapshots<D>,
+    snapshot: &SnapshotMeta,
+) -> Result<StoredEngine, ServerError> {
+    let loaded = files.load(snapshot, |more| StoredEngine::of_snapshot(stores, more));
+    loaded.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })
+}
+
+/// Opens the configured engine at or after the log's snapshot, and removes all other stores.
+///
+/// # Errors
+/// The state is missing or damaged, or would exceed `quota_bytes` in memory.
+pub(crate) fn open(
+    stores: &Arc<Stores>,
+    log: &Durable<Bytes>,
+    quota_bytes: u64,
+) -> Result<StoredEngine, ServerError> {
+    let (wanted, needs_store) = (stores.options.kind, is_checkpoint(&log.snapshot));
+    let mut search = if needs_store || stores.options.is_on_disk() {
+        Search::run(stores, log)?
+    } else {
+        Search::default()
+    };
+    let opened = match search.usable.take() {
+        Some((found, _)) if search.log_is_short => {
+            let (last, applied) = (log.last(), found.position().applied);
+            let reason = format!(
+                "the log ends at entry {last}, but the store has entry {applied}. Nothing was changed. {GO_ON_WITHOUT}"
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason).into());
+        }
+        Some((found, kind)) if kind == wanted => found,
+        Some((found, kind)) => convert(stores, &found.engine, kind, quota_bytes)?,
+        None if needs_store => return Err(search.missing(&log.snapshot).into()),
+        None if log.snapshot.last.index == Index::ZERO => {
+            let mut empty = StoredEngine::create(stores)?;
+            empty.flush().map(|()| empty)?
+        }
+        None => {
+            if stores.options.is_on_disk() {
+                tracing::info!(
+                    "building the {wanted} store from a snapshot of {} MiB",
+                    log.snapshot.size_bytes >> 20
+                );
+            }
+            load(stores, &Snapshots::new(&stores.disk), &log.snapshot)?
+        }
+    };
+    let kept = match &opened.writer {
+        Some(writer) => Some(writer.name().to_owned()),
+        None => needs_store.then(|| image_name(opened.position().applied)),
+    };
+    for name in stores.disk.names()?.into_iter().filter(|name| Some(name) != kept.as_ref()) {
+        if store_of(&name).is_some() || image_end(&name).is_some() || name == IMAGE_WRITING {
+            stores.disk.remove(&name)?;
+        }
+    }
+    Ok(opened)
+}
+
+fn convert(
+    stores: &Arc<Stores>,
+    old: &SharedEngine,
+    kind: EngineKind,
+    quota_bytes: u64,
+) -> io::Result<StoredEngine> {
+    let (wanted, size_bytes) = (stores.options.kind, old.size_bytes());
+    if wanted == EngineKind::Memory && size_bytes > quota_bytes {
+        return Err(io::Error::other(format!(
+            "the {kind} store holds {size_bytes} bytes, more than the quota of {quota_bytes} bytes for the memory engine. \
+             Nothing was changed. Start with --engine {kind}, or raise --quota-backend-bytes"
+        )));
+    }
+    tracing::info!(
+        "converting the store from {kind} to {wanted}: {} keys, {} MiB",
+        old.key_count(),
+        size_bytes >> 20
+    );
+    let mut new = StoredEngine::of_view(stores, old)?;
+    new.secure()?;
+    tracing::info!("converted the store to {wanted}");
+    Ok(new)
+}
+
+/// Reads the state at or after the log's snapshot, for a tool. The member must not be running. The state may be
+/// beyond a log that has lost its end.
+///
+/// # Errors
+/// The state is missing or damaged.
+pub(crate) fn inspect<D: Disk>(
+    disk: &D,
+    log_id: u64,
+    log: &Durable<Bytes>,
+) -> Result<SharedEngine, ServerError> {
+    let snapshot = &log.snapshot;
+    if !is_checkpoint(snapshot) {
+        let mut engine = SharedEngine::new(SESSION_TTL_ENTRIES);
+        if snapshot.last.index > Index::ZERO {
+            let content = Snapshots::new(disk).load(snapshot, |more| Snapshot::read(more));
+            let content = content.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })?;
+            content.install::<crate::machine::Shipped>(&mut engine).map_err(io::Error::from)?;
+        }
+        return Ok(engine);
+    }
+    let path =
+        disk.path().ok_or_else(|| io::Error::other("a store can be inspected only in a local directory"))?;
+    let stores =
+        Stores::new(AnyDisk::new(Directory::look_at(&path)?), Options::new(EngineKind::Redb), log_id)?;
+    let mut search = Search::run(&Arc::new(stores.read_only()), log)?;
+    Ok(search.usable.take().ok_or_else(|| search.missing(snapshot))?.0.engine)
+}

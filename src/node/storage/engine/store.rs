@@ -1,0 +1,193 @@
+//! A store: an ordered map of rows on disk, with atomic and durable writes and immutable views.
+//!
+//! No store knows about keys, history or leases. Each has a single map, so no crash can leave two tables at different
+//! entries.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, io, thread};
+
+use super::layer::change_bytes;
+use super::monitor::Monitor;
+use crate::codec::{Reader, Writer};
+use crate::kv::{EngineError, Key};
+use crate::machine::Row;
+use crate::node::storage::disk::is_full;
+use crate::node::storage::preallocator::FULL_DISK_PAUSE;
+use crate::raft::Bytes;
+
+/// The remedy for a store that cannot be read.
+pub(super) const REMEDY: &str = "Remove this member from the cluster and add a new one with an empty data directory. If no \
+     other member is left, restore a backup";
+
+/// Sets a row, or removes it.
+pub(crate) type Write = (Vec<u8>, Option<Row>);
+
+/// Rows in ascending order.
+pub(super) type Rows<'a> = Box<dyn Iterator<Item = io::Result<(Key, Row)>> + Send + 'a>;
+
+/// What a library provides.
+pub(super) trait Tree: Send + Sync {
+    /// Writes a batch atomically and durably. Its keys ascend strictly.
+    fn write(&self, batch: &[Write]) -> io::Result<()>;
+
+    /// A view of everything that is written.
+    fn view(&self) -> io::Result<Box<dyn TreeView>>;
+
+    /// The space that its files take.
+    fn disk_bytes(&self) -> io::Result<u64>;
+
+    /// The hits and misses of its cache.
+    fn cache_reads(&self) -> [u64; 2];
+}
+
+/// An immutable view of a [`Tree`].
+pub(super) trait TreeView: Send + Sync {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Row>>;
+
+    /// The rows from `from` on and before `until`. Without `has_bytes`, the rows may lack their bytes.
+    fn scan(&self, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows<'_>;
+}
+
+/// Appends the value that holds a row in a tree.
+pub(super) fn encode_row(row: &Row, out: &mut Vec<u8>) {
+    row.words.iter().for_each(|word| out.put_u64(*word));
+    out.extend_from_slice(&row.bytes);
+}
+
+pub(super) fn decode_row(value: &[u8], has_bytes: bool) -> io::Result<Row> {
+    let mut reader = Reader::new(value);
+    let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
+    Ok(Row { words, bytes: Bytes::from(if has_bytes { &value[reader.offset()..] } else { &[] }) })
+}
+
+/// The name and the role of a store, which its tree needs too.
+#[derive(Debug)]
+pub(super) struct Role {
+    pub(super) name: String,
+    pub(super) monitor: Arc<Monitor>,
+    /// Whether the member runs on this store. Any other store is given up when the disk is full.
+    pub(super) is_live: AtomicBool,
+    /// Whether its writer is gone. The directory may then belong to another process.
+    pub(super) is_closed: AtomicBool,
+}
+
+impl Role {
+    pub(super) fn is_live(&self) -> bool {
+        self.is_live.load(Ordering::Relaxed)
+    }
+
+    /// Repeats a write while the disk is full, if the store is live. The server refuses clients' writes meanwhile.
+    pub(super) fn with_space(&self, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+        loop {
+            match write() {
+                Err(error) if is_full(&error) && self.is_live() => {
+                    self.monitor.is_full.store(true, Ordering::Relaxed);
+                    self.monitor.check_running()?;
+                    thread::sleep(FULL_DISK_PAUSE);
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+}
+
+/// An open store.
+pub(crate) struct Store {
+    pub(super) tree: Box<dyn Tree>,
+    pub(super) role: Arc<Role>,
+}
+
+impl Store {
+    /// The name of its file or directory.
+    pub(crate) fn name(&self) -> &str {
+        &self.role.name
+    }
+
+    /// Writes a batch atomically and durably.
+    pub(super) fn write(&self, batch: &[Write]) -> io::Result<()> {
+        let written = if batch.is_empty() { Ok(()) } else { self.tree.write(batch) };
+        if self.role.is_live() {
+            self.role.monitor.is_full.store(false, Ordering::Relaxed);
+        }
+        written
+            .map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", self.name())))
+    }
+
+    pub(super) fn base(self: &Arc<Store>) -> io::Result<Base> {
+        Ok(Base(Arc::new((self.tree.view().map_err(|error| self.unreadable(error))?, Arc::clone(self)))))
+    }
+
+    fn unreadable(&self, error: io::Error) -> EngineError {
+        let reason = format!("cannot read {}: {error}. {REMEDY}", self.name());
+        if self.role.is_live() {
+            self.role.monitor.failure.get_or_init(|| reason.clone());
+        }
+        EngineError { reason }
+    }
+}
+
+thread_local! {
+    static MAY_READ: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Makes a build with debug assertions panic if this thread reads a store.
+pub(crate) fn forbid_reads_on_this_thread() {
+    MAY_READ.set(false);
+}
+
+/// An immutable view of a store. It keeps the store open.
+#[derive(Clone)]
+pub(crate) struct Base(Arc<(Box<dyn TreeView>, Arc<Store>)>);
+
+impl Base {
+    fn view(&self) -> &dyn TreeView {
+        debug_assert!(MAY_READ.get(), "the consensus thread must not read from disk");
+        &*self.0.0
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Row>, EngineError> {
+        self.view().get(key).map_err(|error| self.0.1.unreadable(error))
+    }
+
+    /// As [`TreeView::scan`].
+    pub(super) fn scan(
+        &self,
+        from: Vec<u8>,
+        until: Option<Vec<u8>>,
+        has_bytes: bool,
+    ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> + use<'_> {
+        self.view().scan(from, until, has_bytes).map(|row| row.map_err(|error| self.0.1.unreadable(error)))
+    }
+
+    /// The rows from `from` on, until they have `bytes_max` bytes. Also returns the key of the next row, if one is left.
+    pub(super) fn piece(
+        &self,
+        from: Vec<u8>,
+        until: Option<Vec<u8>>,
+        bytes_max: u64,
+    ) -> Result<(Vec<Write>, Option<Vec<u8>>), EngineError> {
+        let (mut piece, mut size_bytes) = (Vec::new(), 0);
+        for found in self.scan(from, until, true) {
+            let (key, row) = found?;
+            if size_bytes >= bytes_max {
+                return Ok((piece, Some(key.to_vec())));
+            }
+            size_bytes += change_bytes(&key, Some(&row));
+            piece.push((key.to_vec(), Some(row)));
+        }
+        Ok((piece, None))
+    }
+}
+
+impl fmt::Debug for Base {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0.1.name())
+    }
+}
+
+/// The writes of a batch to the keys before `until`, or all of them.
+pub(super) fn writes_before<'a>(batch: &'a [Write], until: Option<&[u8]>) -> &'a [Write] {
+    &batch[..batch.partition_point(|(key, _)| until.is_none_or(|until| key.as_slice() < until))]
+}

@@ -1,0 +1,280 @@
+//! An engine together with the writer of its store. It flushes on the thread that changes it.
+//!
+//! A member fills one from a snapshot, from another store or from its leader, and then hands the two parts to its
+//! threads. Tests and benchmarks use it as it is.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::head::{Head, Origin, Replicated};
+use super::layer::Space;
+use super::options::{EngineKind, Options};
+use super::shared::SharedEngine;
+use super::start::candidates;
+use super::stores::Stores;
+use super::writer::Writer;
+use crate::kv::{
+    Batch, Change, Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, SESSION_TTL_ENTRIES,
+    Sessions, Snapshot, View,
+};
+use crate::machine::{Item, Row, RowChange, Table, TableEngine, Tables, Usage, read_items};
+use crate::node::storage::backup;
+use crate::node::storage::disk::any::AnyDisk;
+use crate::node::storage::disk::{Disk, DiskFile};
+use crate::node::storage::layout::{IMAGE_WRITING, image_name};
+use crate::node::storage::snapshots::More;
+use crate::raft::{Configuration, EntryId};
+
+/// The time between two messages about long work.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// An engine of any kind that is durable after each [`flush`](StoredEngine::flush).
+pub struct StoredEngine {
+    pub(crate) engine: SharedEngine,
+    /// `None` for an engine in memory.
+    pub(crate) writer: Option<Writer>,
+    stores: Arc<Stores>,
+    reported_at: Instant,
+}
+
+impl StoredEngine {
+    /// Opens the newest store of this kind on `disk`, or creates one. An engine in memory starts empty.
+    ///
+    /// # Errors
+    /// The disk failed, or the store is damaged.
+    pub fn open<D>(disk: D, options: Options) -> io::Result<StoredEngine>
+    where
+        D: Disk<File: Send> + Send + Sync + 'static,
+    {
+        let stores = Arc::new(Stores::new(AnyDisk::new(disk), options, 0)?);
+        for (name, kind) in
+            candidates(&stores)?.into_iter().filter(|(_, kind)| *kind == options.kind && options.is_on_disk())
+        {
+            if let Some((found, _)) = StoredEngine::of_store(&stores, &name, kind)? {
+                return Ok(found);
+            }
+        }
+        let mut empty = StoredEngine::create(&stores)?;
+        empty.flush().map(|()| empty)
+    }
+
+    /// Makes all changes durable, if the engine is on disk.
+    ///
+    /// # Errors
+    /// The disk failed or is full. The engine must not be used afterwards.
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.writer.as_mut().map_or(Ok(()), |writer| writer.flush(&mut self.engine, true))
+    }
+
+    pub(super) fn new(stores: &Arc<Stores>, engine: SharedEngine, writer: Option<Writer>) -> StoredEngine {
+        StoredEngine { engine, writer, stores: Arc::clone(stores), reported_at: Instant::now() }
+    }
+
+    /// An empty engine of the configured kind. Its store is incomplete until the first [`flush`](StoredEngine::flush).
+    pub(crate) fn create(stores: &Arc<Stores>) -> io::Result<StoredEngine> {
+        let empty = SharedEngine::new(SESSION_TTL_ENTRIES);
+        let writer =
+            stores.options.is_on_disk().then(|| Writer::new(stores, stores.create()?, None)).transpose()?;
+        Ok(StoredEngine::new(
+            stores,
+            SharedEngine::over(writer.as_ref().map(Writer::base), empty.head),
+            writer,
+        ))
+    }
+
+    /// Opens a store, unless it is incomplete.
+    pub(super) fn of_store(
+        stores: &Arc<Stores>,
+        name: &str,
+        kind: EngineKind,
+    ) -> io::Result<Option<(StoredEngine, Origin)>> {
+        let store = stores.open(name, kind)?;
+        let Some((head, origin)) = Head::read(&store.base()?)? else { return Ok(None) };
+        let writer = Writer::new(stores, store, Some((head.clone(), origin)))?;
+        let engine = SharedEngine::over(Some(writer.base()), head);
+        Ok(Some((StoredEngine::new(stores, engine, Some(writer)), origin)))
+    }
+
+    /// Creates an engine, and has it filled. After an error its store is removed.
+    fn filled(
+        stores: &Arc<Stores>,
+        fill: impl FnOnce(&mut StoredEngine) -> io::Result<()>,
+    ) -> io::Result<StoredEngine> {
+        let mut new = StoredEngine::create(stores)?;
+        match fill(&mut new).and_then(|()| new.flush()) {
+            Ok(()) => Ok(new),
+            Err(error) => {
+                drop(new.discard());
+                Err(error)
+            }
+        }
+    }
+
+    /// A new engine with the content of a snapshot.
+    pub(crate) fn of_snapshot(stores: &Arc<Stores>, more: More<'_>) -> io::Result<StoredEngine> {
+        StoredEngine::filled(stores, |new| {
+            read_items(more, |item| {
+                match item {
+                    Item::Head(Snapshot { position, sessions, members, .. }) => {
+                        new.engine.head.replicated =
+                            Replicated { position, sessions: Arc::new(sessions), members };
+                    }
+                    Item::Key(kv) => new.engine.append(Space::Live, kv.key, kv.record.into()),
+                    Item::Row(RowChange { table, key, row }) => {
+                        new.engine.append(Space::Table(table), key, row.unwrap_or_default());
+                    }
+                }
+                new.make_room("loading the snapshot")
+            })
+        })
+    }
+
+    /// A new engine with the content of another.
+    pub(super) fn of_view(stores: &Arc<Stores>, view: &SharedEngine) -> io::Result<StoredEngine> {
+        StoredEngine::filled(stores, |new| {
+            new.engine.head.replicated = view.head.replicated.clone();
+            let all = KeyRange::all();
+            let live = view.range(&all).map(|kv| kv.map(|kv| (Space::Live, kv.key, Row::from(kv.record))));
+            let rows_of = |table| {
+                view.rows(table, "".into())
+                    .map(move |row| row.map(|(key, row)| (Space::Table(table), key, row)))
+            };
+            for found in live.chain(Table::ALL.into_iter().flat_map(rows_of)) {
+                let (space, key, row) = found?;
+                new.engine.append(space, key, row);
+                new.make_room("converting the store")?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Flushes if that is due, without completing the store. Logs the progress of `work` from time to time.
+    pub(crate) fn make_room(&mut self, work: &str) -> io::Result<()> {
+        self.stores.monitor.check_running()?;
+        if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
+            self.reported_at = Instant::now();
+            tracing::info!(
+                "{work}: {} keys, {} MiB so far",
+                self.engine.key_count(),
+                self.engine.size_bytes() >> 20
+            );
+        }
+        match &mut self.writer {
+            Some(writer) if self.engine.unflushed_bytes() >= self.stores.options.flush_bytes() => {
+                writer.flush(&mut self.engine, false)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes the engine durable, so that a checkpoint may name its entry. An engine in memory writes an *image* for that:
+    /// a file in the format of a backup, which can be verified without the log.
+    pub(crate) fn secure(&mut self) -> io::Result<()> {
+        if self.writer.is_some() {
+            return self.flush();
+        }
+        let (disk, mut length_bytes) = (&self.stores.disk, 0);
+        let mut file = disk.create(IMAGE_WRITING)?;
+        let written = backup::write(&self.engine, 0, &Configuration::default(), |chunk| {
+            self.stores.monitor.check_running()?;
+            file.write_at(length_bytes, chunk)?;
+            length_bytes += chunk.len() as u64;
+            // Piece by piece, so that no other sync waits for the whole file.
+            file.sync()
+        });
+        written.inspect_err(|_| drop(disk.remove(IMAGE_WRITING)))?;
+        disk.rename(IMAGE_WRITING, &image_name(self.position().applied))?;
+        disk.sync_names()
+    }
+
+    /// Ends the engine and removes its store. No view of it may be left.
+    pub(crate) fn discard(self) -> io::Result<()> {
+        let StoredEngine { engine, writer, stores, .. } = self;
+        drop(engine);
+        writer.map_or(Ok(()), |writer| stores.remove(writer.into_store()))
+    }
+}
+
+fn engine_error(error: io::Error) -> EngineError {
+    error.downcast().unwrap_or_else(|error: io::Error| EngineError { reason: error.to_string() })
+}
+
+impl View for StoredEngine {
+    fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
+        self.engine.get(key)
+    }
+
+    fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
+        self.engine.range(keys)
+    }
+
+    fn sessions(&self) -> &Sessions {
+        self.engine.sessions()
+    }
+
+    fn members(&self) -> &Members {
+        self.engine.members()
+    }
+
+    fn position(&self) -> Position {
+        self.engine.position()
+    }
+}
+
+impl Engine for StoredEngine {
+    type View = SharedEngine;
+
+    fn commit<C: IntoIterator<Item = Change>>(&mut self, batch: Batch<C>) -> Result<(), EngineError> {
+        self.commit_all(batch, Vec::new())
+    }
+
+    fn view(&self) -> SharedEngine {
+        self.engine.clone()
+    }
+
+    fn durable_applied(&self) -> EntryId {
+        let head = self.writer.as_ref().and_then(|writer| writer.head.as_ref());
+        head.map_or(EntryId::ZERO, |head| head.replicated.position.applied)
+    }
+
+    /// The old store stays on disk, because views may use it.
+    fn replace(&mut self, snapshot: Snapshot) -> Result<(), EngineError> {
+        let mut content = SharedEngine::new(SESSION_TTL_ENTRIES);
+        content.replace(snapshot)?;
+        *self = StoredEngine::of_view(&self.stores, &content).map_err(engine_error)?;
+        Ok(())
+    }
+}
+
+impl Tables for StoredEngine {
+    fn row(&self, table: Table, key: &[u8]) -> Result<Option<Row>, EngineError> {
+        self.engine.row(table, key)
+    }
+
+    fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.engine.rows(table, from)
+    }
+
+    fn usage(&self) -> Usage {
+        self.engine.usage()
+    }
+
+    fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {
+        self.engine.count(keys)
+    }
+}
+
+impl TableEngine for StoredEngine {
+    fn commit_all<C: IntoIterator<Item = Change>>(
+        &mut self,
+        batch: Batch<C>,
+        rows: Vec<RowChange>,
+    ) -> Result<(), EngineError> {
+        self.engine.commit_all(batch, rows)?;
+        if self.engine.unflushed_bytes() >= self.stores.options.flush_bytes() {
+            self.flush().map_err(engine_error)?;
+        }
+        Ok(())
+    }
+}
