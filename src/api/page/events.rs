@@ -65,6 +65,7 @@ pub struct Place {
 }
 
 /// How a member is asked how it is.
+#[allow(clippy::large_enum_variant, reason = "release 0.1.0 has published the variants")]
 pub enum Source {
     /// It is this one.
     Here(Reporter),
