@@ -353,7 +353,12 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
             ),
             snapshots: SnapshotPolicy {
                 every_entries: arguments.snapshot_count,
-                keep_entries: KEEP_ENTRIES,
+                // A member that misses the log copies the whole store, which costs much more on disk.
+                keep_entries: if is_on_disk {
+                    arguments.snapshot_count.max(KEEP_ENTRIES)
+                } else {
+                    KEEP_ENTRIES
+                },
                 by_size: true,
                 log_bytes: if is_on_disk { LOG_BYTES_ON_DISK } else { LOG_BYTES },
             },

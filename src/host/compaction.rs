@@ -224,7 +224,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let keep_entries = self.replica.snapshot_policy().keep_entries;
         let kept_after = Index(applied.0.saturating_sub(keep_entries)).max(log.purged().index);
         let kept_bytes: u64 = log.range(kept_after, applied.max(kept_after)).map(payload_bytes).sum();
-        let no_ops = if kept_bytes > state.store_bytes.max(KEPT_BYTES_MAX) { keep_entries } else { 0 };
+        // A member on disk keeps many more entries, but only a few tens of megabytes of them.
+        let displaces = !self.config.is_on_disk && kept_bytes > state.store_bytes.max(KEPT_BYTES_MAX);
+        let no_ops = if displaces { keep_entries } else { 0 };
         state.phase = Some(Phase::NoOps { end: applied.plus(no_ops), batch_end: applied, deadline: now });
         true
     }
