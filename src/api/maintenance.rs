@@ -66,7 +66,7 @@ impl Api {
     /// and release 0.1.0 computes the same one.
     pub(super) async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Status> {
         let named = kv::revision(request.revision);
-        let view = self.seen(true, Revision::FIRST, named).await?;
+        let view = self.seen(true, Revision::FIRST).await?;
         let (revision, header) = (reads::readable(&view, named)?, self.header(view.position().revision));
         let compact_revision = Meta::of(&view)?.compacted.map_or(-1, |compacted| compacted.0.cast_signed());
         let hash = spawn_blocking(move || backup::hash_of(range_at(&view, &KeyRange::all(), revision))).await;

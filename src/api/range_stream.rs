@@ -37,7 +37,7 @@ impl Api {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         self.require_history("RangeStream").await?;
-        let view = self.seen(request.serializable, least?, revision).await?;
+        let view = self.seen(request.serializable, least?).await?;
         let (revision, latest) = (readable(&view, revision)?, view.position().revision);
         let send = async |response: Reply| {
             let sent = writer.send_reply(Reply::of(&()).with_nested(RANGE_RESPONSE, response));

@@ -147,23 +147,16 @@ impl Api {
         share: Arc<Share>,
     ) -> Result<Reply, Status> {
         let read = Read::of(&request)?;
-        let view = self.seen(request.serializable, least?, read.revision).await?;
+        let view = self.seen(request.serializable, least?).await?;
         let header = self.header(view.position().revision);
         reply(view, read, header, &share).await
     }
 
-    /// The store that a read sees. `named` is the newest revision at which it reads.
-    pub(super) async fn seen(
-        &self,
-        is_serializable: bool,
-        least: Revision,
-        named: Option<Revision>,
-    ) -> Result<SharedEngine, Status> {
+    /// The store that a read sees.
+    pub(super) async fn seen(&self, is_serializable: bool, least: Revision) -> Result<SharedEngine, Status> {
         if !is_serializable {
             self.client.read().await.map_err(errors::failed)?;
         }
-        // A follower acknowledges a forwarded write before it applies it. That revision is not in the future.
-        let least = named.map_or(least, |named| least.max(named.min(self.client.highest_revision())));
         self.client.view_after(least).await.ok_or_else(|| {
             let latest = self.client.view().position().revision.0;
             errors::behind(latest, least.0)

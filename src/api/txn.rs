@@ -22,9 +22,9 @@ impl Api {
     ) -> Result<Reply, Status> {
         let is_serializable = is_serializable(&request);
         let (txn, shapes) = kv::transaction(request)?;
-        let (mut writes, mut newest, mut is_deep) = (false, None, false);
+        let (mut writes, mut is_deep) = (false, false);
         for_each_op(&txn, &mut |op| match op {
-            Op::Range(_, revision) => newest = newest.max(*revision),
+            Op::Range(..) => {}
             Op::Put(_) | Op::Delete(_) => writes = true,
             Op::Txn(nested) => is_deep |= operations(nested).any(|op| matches!(op, Op::Txn(_))),
         });
@@ -32,7 +32,7 @@ impl Api {
             self.require_history("a transaction that is nested more than one level deep").await?;
         }
         if !writes {
-            let view = self.seen(is_serializable, least?, newest).await?;
+            let view = self.seen(is_serializable, least?).await?;
             let reservation = reserve_for_read(&txn, &view, &share).await?;
             let (header, is_short) = (self.header(view.position().revision), reads_single_keys(&txn));
             let reply =

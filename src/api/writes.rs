@@ -57,10 +57,7 @@ impl Api {
         // A new etcd counts as compacted at revision -1, so it accepts 0 once.
         let revision = u64::try_from(request.revision).map_err(|_| errors::compacted())?;
         let response = self.submit(&Command::Compact(Revision(revision))).await?;
-        // A follower has the leader's response before it applies the entry, and its client may read at once.
-        let applied = self.client.read().await;
         if request.physical {
-            applied.map_err(errors::failed)?;
             self.client.await_sweep().await.map_err(errors::failed)?;
         }
         Ok(CompactionResponse { header: Some(self.header(response.revision)) })

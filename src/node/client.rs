@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -63,8 +62,6 @@ pub struct Client {
     pub(super) timeouts: Timeouts,
     pub(super) max_level: Level,
     pub(super) retention: Retention,
-    /// The highest revision in any response to a proposal.
-    pub(super) highest_revision: Arc<AtomicU64>,
     pub(super) engine: Options,
     pub(super) monitor: Arc<Monitor>,
     pub(super) donations: Donations,
@@ -111,7 +108,6 @@ impl Client {
             unreachable!("a proposal that succeeds is applied")
         };
         proposal.has_succeeded = true;
-        self.highest_revision.fetch_max(response.revision.0, Ordering::Relaxed);
         Ok((id, response))
     }
 
@@ -143,11 +139,6 @@ impl Client {
             seen = self.view.reached(next).await.ok()?;
         }
         Some(seen.value)
-    }
-
-    /// The highest revision that a response of this member has shown. After a forwarded write it is ahead of the view.
-    pub(crate) fn highest_revision(&self) -> Revision {
-        Revision(self.highest_revision.load(Ordering::Relaxed))
     }
 
     /// The cluster's feature level, as far as this member has applied it.

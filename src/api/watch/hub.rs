@@ -310,8 +310,7 @@ impl Worker {
     }
 
     fn create(&mut self, id: StreamId, create: Create, view: &SharedEngine) -> Result<(), EngineError> {
-        let seen = self.client.highest_revision();
-        self.watchers.create(id, create, (view, seen), &mut self.unencoded)
+        self.watchers.create(id, create, (view, view.position().revision), &mut self.unencoded)
     }
 
     fn close(&mut self, id: StreamId) -> Option<Sink> {

@@ -112,11 +112,7 @@ impl Api {
             let request = match request_union {
                 Some(RequestUnion::CreateRequest(request)) => create(&request),
                 Some(RequestUnion::CancelRequest(request)) => Request::Cancel(request.watch_id),
-                Some(RequestUnion::ProgressRequest(_)) => {
-                    // The report should cover a write that this member has forwarded and acknowledged.
-                    drop(self.client.view_after(self.client.highest_revision()).await);
-                    Request::Progress
-                }
+                Some(RequestUnion::ProgressRequest(_)) => Request::Progress,
                 None => continue,
             };
             subscription.request(request, turn, reader.take_memory());

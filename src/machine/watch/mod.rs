@@ -156,8 +156,8 @@ impl<R: Rules> Watchers<R> {
         }
     }
 
-    /// Creates a watcher. `seen` is the highest revision that this member has reported to any client, which a forwarded
-    /// write can put ahead of the view. A watcher without a start begins after both.
+    /// Creates a watcher. `seen` is the highest revision that this member has reported to any client.
+    /// A watcher without a start begins after both.
     pub fn create(
         &mut self,
         stream: StreamId,

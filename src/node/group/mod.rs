@@ -287,7 +287,6 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             timeouts: settings.pace,
             max_level: extras.max_level,
             retention: extras.retention(settings.quota_bytes),
-            highest_revision: Arc::default(),
             engine: extras.engine,
             monitor,
             donations: Donations { source, calls: call.clone(), status: latest_status.clone() },
