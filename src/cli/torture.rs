@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::{FAILED, USAGE, fail, print};
+use super::{FAILED, USAGE, engine_flags, fail, print};
+use crate::node::EngineKind;
 use crate::tools::json;
+use crate::tools::supervisor::Engines;
 use crate::tools::torture::{self, INTERRUPTED, Kind, Options, Summary};
 
 /// The exit status of a harness failure.
@@ -30,6 +32,9 @@ pub(super) struct Arguments {
     /// Kinds of fault to inject [default: all]
     #[arg(long, value_name = "KIND,…", value_delimiter = ',')]
     faults: Vec<Kind>,
+    /// Engine of all members, or of each one: memory, redb, fjall or disk; members that join take the list in turn
+    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = engine_flags::engine)]
+    engine: Vec<EngineKind>,
     /// Members take a snapshot after this many entries
     #[arg(long, value_name = "ENTRIES", default_value_t = 500)]
     snapshot_count: u64,
@@ -56,6 +61,10 @@ fn minutes(text: &str) -> Result<f64, &'static str> {
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
+    let engines = Engines { kinds: arguments.engine.clone(), cache_bytes: Some(torture::CACHE_BYTES) };
+    if let Err(error) = engines.check(arguments.nodes.into()) {
+        return fail(USAGE, &error);
+    }
     let seed = match arguments.seed.map_or_else(getrandom::u64, Ok) {
         Ok(seed) => seed,
         Err(error) => {
@@ -72,6 +81,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         nodes: usize::from(arguments.nodes),
         clients: arguments.clients,
         faults: arguments.faults.clone(),
+        engines,
         snapshot_count: arguments.snapshot_count,
         kept_entries: super::serve::KEEP_ENTRIES,
         record: arguments.record,
@@ -105,6 +115,9 @@ fn text(summary: &Summary) -> String {
         summary.checked,
         if faults.is_empty() { "none".to_owned() } else { faults.join(", ") },
     );
+    if let Some(stores) = &summary.stores {
+        text += &format!("engines  {}: {stores}\n", summary.engines.join(", "));
+    }
     for finding in findings {
         text += &format!("\nFOUND: {}\n{}\n", finding.what, finding.detail);
     }

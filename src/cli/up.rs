@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::{FAILED, fail, print};
+use super::{FAILED, USAGE, engine_flags, fail, print};
+use crate::node::EngineKind;
 use crate::tools::certificates;
-use crate::tools::up::{self, Change, NODES_MAX, Notice, Options, Ready};
+use crate::tools::supervisor::Engines;
+use crate::tools::up::{self, Change, Error, NODES_MAX, Notice, Options, Ready};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -18,6 +20,12 @@ pub(super) struct Arguments {
     /// The first member's client port; ports in use are skipped [default: 2379, then the ports of the previous run]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=60_000))]
     ports: Option<u16>,
+    /// Engine of all members, or of each one: memory, redb, fjall or disk; data of another engine is converted
+    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = engine_flags::engine)]
+    engine: Vec<EngineKind>,
+    /// Size of the cache of each member on disk, such as 64MiB; at least 1MiB [default: 128MiB]
+    #[arg(long, value_name = "SIZE", value_parser = engine_flags::cache_size)]
+    cache_bytes: Option<u64>,
     /// Use TLS for peers and clients in this and all later runs; certificates are created in the data
     /// directory
     #[arg(long)]
@@ -39,11 +47,16 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         nodes: arguments.nodes,
         data: arguments.data.clone(),
         first_port: arguments.ports,
+        engines: Engines { kinds: arguments.engine.clone(), cache_bytes: arguments.cache_bytes },
         tls: arguments.tls,
         record: arguments.record.clone(),
         demo_port: arguments.demo.then(|| arguments.demo_port.unwrap_or(0)),
     };
-    up::run(&options, &show).map_or_else(|error| fail(FAILED, &error), |()| ExitCode::SUCCESS)
+    match up::run(&options, &show) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error @ Error::Engines(_)) => fail(USAGE, &error),
+        Err(error) => fail(FAILED, &error),
+    }
 }
 
 /// Prints a notice. The cluster keeps running if standard output is closed.
@@ -60,6 +73,12 @@ fn show(notice: Notice<'_>) {
             }
             Change::Failed(error) => eprintln!("dkv: {error}"),
         },
+        Notice::Converting { name, from, to } => {
+            eprintln!("dkv: {name} converts its data from {from} to {to}")
+        }
+        Notice::StillStarting { names, elapsed } => {
+            eprintln!("dkv: still waiting for {} after {} s", names.join(", "), elapsed.as_secs());
+        }
         Notice::ClusterReplaced { data } => {
             eprintln!("dkv: the cluster in {} has lost all its data; starting a new one", data.display());
         }

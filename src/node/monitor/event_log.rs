@@ -1,4 +1,4 @@
-//! Logs changes of the cluster: the leader, the members, and the followers that a leader cannot reach.
+//! Logs changes of the cluster: the leader, the members, and the followers that a leader cannot reach. Also logs checkpoints.
 //!
 //! The state is polled, so a change that is undone between two polls is not logged. The term still reveals an election.
 
@@ -10,15 +10,20 @@ use tokio::time::{Instant, sleep};
 use tracing::Level;
 
 use crate::host::metadata::Listed;
+use crate::machine::Level as FeatureLevel;
+use crate::node::EngineKind;
 use crate::node::client::{Client, RaftStatus};
 use crate::node::monitor::status::Follower;
-use crate::raft::{NodeId, Term};
+use crate::raft::{Index, NodeId, Term};
 
 /// The time between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A silent follower or a missing leader is logged after this time.
 const SILENCE: Duration = Duration::from_secs(3);
+
+/// The line for a new checkpoint, up to its index. `dkv torture` counts these lines.
+pub(crate) const CHECKPOINT: &str = "checkpoint at entry ";
 
 /// The state of a follower, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +45,8 @@ struct ClusterState {
     members: BTreeMap<NodeId, (String, bool)>,
     /// The followers, if this member leads.
     links: BTreeMap<NodeId, Link>,
+    /// The index of the latest checkpoint, if this member writes checkpoints.
+    checkpoint: Option<Index>,
 }
 
 /// When each follower and a leader were last seen, and the time of the last poll.
@@ -74,7 +81,10 @@ async fn poll(client: &Client, heard: &mut LastContact) -> ClusterState {
         let name = if note.name.is_empty() { format!("member {id:x}") } else { note.name };
         (id, (name, !is_learner))
     };
-    let status = if leader == Some(own) { client.status().await } else { None };
+    let has_checkpoints =
+        client.engine().kind != EngineKind::Memory && client.level() >= FeatureLevel::HISTORY;
+    let status = if leader == Some(own) || has_checkpoints { client.status().await } else { None };
+    let checkpoint = status.as_ref().filter(|_| has_checkpoints).map(|status| status.snapshot);
     let followers = status.map(|status| status.followers).unwrap_or_default();
     // Whoever begins to lead gives everybody time to answer.
     heard.members.retain(|member, _| followers.contains_key(member) && !was_paused);
@@ -98,6 +108,7 @@ async fn poll(client: &Client, heard: &mut LastContact) -> ClusterState {
         leader,
         lacks_leader: heard.leader.elapsed() >= SILENCE,
         links: links.collect(),
+        checkpoint,
         members: client.members().into_iter().map(name).collect(),
     }
 }
@@ -152,6 +163,9 @@ impl ClusterState {
                 (_, Link::Healthy) => (Level::WARN, "is responding again"),
             };
             lines.push((level, format!("{} {change}", name(id))));
+        }
+        if let Some((_, index)) = before.checkpoint.zip(self.checkpoint).filter(|(old, new)| old < new) {
+            lines.push((Level::INFO, format!("{CHECKPOINT}{index}")));
         }
         lines
     }

@@ -4,6 +4,7 @@
 //! [`Event`] on standard output and exits when its standard input closes. The supervisor holds that pipe, so no dkv
 //! member outlives it, even if the supervisor is killed.
 
+mod engines;
 mod event;
 pub(super) mod ports;
 pub(super) mod restart;
@@ -20,6 +21,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+pub(crate) use self::engines::{Engines, WrongEngineCount};
 pub(crate) use self::event::Event;
 
 /// A failure of this machine, as opposed to a failure of a member.

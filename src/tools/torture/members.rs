@@ -17,10 +17,11 @@ use tokio::time::timeout;
 
 use super::error::{ClusterError, Error, HarnessError, MemberFailure};
 use super::upgrade::Release;
+use crate::node::EngineKind;
 use crate::node::recorder::is_recording;
-use crate::node::storage::layout::{LOCK, is_member_file};
+use crate::node::storage::layout::{LOCK, is_member_file, store_of};
 use crate::tools::proxy::Proxy;
-use crate::tools::supervisor::{Event, MemberFlags, Process, Startup};
+use crate::tools::supervisor::{Engines, Event, MemberFlags, Process, Startup};
 
 /// The heartbeat interval and the election timeout. They are half the defaults, so that more elections happen.
 const HEARTBEAT_MS: u64 = 50;
@@ -48,6 +49,8 @@ impl Generations {
 /// A member's ports, and the member that has them now.
 pub(super) struct Slot {
     pub(super) name: String,
+    /// How many members were named before this one.
+    number: usize,
     /// The member's id, or `None` if the slot is free.
     pub(super) id: Option<u64>,
     pub(super) client_address: String,
@@ -82,6 +85,7 @@ pub(super) struct Settings {
     /// The directory that holds the members' data directories and logs.
     pub(super) out: PathBuf,
     pub(super) nodes: usize,
+    pub(super) engines: Engines,
     pub(super) snapshot_count: u64,
     pub(super) kept_entries: u64,
     /// Whether members record their consensus inputs.
@@ -135,8 +139,10 @@ fn remove_data(directory: &Path) {
 /// Removes the files whose name and path pass `is_ours`, and then the directory if it is empty.
 fn remove_files(directory: &Path, is_ours: fn(&str, &Path) -> bool) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        if entry.file_name().to_str().is_some_and(|name| is_ours(name, &entry.path())) {
-            drop(fs::remove_file(entry.path()));
+        let (name, path) = (entry.file_name().into_string().unwrap_or_default(), entry.path());
+        if is_ours(&name, &path) {
+            let is_directory = matches!(store_of(&name), Some((_, EngineKind::Fjall)));
+            drop(if is_directory { fs::remove_dir_all(path) } else { fs::remove_file(path) });
         }
     }
     drop(fs::remove_dir(directory));
@@ -162,6 +168,7 @@ impl Slot {
         tokio::spawn(Arc::clone(proxy).serve(listener, number, proxied_address.clone()));
         Ok(Slot {
             name: String::new(),
+            number: 0,
             id: None,
             client_address,
             peer_address,
@@ -200,6 +207,7 @@ impl Members {
 
     /// Names the next member of a free slot, and returns its entry in `--initial-cluster`.
     pub(super) fn name_next(&mut self, slot: usize) -> String {
+        self.slots[slot].number = self.named;
         self.named += 1;
         self.slots[slot].name = format!("n{}", self.named);
         self.slots[slot].cluster_entry()
@@ -221,6 +229,7 @@ impl Members {
         let old_program = settings.old_program.as_ref().filter(|_| release == Release::Old);
         let mut process = Process::dkv(old_program.unwrap_or(&settings.program), &flags);
         let command = process.command();
+        settings.engines.configure(slot.number, command);
         if release == Release::Held {
             command.args(["--max-level", "1"]);
         }
@@ -240,6 +249,10 @@ impl Members {
         // The checker must know every compaction. These two are variables, because release 0.1.0 lacks the flags.
         command.env("DKV_AUTO_COMPACTION", "off").env("DKV_WATCH_PROGRESS_NOTIFY_INTERVAL", "500ms");
         command.env_remove("DKV_AUTO_COMPACTION_RETENTION").env_remove("DKV_MAX_LEVEL");
+        // The summary counts lines of the level `info`.
+        if std::env::var_os("DKV_LOG_LEVEL").is_some_and(|level| level != "debug") {
+            command.env_remove("DKV_LOG_LEVEL");
+        }
         // Ctrl-C must reach only the harness.
         command.process_group(0);
         (slot.release, slot.process) = (release, Some(process));
@@ -253,6 +266,15 @@ impl Members {
 
     pub(super) fn data_dir(&self, slot: usize) -> PathBuf {
         self.settings.out.join(&self.slots[slot].name)
+    }
+
+    pub(super) fn engine(&self, slot: usize) -> EngineKind {
+        self.settings.engines.of(self.slots[slot].number)
+    }
+
+    /// The logs of all members, including the removed ones.
+    pub(super) fn logs(&self) -> impl Iterator<Item = PathBuf> {
+        (1..=self.named).map(|number| self.settings.log(&format!("n{number}")))
     }
 
     /// How many entries a member's log holds just before a snapshot.

@@ -27,6 +27,7 @@ mod nemesis;
 mod report;
 mod requests;
 mod snapshots;
+mod stores;
 mod streams;
 mod summary;
 mod thread;
@@ -51,14 +52,19 @@ use self::lines::Header;
 use self::members::Members;
 pub(crate) use self::nemesis::Kind;
 use self::nemesis::Nemesis;
+use self::stores::StoreActivity;
 use self::streams::{Checked, Streams};
 pub(crate) use self::summary::Summary;
 use super::proxy::Proxy;
-use super::supervisor;
+use super::supervisor::{self, Engines};
 use crate::cluster::random::Random;
+use crate::node::EngineKind;
 
 /// The exit status after Ctrl-C.
 pub(crate) const INTERRUPTED: u8 = 130;
+
+/// The cache of a member on disk. It is small, so that flushes and reads from disk are frequent.
+pub(crate) const CACHE_BYTES: u64 = 1 << 20;
 
 /// How long a client may take to finish its last operation.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,6 +84,7 @@ pub(crate) struct Options {
     pub(crate) clients: u16,
     /// The faults to choose from. Empty means all.
     pub(crate) faults: Vec<Kind>,
+    pub(crate) engines: Engines,
     pub(crate) snapshot_count: u64,
     /// How many entries a member keeps in its log behind a snapshot.
     pub(crate) kept_entries: u64,
@@ -102,6 +109,8 @@ struct Run {
     history: History,
     findings: Vec<Finding>,
     checked: Checked,
+    /// `None` if all members were in memory.
+    stores: Option<StoreActivity>,
     is_interrupted: bool,
     elapsed: Duration,
 }
@@ -148,12 +157,15 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     if kinds.is_empty() {
         let all = <Kind as clap::ValueEnum>::value_variants().iter();
         kinds.extend(all.filter(|kind| !(is_upgrade && kind.breaks_old_release())));
+        kinds.retain(|kind| *kind != Kind::InterruptCopy || options.engines.any_on_disk());
     }
     let progress = Progress::new(options);
     progress.log(&format!("seed {seed}, {nodes} members, output in {}", out.display()));
 
     let needs_disk = kinds.contains(&Kind::FullDisk);
-    let disk = needs_disk.then(|| SmallDisk::mount(&out.join("n1"))).flatten();
+    let disk = needs_disk
+        .then(|| SmallDisk::mount(&out.join("n1"), options.engines.of(0) != EngineKind::Memory))
+        .flatten();
     let mut skipped = Vec::new();
     if needs_disk && disk.is_none() {
         skipped.push((Kind::FullDisk, "full-disk: a small disk cannot be mounted here"));
@@ -177,6 +189,7 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         old_program,
         out: out.clone(),
         nodes,
+        engines: options.engines.clone(),
         snapshot_count,
         kept_entries,
         record,
@@ -233,6 +246,7 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     streams.finish();
     progress.finish();
     members.kill_all().await;
+    let stores = options.engines.any_on_disk().then(|| StoreActivity::of(members.logs()));
     let history = recorder.finish()?;
     progress.log(&format!("checking {} operations", history.entries.len()));
     let (violations, is_undecided) = checker::check(&history.entries);
@@ -242,7 +256,7 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         return Err(HarnessError::Undecided);
     }
     let skipped = (!skipped.is_empty()).then(|| skipped.join("; "));
-    Ok(Run { kinds: all_kinds, skipped, history, findings, checked, is_interrupted, elapsed })
+    Ok(Run { kinds: all_kinds, skipped, history, findings, checked, stores, is_interrupted, elapsed })
 }
 
 /// Checks that the leases end, the members converge and the watchers catch up. Returns whether the members have watches

@@ -21,6 +21,7 @@ use super::thread::StoppedThread;
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::client::call;
 use crate::cluster::random::Random;
+use crate::node::EngineKind;
 use crate::tools::proxy::{LinkFaults, Proxy};
 
 /// A kind of fault. The comments are the help text of `--faults`.
@@ -52,7 +53,7 @@ pub(crate) enum Kind {
     FullDisk,
     /// Add a new member and remove another one
     ReplaceMember,
-    /// Stop a member's log, apply or snapshot thread, as a hung disk does
+    /// Stop a member's log, apply, snapshot or flush thread, as a hung disk does
     Stall,
     /// Corrupt the snapshots that a lagging member needs
     DamageSnapshot,
@@ -60,6 +61,8 @@ pub(crate) enum Kind {
     BlockSnapshot,
     /// Swap the peer addresses of two members
     CrossAddresses,
+    /// Kill a lagging member or its leader while it catches up; by default only with an engine on disk
+    InterruptCopy,
     /// Upgrade a member or roll it back. `--upgrade-from` selects this.
     #[value(skip)]
     SwitchRelease,
@@ -91,6 +94,7 @@ impl Kind {
             Kind::DamageSnapshot => "damage-snapshot",
             Kind::BlockSnapshot => "block-snapshot",
             Kind::CrossAddresses => "cross-addresses",
+            Kind::InterruptCopy => "interrupt-copy",
             Kind::SwitchRelease => "switch-release",
         }
     }
@@ -136,7 +140,7 @@ const LOSSY: LinkFaults = LinkFaults {
     reset: 2,
 };
 
-fn slow(milliseconds: u64) -> LinkFaults {
+pub(super) fn slow(milliseconds: u64) -> LinkFaults {
     LinkFaults { delay_max: Duration::from_millis(milliseconds), ..LinkFaults::default() }
 }
 
@@ -235,7 +239,7 @@ impl Nemesis<'_> {
     }
 
     /// The leader of the latest term that a responding member knows.
-    async fn leader(&self) -> Option<usize> {
+    pub(super) async fn leader(&self) -> Option<usize> {
         let statuses = self.statuses().await;
         let latest =
             statuses.iter().filter(|status| status.leader > 0).max_by_key(|status| status.raft_term)?;
@@ -313,6 +317,7 @@ impl Nemesis<'_> {
             Kind::Stall => self.stall().await,
             Kind::DamageSnapshot => self.damage_snapshots().await,
             Kind::BlockSnapshot => self.block_snapshots().await,
+            Kind::InterruptCopy => self.interrupt_copy().await,
             Kind::CrossAddresses => {
                 let (one, _) = self.victim().await;
                 let others: Vec<_> =
@@ -377,7 +382,11 @@ impl Nemesis<'_> {
     /// Stops one of a member's storage threads, often for longer than the member's watchdog allows.
     async fn stall(&mut self) -> Result<String, Error> {
         let (victim, _) = self.victim().await;
-        let (thread, duration) = (*self.random.pick(&["log", "apply", "snapshots"]), self.between(500, 5000));
+        let threads: &[&str] = match self.members.engine(victim) {
+            EngineKind::Memory => &["log", "apply", "snapshots"],
+            _ => &["log", "apply", "snapshots", "flush"],
+        };
+        let (thread, duration) = (*self.random.pick(threads), self.between(500, 5000));
         let stopped = self.members.process(victim).id().and_then(|id| StoppedThread::stop(id, thread));
         let name = self.name(victim);
         let what = self.announce(match stopped {

@@ -1,7 +1,8 @@
-//! The faults `damage-snapshot` and `block-snapshot`.
+//! The faults `damage-snapshot`, `block-snapshot` and `interrupt-copy`.
 //!
-//! Both keep a member down until it needs the leader's snapshot, and then disturb the transfer. Both undo their
-//! changes at the end, because a member rightly refuses to restart from a corrupt snapshot.
+//! All keep a member down until it needs the leader's snapshot or store, and then disturb the transfer. The first two
+//! undo their changes at the end, because a member rightly refuses to restart from a corrupt snapshot. They leave stores
+//! and images alone, because a member rightly stops if its only copy of the keys is damaged.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::error::Error;
-use super::nemesis::Nemesis;
+use super::nemesis::{Nemesis, slow};
 use crate::node::storage::layout::is_snapshot;
 use crate::node::storage::snapshots::{ARRIVING, WRITING};
 
@@ -21,6 +22,9 @@ const MARGIN_ENTRIES: u64 = 200;
 
 /// How long a member stays down at most. On a slow machine it may then catch up from the log.
 const DOWN_MAX: Duration = Duration::from_secs(10);
+
+/// The longest delay of a packet during `interrupt-copy`.
+const COPY_DELAY_MS: u64 = 50;
 
 /// How often a disturbance is applied to new files.
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -74,7 +78,7 @@ impl Nemesis<'_> {
     pub(super) async fn damage_snapshots(&mut self) -> Result<String, Error> {
         let victim = self.random_member();
         let what = self.announce(format!(
-            "{} falls behind, and the other members' snapshots are damaged",
+            "{} falls behind, and the other members' snapshot files are damaged",
             self.name(victim)
         ));
         let others = self.members.occupied().into_iter().filter(|slot| *slot != victim).collect();
@@ -91,6 +95,25 @@ impl Nemesis<'_> {
         let what =
             self.announce(format!("{} falls behind, and {effect} store a snapshot", self.name(victim)));
         self.disturb_transfer(victim, slots, Disturbance::block).await.map(|()| what)
+    }
+
+    /// Restarts a member that has fallen behind, and kills it or the leader a few times. A slow network prolongs the copy.
+    pub(super) async fn interrupt_copy(&mut self) -> Result<String, Error> {
+        let (victim, kills) = (self.random_member(), self.random.between(1, 3));
+        let what = self.announce(format!(
+            "{} falls behind, and it or the leader is killed while it catches up",
+            self.name(victim)
+        ));
+        let kills: Vec<_> = (0..kills).map(|_| (self.between(0, 1000), self.random.chance(300))).collect();
+        self.fall_behind(victim).await?;
+        self.proxy.set(|from, to| (from == victim || to == victim).then(|| slow(COPY_DELAY_MS)));
+        for (pause, kills_leader) in kills {
+            self.members.revive().await?;
+            self.wait(pause).await?;
+            let leader = if kills_leader { self.leader().await } else { None };
+            self.members.process(leader.unwrap_or(victim)).kill().await;
+        }
+        Ok(what)
     }
 
     /// Lets `victim` fall behind, restarts it, and disturbs the directories of `slots` for some seconds.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::stores::StoreActivity;
 use super::streams::Checked;
 use super::{HISTORY, Options, REPORT, Run};
 use crate::tools::bench::load::percentile_ms;
@@ -24,6 +25,10 @@ pub(crate) struct Summary {
     pub(crate) per_second: f64,
     pub(crate) latency_ms: Latencies,
     pub(crate) checked: Checked,
+    /// The engines of the first members.
+    pub(crate) engines: Vec<String>,
+    /// `None` if all members were in memory.
+    pub(crate) stores: Option<StoreActivity>,
     /// How often each kind of fault was injected.
     pub(crate) faults: BTreeMap<&'static str, u64>,
     skipped: Option<String>,
@@ -79,6 +84,8 @@ impl Summary {
             per_second: latencies.len() as f64 / run.elapsed.as_secs_f64().max(0.001),
             latency_ms: Latencies { p50, p99, max },
             checked: run.checked,
+            engines: (0..options.nodes).map(|member| options.engines.of(member).to_string()).collect(),
+            stores: run.stores,
             enough: is_enough(latencies.len(), &faults),
             faults,
             skipped: run.skipped.clone(),

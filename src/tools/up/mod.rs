@@ -19,11 +19,12 @@ use tokio::time::{Instant, timeout_at};
 use self::bootstrap::ClusterFile;
 pub(crate) use self::bootstrap::{DEFAULT_TOKEN, NODES_MAX, kept_in};
 use self::demo::Demo;
-use super::certificates;
 use super::supervisor::ports::{self, MemberPorts};
 pub(crate) use super::supervisor::restart::Change;
 use super::supervisor::restart::{Desired, keep_running};
-use super::supervisor::{self, MemberFlags, Process};
+use super::supervisor::{self, Engines, MemberFlags, Process, WrongEngineCount};
+use super::{certificates, inspect};
+use crate::node::EngineKind;
 use crate::node::disk::Directory;
 use crate::node::quota;
 
@@ -34,7 +35,8 @@ const DEFAULT_PORT: u16 = 2379;
 const PORTS_TIMEOUT: Duration = Duration::from_secs(2);
 const PORTS_POLL: Duration = Duration::from_millis(20);
 
-/// If no further member starts within this time, the members that serve are announced without it.
+/// If no further member starts within this time, the members that serve are announced without it. A start has no
+/// time limit, because a conversion takes as long as the data demands.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(5);
 
 /// The environment variables of two `dkv serve` settings. The user's own values take precedence.
@@ -48,6 +50,7 @@ pub(crate) struct Options {
     pub(crate) data: Option<PathBuf>,
     /// The first member's client port.
     pub(crate) first_port: Option<u16>,
+    pub(crate) engines: Engines,
     pub(crate) tls: bool,
     /// The directory for the members' recordings.
     pub(crate) record: Option<PathBuf>,
@@ -60,6 +63,8 @@ pub(crate) struct Options {
 pub(crate) enum Error {
     #[error(transparent)]
     NoHome(#[from] NoHome),
+    #[error(transparent)]
+    Engines(#[from] WrongEngineCount),
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error("{} does not describe a cluster: {source}", path.display())]
@@ -106,6 +111,10 @@ pub(crate) enum Notice<'a> {
     ClusterReplaced { data: &'a Path },
     /// The member's usual client port, or one of the two after it, is in use. It uses `port` for this run.
     PortChanged { name: &'a str, usual: u16, port: u16 },
+    /// The member's directory was written with another engine.
+    Converting { name: &'a str, from: EngineKind, to: EngineKind },
+    /// These members do not serve yet. Sent every few seconds.
+    StillStarting { names: Vec<&'a str>, elapsed: Duration },
     /// Something happened to a member's process.
     Member { name: &'a str, change: Change },
     /// Members serve clients. Sent again if a late member joins them.
@@ -161,6 +170,7 @@ impl<'a> Cluster<'a> {
         mut file: ClusterFile<'a>,
         notify: &dyn Fn(Notice<'_>),
     ) -> Result<Cluster<'a>, Error> {
+        options.engines.check(file.settings().nodes.into())?;
         if options.tls {
             file.update(|settings| settings.tls = true)?;
         }
@@ -177,10 +187,19 @@ impl<'a> Cluster<'a> {
         if let Some(directory) = &options.record {
             fs::create_dir_all(directory).map_err(Error::io(directory))?;
         }
+        for (number, MemberPorts { name, .. }) in members.iter().enumerate() {
+            let (directory, to) = (data.join(name), options.engines.of(number));
+            let stored = Directory::look_at(&directory).and_then(|disk| inspect::engine(&disk));
+            if let Some(from) = stored.ok().filter(|from| *from != to && bootstrap::holds_member(&directory))
+            {
+                notify(Notice::Converting { name, from, to });
+            }
+        }
         Ok(Cluster { options, data, file, members, certificates })
     }
 
-    fn process(&self, program: &Path, member: &MemberPorts) -> Process {
+    fn process(&self, program: &Path, number: usize) -> Process {
+        let (member, engines) = (&self.members[number], &self.options.engines);
         let peers = self.members.iter().map(|peer| format!("{}={}", peer.name, peer.peer_address()));
         let flags = MemberFlags {
             name: &member.name,
@@ -192,6 +211,7 @@ impl<'a> Cluster<'a> {
         let (command, settings) = (process.command(), self.file.settings());
         command.args(["--initial-cluster-token", &settings.token]);
         command.args(["--initial-cluster-state", settings.initial_cluster_state(flags.data_dir)]);
+        engines.configure(number, command);
         if let Some(directory) = &self.certificates {
             command.args(certificates::settings(directory, &member.name));
         }
@@ -201,9 +221,12 @@ impl<'a> Cluster<'a> {
         if self.options.demo_port.is_some() {
             command.args(["--listen-peer-urls", &member.proxied_address()]);
         }
-        // The members share this machine's memory and this terminal.
-        let quota_bytes = quota::default_bytes() / self.members.len() as u64;
-        for (variable, value) in [(QUOTA, quota_bytes.to_string()), (LOG_LEVEL, "warn".to_owned())] {
+        // The members share this machine's memory and this terminal. Members on disk get the quota of those in memory,
+        // which apply their writes too.
+        let in_memory = (0..self.members.len()).filter(|number| engines.of(*number) == EngineKind::Memory);
+        let quota = quota::default_bytes().checked_div(in_memory.count() as u64);
+        let quota = quota.map(|bytes| (QUOTA, bytes.to_string()));
+        for (variable, value) in quota.into_iter().chain([(LOG_LEVEL, "warn".to_owned())]) {
             if env::var_os(variable).is_none() {
                 command.env(variable, value);
             }
@@ -220,8 +243,8 @@ impl<'a> Cluster<'a> {
             None => None,
         };
         let ((sender, changes), mut tasks) = (mpsc::unbounded_channel(), JoinSet::new());
-        for (member, desired) in self.members.iter().zip(&desired) {
-            tasks.spawn(keep_running(self.process(&program, member), desired.subscribe(), sender.clone()));
+        for (number, desired) in desired.iter().enumerate() {
+            tasks.spawn(keep_running(self.process(&program, number), desired.subscribe(), sender.clone()));
         }
         drop(sender);
         tokio::select! {
@@ -248,7 +271,8 @@ impl<'a> Cluster<'a> {
     ) {
         let mut starting: BTreeSet<_> = self.members.iter().map(|member| member.name.clone()).collect();
         let (mut serving, mut announced) = (BTreeSet::new(), 0);
-        let mut deadline = Instant::now() + ANNOUNCE_DELAY;
+        let begun = Instant::now();
+        let mut deadline = begun + ANNOUNCE_DELAY;
         loop {
             let is_due = match timeout_at(deadline, changes.recv()).await {
                 Ok(None) => return,
@@ -263,7 +287,13 @@ impl<'a> Cluster<'a> {
                     }
                     starting.is_empty()
                 }
-                Err(_) => true,
+                Err(_) => {
+                    if !starting.is_empty() {
+                        let names = starting.iter().map(String::as_str).collect();
+                        notify(Notice::StillStarting { names, elapsed: begun.elapsed() });
+                    }
+                    true
+                }
             };
             deadline = Instant::now() + ANNOUNCE_DELAY;
             if is_due && serving.len() > announced {
