@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -17,19 +17,22 @@ use super::revision_bump::{BumpError, RevisionBump};
 use super::{FAILED, USAGE, fail, print};
 use crate::api::messages::{SnapshotResponse, StatusRequest, StatusResponse};
 use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, stream, submit};
-use crate::kv::{EngineError, KeyRange, Revision, View};
+use crate::kv::{EngineError, Revision, View};
 use crate::machine::{Level, Meta};
-use crate::node::SharedEngine;
-use crate::node::backup::{self, Backup};
+use crate::node::backup::{self, Frame, Summary};
 use crate::node::disk::{Directory, create_for_owner, missing_directories, sync_parent};
-use crate::node::founding::{NewMember, draw, finish, found};
+use crate::node::founding::{NewMember, draw, finish, found_with};
 use crate::node::member::Identity;
 use crate::node::storage::layout::{self, Contents, LOCK};
+use crate::node::storage::snapshots::Put;
 use crate::node::wal::SEGMENT_BYTES;
 use crate::tools::json;
 
 /// How long a member may say nothing while it sends a backup.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// The time between two lines about long work.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -154,9 +157,25 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-fn open(file: &Path) -> Result<Backup, SnapshotError> {
-    let found = File::open(file).and_then(|opened| backup::read(&opened));
-    found.map_err(io_error(file))
+/// Reports on standard error how far long work is.
+fn progress(work: &str) -> impl FnMut(u64, u64) {
+    let mut reported_at = Instant::now();
+    move |done_bytes, total_bytes| {
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            reported_at = Instant::now();
+            drop(writeln!(io::stderr(), "{work}: {} of {} MiB", done_bytes >> 20, total_bytes >> 20));
+        }
+    }
+}
+
+/// Opens a backup and verifies it.
+fn open(path: &Path) -> Result<(File, Frame, Summary), SnapshotError> {
+    let verified = File::open(path).and_then(|file| {
+        let frame = backup::open(&file, &mut progress("verifying the checksum"))?;
+        let summary = frame.summarize(&file, &mut progress("verifying the keys"))?;
+        Ok((file, frame, summary))
+    });
+    verified.map_err(io_error(path))
 }
 
 async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError> {
@@ -172,14 +191,17 @@ async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError
     let writing = PathBuf::from(writing);
     let outcome = async {
         let mut out = create_for_owner(&writing).map_err(here)?;
+        let (mut report, mut received_bytes) = (progress("receiving the backup"), 0);
         let silent = |_| SnapshotError::Stalled;
         while let Some(message) =
             timeout(SILENCE_MAX, messages.message()).await.map_err(silent)?.map_err(ClientError::Rejected)?
         {
             out.write_all(&message.blob).map_err(here)?;
+            received_bytes += message.blob.len() as u64;
+            report(received_bytes, received_bytes.saturating_add(message.remaining_bytes));
         }
         out.sync_all().map_err(here)?;
-        let saved = open(&writing)?;
+        let (.., saved) = open(&writing)?;
         fs::rename(&writing, file).and_then(|()| sync_parent(file)).map_err(here)?;
         let status: Result<StatusResponse, _> =
             submit(&members.only(address), "/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
@@ -188,7 +210,7 @@ async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError
         } else {
             ". Warning: the member that sent it has no leader, so other members may have later revisions"
         };
-        Ok(format!("saved {place} at revision {}{alone}\n", saved.state.position().revision.0).into_bytes())
+        Ok(format!("saved {place} at revision {}{alone}\n", saved.head.position().revision.0).into_bytes())
     };
     let outcome: Result<_, SnapshotError> = outcome.await;
     if outcome.is_err() {
@@ -212,12 +234,8 @@ async fn begin(members: &Endpoints) -> Result<(&String, Streaming<SnapshotRespon
 }
 
 fn verify(Verify { file, json }: &Verify) -> ExitCode {
-    let read = open(file).and_then(|found| {
-        let keys = found.state.range(&KeyRange::all()).count();
-        let hash = backup::hash(&found.state)?;
-        Ok((Meta::of(&found.state)?, found, keys, hash))
-    });
-    let (meta, found, keys, hash) = match read {
+    let read = open(file).and_then(|(_, frame, summary)| Ok((Meta::of(&summary.head)?, frame, summary)));
+    let (meta, Frame { cluster, configuration, .. }, Summary { head, keys, leases, hash }) = match read {
         Ok(read) => read,
         Err(reason) => {
             if *json {
@@ -231,9 +249,7 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
             return fail(FAILED, &reason);
         }
     };
-    let Backup { cluster, configuration, state } = found;
-    let (position, place) = (state.position(), file.display());
-    let (level, leases) = (meta.level, state.lease_count());
+    let (position, place, level) = (head.position(), file.display(), meta.level);
     let oldest_revision = meta.compacted.unwrap_or_default().max(Revision::FIRST).0;
     let text = if *json {
         json::line(&VerifyJson::Valid {
@@ -265,14 +281,13 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
     print(&text).err().unwrap_or(ExitCode::SUCCESS)
 }
 
-/// A member of a cluster that begins with this. Whoever begins with nothing, or with another backup, is told the same names and the
-/// same token, and must not be taken for one of them: they would differ for ever.
-fn beginning_with(identity: Identity, state: &SharedEngine) -> Result<Identity, EngineError> {
-    let position = state.position();
-    let words =
-        [identity.cluster, position.applied.index.0, position.revision.0, backup::hash(state)?.into()];
+/// Mixes the store into the cluster id. Members with the same names and token, but with different stores, must not
+/// accept each other.
+fn beginning_with(identity: Identity, store: &Summary) -> Identity {
+    let position = store.head.position();
+    let words = [identity.cluster, position.applied.index.0, position.revision.0, store.hash.into()];
     let digest = Sha256::digest(words.map(u64::to_be_bytes).concat());
-    Ok(Identity { cluster: u64::from_be_bytes(std::array::from_fn(|at| digest[at])).max(1), ..identity })
+    Identity { cluster: u64::from_be_bytes(std::array::from_fn(|at| digest[at])).max(1), ..identity }
 }
 
 fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
@@ -282,23 +297,29 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let speak_tls = initial_cluster.iter().any(|member| member.contains("=https://"));
     let members = initial_cluster::members(initial_cluster, speak_tls, true)?;
     let identity = initial_cluster::identity(name, &members, token)?;
-    let Backup { cluster, state, .. } = open(file)?;
-    if identity.cluster == cluster {
+    let directory = data_dir.clone().unwrap_or_else(|| format!("{name}.dkv").into());
+    // Before the verification, which may take minutes.
+    if missing_directories(&directory).is_empty() {
+        require_empty(&Directory::look_at(&directory).map_err(io_error(&directory))?, &directory)?;
+    }
+    let (opened, frame, mut store) = open(file)?;
+    if identity.cluster == frame.cluster {
         return Err(SnapshotError::SameClusterId);
     }
-    let state = bump.apply(&state)?;
-    let identity = beginning_with(identity, &state)?;
-    let directory = data_dir.clone().unwrap_or_else(|| format!("{name}.dkv").into());
+    store.head = bump.apply(&store.head)?.without_members();
+    let identity = beginning_with(identity, &store);
     let place = directory.display();
     let founding = NewMember {
         identity,
         members: initial_cluster::ids(&members),
-        state: &state,
+        state: &store.head,
         drawn: draw().map_err(io_error(&directory))?,
         segment_bytes: SEGMENT_BYTES,
     };
-    create_member(&directory, &founding)?;
-    let revision = state.position().revision.0;
+    create_member(&directory, &founding, |put| {
+        frame.rewrite(&opened, &store, &mut progress("restoring"), put)
+    })?;
+    let revision = store.head.position().revision.0;
     Ok(format!(
         "Restored member {name} of a new cluster into {place}, at revision {revision}.\nRestore the other \
          members, if any. Then start this one, adding your --listen-client-urls and TLS flags:\n  dkv serve --name {name} --data-dir {place} \
@@ -307,25 +328,27 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     ))
 }
 
-/// Creates the member in an empty directory. After a failure, removes what it created and nothing else.
-fn create_member(path: &Path, member: &NewMember<'_>) -> Result<(), SnapshotError> {
-    let (failed, lock) = (io_error(path), path.join(LOCK));
-    let require_empty = |disk: &Directory| {
-        let found = match layout::contents(disk).map_err(failed)? {
-            Contents::Empty => return Ok(()),
-            Contents::Member => "a member's data".to_owned(),
-            Contents::Foreign(name) => format!("{name:?}"),
-        };
-        Err(SnapshotError::DirectoryNotEmpty { path: path.to_owned(), found })
+fn require_empty(disk: &Directory, path: &Path) -> Result<(), SnapshotError> {
+    let found = match layout::contents(disk).map_err(io_error(path))? {
+        Contents::Empty => return Ok(()),
+        Contents::Member => "a member's data".to_owned(),
+        Contents::Foreign(name) => format!("{name:?}"),
     };
+    Err(SnapshotError::DirectoryNotEmpty { path: path.to_owned(), found })
+}
+
+/// Creates the member in an empty directory. After a failure, removes what it created and nothing else.
+fn create_member(
+    path: &Path,
+    member: &NewMember<'_>,
+    content: impl FnOnce(Put<'_>) -> io::Result<()>,
+) -> Result<(), SnapshotError> {
+    let (failed, lock) = (io_error(path), path.join(LOCK));
     let (new_directories, is_lock_new) = (missing_directories(path), !lock.exists());
-    if new_directories.is_empty() {
-        require_empty(&Directory::look_at(path).map_err(failed)?)?;
-    }
     let created = Directory::take(path).map_err(failed).and_then(|disk| {
         // Another process may have used the directory before this one locked it.
-        require_empty(&disk)?;
-        finish(&disk).and_then(|()| found(&disk, member)).map_err(|error| {
+        require_empty(&disk, path)?;
+        finish(&disk).and_then(|()| found_with(&disk, member, content)).map_err(|error| {
             drop(layout::remove_member_files(&disk));
             if is_lock_new {
                 drop(fs::remove_file(&lock));

@@ -55,7 +55,7 @@ pub use self::meta::{Level, Meta, members_digest};
 pub use self::reference::ReferenceEngine;
 pub use self::rules::{Rules, Shipped};
 #[cfg(feature = "std")]
-pub(crate) use self::snapshot::{Item, read_items};
+pub(crate) use self::snapshot::{Item, read_items, rewrite::rewrite_snapshot};
 pub use self::snapshot::{Snapshot, write_snapshot};
 use self::tables::commit_rows;
 pub use self::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
@@ -105,8 +105,8 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
     }
 
     /// The engine, for work that changes none of its content.
-    #[cfg(feature = "std")]
-    pub(crate) fn engine_mut(&mut self) -> &mut E {
+    #[doc(hidden)]
+    pub fn engine_mut(&mut self) -> &mut E {
         &mut self.engine
     }
 

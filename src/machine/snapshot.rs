@@ -8,6 +8,9 @@
 //! The live keys come first, then the rows by table and key, all strictly ascending. The first row is the [`Meta`] row.
 //! Rows that await the sweep are left out, so equal logs give equal bytes.
 
+#[cfg(feature = "std")]
+pub(super) mod rewrite;
+
 use alloc::vec::Vec;
 
 use super::history::{ChangeId, is_obsolete};

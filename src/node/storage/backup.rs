@@ -18,12 +18,14 @@ use sha2::{Digest, Sha256};
 
 use crate::codec::packet::snapshot_file;
 use crate::codec::{Crc32c, Reader, Wire, Writer};
-use crate::kv::{EngineError, KeyRange, SESSION_TTL_ENTRIES, View};
-use crate::machine::{self, Shipped, write_snapshot};
+use crate::kv::{Batch, Engine, EngineError, KeyRange, KeyValue, SESSION_TTL_ENTRIES, View};
+use crate::machine::{
+    self, Item, Shipped, Table, TableEngine, Tables, read_items, rewrite_snapshot, write_snapshot,
+};
 use crate::node::storage::disk::DiskFile;
 use crate::node::storage::engine::SharedEngine;
-use crate::node::storage::snapshots::{CHUNK_BYTES, head, state};
-use crate::raft::Configuration;
+use crate::node::storage::snapshots::{CHUNK_BYTES, More, Put, head, state};
+use crate::raft::{Configuration, EntryId};
 
 const MAGIC: &[u8; 8] = b"DKVSAVE1";
 
@@ -59,6 +61,16 @@ pub fn write<E: From<EngineError>>(
     configuration: &Configuration,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
+    write_content(view, cluster, configuration, &mut take)?.iter().try_for_each(|chunk| take(chunk))
+}
+
+/// As [`write`], but returns the last two chunks: the trailer and the SHA-256.
+pub(crate) fn write_content<E: From<EngineError>>(
+    view: &impl Tables,
+    cluster: u64,
+    configuration: &Configuration,
+    mut take: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<[Vec<u8>; 2], E> {
     let (mut length_bytes, mut hash) = (0, Sha256::new());
     let mut put = |chunk: &[u8]| {
         length_bytes += chunk.len() as u64;
@@ -73,13 +85,18 @@ pub fn write<E: From<EngineError>>(
     end.put_u64(cluster);
     end.put_u64(length_bytes);
     hash.update(&end);
-    take(&end)?;
-    take(&hash.finalize())
+    Ok([end, hash.finalize().to_vec()])
 }
 
-/// The length of a backup without its SHA-256. This encodes the store once, and keeps nothing.
+/// The length of a backup without its SHA-256. A store in memory is encoded once for this.
+///
+/// A store on disk may take minutes to read, so the result is an upper bound then. The size of a store allows more for
+/// each key and row than their encoding takes.
 pub(crate) fn content_bytes(view: &SharedEngine, configuration: &Configuration) -> Result<u64, EngineError> {
     let mut length_bytes = snapshot_file(view.position().applied, configuration, &[]).len() as u64;
+    if view.is_on_disk() {
+        return Ok(length_bytes + view.size_bytes() + CHUNK_BYTES as u64);
+    }
     write_snapshot::<Shipped, EngineError>(view, CHUNK_BYTES, |chunk| {
         length_bytes += chunk.len() as u64;
         Ok(())
@@ -91,11 +108,109 @@ fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
-/// Reads and verifies a backup.
+/// Reads and verifies a backup. The whole store is in memory afterwards.
 ///
 /// # Errors
 /// The file is truncated, corrupt, not a backup of dkv, or unreadable.
 pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
+    let frame = open(file, &mut |_, _| ())?;
+    let snapshot = frame.decode(file, &mut |_, _| (), |more| machine::Snapshot::read(more))?;
+    frame.check_last(snapshot.position().applied)?;
+    let mut state = SharedEngine::new(SESSION_TTL_ENTRIES);
+    snapshot.install::<Shipped>(&mut state)?;
+    Ok(Backup { cluster: frame.cluster, configuration: frame.configuration, state })
+}
+
+/// Is told how many bytes of a pass over a file are done, and how many there are.
+pub(crate) type Progress<'a> = &'a mut dyn FnMut(u64, u64);
+
+/// What surrounds the store in a backup whose SHA-256 is right.
+pub(crate) struct Frame {
+    pub(crate) cluster: u64,
+    pub(crate) configuration: Configuration,
+    last: EntryId,
+    /// Where the store begins and ends in the file.
+    from: u64,
+    until: u64,
+}
+
+/// What is known of a backup's store after one pass over it.
+pub(crate) struct Summary {
+    /// The store without its keys, its history and its leases.
+    pub(crate) head: SharedEngine,
+    pub(crate) keys: usize,
+    pub(crate) leases: usize,
+    /// The [`hash`] of the store.
+    pub(crate) hash: u32,
+}
+
+impl Frame {
+    /// Verifies the store in bounded memory.
+    pub(crate) fn summarize(&self, file: &impl DiskFile, progress: Progress<'_>) -> io::Result<Summary> {
+        let mut head = SharedEngine::new(SESSION_TTL_ENTRIES);
+        let (mut keys, mut leases, mut hasher) = (0, 0, Hasher::new());
+        let take = |item| {
+            match item {
+                Item::Head(snapshot) => head.replace(snapshot)?,
+                Item::Key(kv) => {
+                    keys += 1;
+                    hasher.add(&kv);
+                }
+                Item::Row(row) if row.table == Table::Meta => {
+                    let position = head.position();
+                    head.commit_all(
+                        Batch { changes: [], sessions: Vec::new(), note: None, position },
+                        vec![row],
+                    )?;
+                }
+                Item::Row(row) => leases += usize::from(row.table == Table::Leases),
+            }
+            Ok(())
+        };
+        self.decode(file, progress, |more| read_items(more, take))?;
+        self.check_last(head.position().applied)?;
+        Ok(Summary { head, keys, leases, hash: hasher.sum.finish() })
+    }
+
+    /// Streams the snapshot of the store that `summary` describes. The caller may have changed its head.
+    pub(crate) fn rewrite(
+        &self,
+        file: &impl DiskFile,
+        summary: &Summary,
+        progress: Progress<'_>,
+        put: Put<'_>,
+    ) -> io::Result<()> {
+        self.decode(file, progress, |more| {
+            rewrite_snapshot(more, (&summary.head, summary.keys), CHUNK_BYTES, put)
+        })
+    }
+
+    fn decode<T>(
+        &self,
+        file: &impl DiskFile,
+        progress: Progress<'_>,
+        read: impl FnOnce(More<'_>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut at = self.from;
+        state(file, self.from, self.until, |more| {
+            read(&mut |bytes| {
+                progress(at, self.until);
+                at = self.until.min(at + CHUNK_BYTES as u64);
+                more(bytes)
+            })
+        })
+    }
+
+    fn check_last(&self, applied: EntryId) -> io::Result<()> {
+        if applied == self.last {
+            return Ok(());
+        }
+        Err(invalid("the backup is corrupt: its header and its store name different last entries"))
+    }
+}
+
+/// Checks a backup's SHA-256, and reads its header and its trailer.
+pub(crate) fn open(file: &impl DiskFile, progress: Progress<'_>) -> io::Result<Frame> {
     let length_bytes = file.length_bytes()?;
     if length_bytes < BLOCK_BYTES || length_bytes % BLOCK_BYTES != HASH_BYTES {
         return Err(invalid(format!(
@@ -112,6 +227,7 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
         file.read_at(at, chunk)?;
         hash.update(chunk);
         at += count;
+        progress(at, hashed_bytes);
     }
     if hash.finalize()[..] != expected {
         return Err(invalid("the backup is corrupt: SHA-256 mismatch"));
@@ -135,13 +251,7 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
         }));
     };
     let (last, configuration, from) = head(file, snapshot_bytes)?;
-    let snapshot = state(file, from, snapshot_bytes, |more| machine::Snapshot::read(more))?;
-    if snapshot.position().applied != last {
-        return Err(invalid("the backup is corrupt: its header and its store name different last entries"));
-    }
-    let mut state = SharedEngine::new(SESSION_TTL_ENTRIES);
-    snapshot.install::<Shipped>(&mut state)?;
-    Ok(Backup { cluster, configuration, state })
+    Ok(Frame { cluster, configuration, last, from, until: snapshot_bytes })
 }
 
 /// Computes a CRC-32C of all keys, values and their revisions. Sessions and member metadata do not affect it.
@@ -153,16 +263,29 @@ pub fn hash(view: &impl View) -> Result<u32, EngineError> {
 }
 
 /// The [`hash`] of a store with these keys.
-pub(crate) fn hash_of(
-    kvs: impl Iterator<Item = Result<crate::kv::KeyValue, EngineError>>,
-) -> Result<u32, EngineError> {
-    let (mut hash, mut bytes) = (Crc32c::new(), Vec::new());
+pub(crate) fn hash_of(kvs: impl Iterator<Item = Result<KeyValue, EngineError>>) -> Result<u32, EngineError> {
+    let mut hasher = Hasher::new();
     for kv in kvs {
-        bytes.clear();
-        kv?.encode(&mut bytes);
-        hash = hash.update(&bytes);
+        hasher.add(&kv?);
     }
-    Ok(hash.finish())
+    Ok(hasher.sum.finish())
+}
+
+struct Hasher {
+    sum: Crc32c,
+    scratch: Vec<u8>,
+}
+
+impl Hasher {
+    fn new() -> Hasher {
+        Hasher { sum: Crc32c::new(), scratch: Vec::new() }
+    }
+
+    fn add(&mut self, kv: &KeyValue) {
+        self.scratch.clear();
+        kv.encode(&mut self.scratch);
+        self.sum = self.sum.update(&self.scratch);
+    }
 }
 
 #[cfg(test)]
@@ -170,10 +293,10 @@ mod tests {
     use super::*;
     use crate::codec::kv::apply;
     use crate::codec::to_bytes;
-    use crate::kv::{self, Command, Engine, Op, Put, Snapshot, Store};
+    use crate::kv::{self, Command, Op, Put, Snapshot, Store};
     use crate::node::storage::disk::Disk;
     use crate::node::storage::disk::simulated::{SimulatedDisk, SimulatedFile};
-    use crate::raft::{Bytes, EntryId, Index, NodeId, Term};
+    use crate::raft::{Bytes, Index, NodeId, Term};
 
     /// A store of some keys.
     fn store(keys: u64, value_bytes: usize) -> SharedEngine {
@@ -213,6 +336,54 @@ mod tests {
             let content = |view| Snapshot::of::<kv::Shipped>(view).expect("it is in memory");
             assert_eq!(content(&found.state), content(&view));
         }
+    }
+
+    /// A store at level 2 with history, a compaction and a lease.
+    fn store_with_history() -> SharedEngine {
+        use crate::machine::{Command, Level, Machine, members_digest};
+        let (lease, digest) = (kv::LeaseId(5), members_digest(&kv::Members::default()));
+        let put = |key| Command::Put(Put { lease, ..Put::new(key, "value") });
+        let commands = [
+            Command::Raise { level: Level::HISTORY, digest },
+            Command::Grant { id: lease, ttl_seconds: 60 },
+            put("a"),
+            put("a"),
+            Command::Compact(kv::Revision(3)),
+            put("a"),
+            put("b"),
+        ];
+        let mut machine: Machine<SharedEngine> = Machine::open(SharedEngine::new(SESSION_TTL_ENTRIES));
+        for (index, command) in (1..).zip(commands) {
+            let payload = crate::raft::Payload::Command(Bytes::from(to_bytes(&command)));
+            let entry = crate::raft::Entry { id: EntryId::new(Term(1), Index(index)), payload };
+            machine.apply_entry(&entry).expect("it is in memory");
+        }
+        assert_eq!((machine.engine().key_count(), machine.engine().lease_count()), (2, 1));
+        machine.engine().view()
+    }
+
+    #[test]
+    fn streaming_a_backup_gives_the_same_as_loading_it() -> io::Result<()> {
+        for view in [store(0, 0), store(3, 100), store(3, 400_000), store_with_history()] {
+            let (_, file) = backup(&view);
+            let (state, frame) = (read(&file)?.state, open(&file, &mut |_, _| ())?);
+            let mut summary = frame.summarize(&file, &mut |_, _| ())?;
+            assert_eq!((summary.keys, summary.leases), (state.key_count(), state.lease_count()));
+            assert_eq!(summary.hash, hash(&state)?);
+            let bumped = (state.skipping_revisions(9), summary.head.skipping_revisions(9));
+            for (state, head) in [(state, summary.head.clone()), bumped] {
+                let (mut loaded, mut streamed) = (Vec::new(), Vec::new());
+                write_snapshot::<Shipped, _>(&state, CHUNK_BYTES, |piece| {
+                    io::Write::write_all(&mut loaded, piece)
+                })?;
+                summary.head = head;
+                frame.rewrite(&file, &summary, &mut |_, _| (), &mut |piece| {
+                    io::Write::write_all(&mut streamed, piece)
+                })?;
+                assert!(loaded == streamed, "the snapshots differ at {:?}", state.position());
+            }
+        }
+        Ok(())
     }
 
     #[test]

@@ -73,16 +73,22 @@ pub fn draw() -> io::Result<[u64; 2]> {
 /// # Errors
 /// The disk failed or is full. No member can start from the files that remain.
 pub fn found<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
+    let state = member.state.without_members();
+    found_with(disk, member, |put| write_snapshot::<Shipped, _>(&state, CHUNK_BYTES, put))
+}
+
+/// As [`found`], with the snapshot that `content` streams. The member's `state` gives only its position and its level.
+pub(crate) fn found_with<D: Disk>(
+    disk: &D,
+    member: &NewMember<'_>,
+    content: impl FnOnce(Put<'_>) -> io::Result<()>,
+) -> io::Result<()> {
     let NewMember { identity, members, state, drawn: [directory, log], segment_bytes } = member;
     // The `member` file comes first: with it and without a log no member starts, but without both a new one would.
     member_file::create(disk, &Record::new(*identity, *directory), Meta::of(*state)?.level)?;
     let (last, voters) = (state.position().applied, Configuration::of_voters(members.iter().copied()));
-    let (size_bytes, checksum) = if last == EntryId::ZERO {
-        (0, 0)
-    } else {
-        let content = |put: Put<'_>| write_snapshot::<Shipped, _>(&state.without_members(), CHUNK_BYTES, put);
-        Snapshots::new(disk).write(last, &voters, content)?
-    };
+    let (size_bytes, checksum) =
+        if last == EntryId::ZERO { (0, 0) } else { Snapshots::new(disk).write(last, &voters, content)? };
     let base = Durable {
         hard_state: HardState { term: last.term, voted_for: None },
         snapshot: SnapshotMeta { last, configuration: Arc::new(voters), size_bytes, checksum },

@@ -1,0 +1,62 @@
+//! Rewrites a snapshot for a new cluster, item by item.
+
+use alloc::vec::Vec;
+
+use super::{END, Item, KEY, ROW, VERSION, read_items, write_snapshot};
+use crate::codec::kv as v1;
+use crate::codec::{DecodeError, Wire, Writer};
+use crate::kv::EngineError;
+use crate::machine::history::is_obsolete;
+use crate::machine::{Level, Meta, RowChange, Shipped, Table, Tables};
+
+/// Streams what [`write_snapshot`] would write for a store that has the `key_count` keys and the rows of the snapshot
+/// in `more`. The position, the sessions, the members and the [`Meta`] row come from `head`, which holds nothing else.
+pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
+    more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
+    (head, key_count): (&impl Tables, usize),
+    piece_bytes: usize,
+    mut take: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    let (meta, mut piece) = (Meta::of(head)?, Vec::new());
+    let is_tagged = meta.level > Level::FIRST;
+    if is_tagged {
+        piece.put_u8(VERSION);
+        head.position().encode(&mut piece);
+        v1::put_sessions(head.sessions(), &mut piece);
+        v1::put_notes(head.members(), &mut piece);
+    } else {
+        write_snapshot::<Shipped, E>(head, piece_bytes, |bytes| {
+            piece.extend_from_slice(bytes);
+            Ok(())
+        })?;
+        // A snapshot without keys ends with their count.
+        piece.truncate(piece.len() - size_of::<u32>());
+        piece.put_count(key_count);
+    }
+    read_items(more, |item| {
+        match item {
+            Item::Head(_) => {}
+            Item::Key(kv) => {
+                piece.extend(is_tagged.then_some(KEY));
+                kv.encode(&mut piece);
+            }
+            Item::Row(change) => {
+                let RowChange { table, key, row } =
+                    if change.table == Table::Meta { meta.to_change() } else { change };
+                if let Some(row) = row.filter(|row| !is_obsolete::<Shipped>(&meta, table, &key, row)) {
+                    piece.extend([ROW, table as u8]);
+                    key.encode(&mut piece);
+                    row.words.iter().for_each(|word| piece.put_u64(*word));
+                    row.bytes.encode(&mut piece);
+                }
+            }
+        }
+        if piece.len() >= piece_bytes {
+            take(&piece)?;
+            piece.clear();
+        }
+        Ok(())
+    })?;
+    piece.extend(is_tagged.then_some(END));
+    take(&piece)
+}
