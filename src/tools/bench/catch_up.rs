@@ -3,15 +3,14 @@
 //! Clients put throughout. A follower is killed and stays down until the others have compacted the entries that it needs.
 //! After its restart it receives a snapshot and then the newer entries.
 
-use std::path::Path;
 use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::Error;
 use super::cluster::{Cluster, MEMBERS, System};
 use super::load::{Clients, Load};
+use super::{Error, Setup};
 use crate::tools::up::data_directory;
 
 /// The first member's client port, if it is free.
@@ -48,8 +47,8 @@ impl Interval {
 }
 
 /// Runs `load` while a follower misses `misses` requests and catches up.
-pub(crate) async fn run(data: Option<&Path>, load: Load, misses: u64) -> Result<CatchUp, Error> {
-    let mut cluster = Cluster::start(System::Dkv, &data_directory(data)?, FIRST_PORT)?;
+pub(crate) async fn run(setup: Setup<'_>, load: Load, misses: u64) -> Result<CatchUp, Error> {
+    let mut cluster = Cluster::start(System::Dkv(setup.engine), &data_directory(setup.data)?, FIRST_PORT)?;
     let leader = cluster.wait_for_leader().await?;
     let follower = (leader + 1) % usize::from(MEMBERS);
     let mut others = cluster.endpoints();

@@ -14,6 +14,7 @@ use super::{Error, request};
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::api::proto::{LeaseLeasesRequest, LeaseLeasesResponse};
 use crate::client::{Endpoints, submit};
+use crate::node::EngineKind;
 use crate::tools::supervisor::ports::{self, MemberPorts};
 use crate::tools::supervisor::{self, MemberFlags, Process};
 
@@ -30,15 +31,16 @@ pub(crate) const MEMBERS: u16 = 3;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum System {
     Etcd,
-    Dkv,
+    Dkv(EngineKind),
 }
 
 impl fmt::Display for System {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            System::Etcd => "etcd",
-            System::Dkv => "dkv",
-        })
+        match self {
+            System::Etcd => f.write_str("etcd"),
+            System::Dkv(EngineKind::Memory) => f.write_str("dkv"),
+            System::Dkv(engine) => write!(f, "dkv on {engine}"),
+        }
     }
 }
 
@@ -54,7 +56,11 @@ impl System {
         let data_dir = &directory.join(&member.name);
         let flags = MemberFlags { name: &member.name, client_url, initial_cluster, data_dir };
         let mut process = match self {
-            System::Dkv => Process::dkv(&supervisor::current_exe()?, &flags),
+            System::Dkv(engine) => {
+                let mut dkv = Process::dkv(&supervisor::current_exe()?, &flags);
+                dkv.command().args(["--engine", &engine.to_string()]);
+                dkv
+            }
             System::Etcd => {
                 let mut etcd = Process::etcd(&flags);
                 etcd.command().args(["--advertise-client-urls", client_url, "--listen-peer-urls", peer_url]);
@@ -136,21 +142,6 @@ impl Cluster {
         Err(Error::NoLeader { system: self.system, timeout: ELECTION_TIMEOUT })
     }
 
-    /// Waits until the cluster keeps history. A new dkv cluster first raises its feature level, which also enables leases.
-    pub(super) async fn wait_for_history(&self) -> Result<(), Error> {
-        let (channel, deadline) = (self.connect(0).await?, Instant::now() + ELECTION_TIMEOUT);
-        loop {
-            match request(&channel, "/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await {
-                Err(Error::Status(status))
-                    if status.code() == Code::Unimplemented && Instant::now() < deadline =>
-                {
-                    sleep(POLL).await;
-                }
-                result => return result.map(|LeaseLeasesResponse { .. }| ()),
-            }
-        }
-    }
-
     /// Fails if a member has exited on its own.
     fn check_running(&mut self) -> Result<(), Error> {
         for member in &mut self.members {
@@ -192,5 +183,20 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.members.clear();
         fs::remove_dir_all(&self.directory).ok();
+    }
+}
+
+/// Waits until a cluster keeps history. A new dkv cluster first raises its feature level, which also enables leases.
+pub(super) async fn wait_for_history(channel: &Channel) -> Result<(), Error> {
+    let deadline = Instant::now() + ELECTION_TIMEOUT;
+    loop {
+        match request(channel, "/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await {
+            Err(Error::Status(status))
+                if status.code() == Code::Unimplemented && Instant::now() < deadline =>
+            {
+                sleep(POLL).await;
+            }
+            result => return result.map(|LeaseLeasesResponse { .. }| ()),
+        }
     }
 }

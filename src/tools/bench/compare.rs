@@ -1,6 +1,6 @@
-//! Runs the same loads against three etcd members and three dkv members, on the same machine and disk.
+//! Runs the same loads against three etcd members and three dkv members per engine, on the same machine and disk.
 //!
-//! Each load runs against one cluster and then at once against the other, so both meet the same conditions. Members and
+//! Each load runs against one cluster after the other, so all meet the same conditions. Members and
 //! clients share the machine, so the ratios say more than the single figures. The fsync latency shows whether the disk
 //! really syncs.
 
@@ -12,14 +12,13 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::Error;
-use super::cluster::{Cluster, System};
+use super::cluster::{Cluster, System, wait_for_history};
 use super::load::{Load, Measurement, Operation, measure};
+use crate::node::EngineKind;
 use crate::tools::up::data_directory;
 
-const KEYS: u64 = 10_000;
-
 /// The first member's client port, if it is free.
-const FIRST_PORT: u16 = 22_379;
+const FIRST_PORT: u16 = 27_600;
 
 /// The name, the operation and the number of clients of each load.
 const LOADS: [(&str, Operation, u16); 5] = [
@@ -39,10 +38,11 @@ pub(crate) struct Comparison {
     pub(crate) loads: Vec<Row>,
 }
 
-/// The results of one load.
+/// The results of one load on one engine.
 #[derive(Serialize)]
 pub(crate) struct Row {
     pub(crate) load: &'static str,
+    pub(crate) engine: String,
     clients: u16,
     pub(crate) dkv: Measurement,
     pub(crate) etcd: Measurement,
@@ -50,24 +50,44 @@ pub(crate) struct Row {
     pub(crate) ratio: f64,
 }
 
-/// Starts both clusters and runs each load against each for `duration`. Fails if a request fails.
-pub(crate) async fn run(
-    data: Option<&Path>,
-    duration: Duration,
-    value_bytes: u32,
-) -> Result<Comparison, Error> {
+/// What is compared.
+pub(crate) struct Settings<'a> {
+    pub(crate) data: Option<&'a Path>,
+    /// Each engine gets its own cluster.
+    pub(crate) engines: &'a [EngineKind],
+    pub(crate) is_puts_only: bool,
+    /// The duration of each load against each cluster.
+    pub(crate) duration: Duration,
+    pub(crate) value_bytes: u32,
+    pub(crate) keys: u64,
+}
+
+/// Starts all clusters and runs each load against each. Fails if a request fails.
+pub(crate) async fn run(settings: &Settings<'_>) -> Result<Comparison, Error> {
+    let Settings { data, engines, is_puts_only, duration, value_bytes, keys } = *settings;
     let data = data_directory(data)?;
     let sync_ms = sync_ms(&data).map_err(|source| Error::Sync { path: data.clone(), source })?;
     let mut etcd = Cluster::start(System::Etcd, &data, FIRST_PORT)?;
-    let mut dkv = Cluster::start(System::Dkv, &data, FIRST_PORT + 100)?;
+    let mut clusters: Vec<(EngineKind, Cluster)> = Vec::new();
+    for &engine in engines {
+        if clusters.iter().all(|(started, _)| *started != engine) {
+            let first_port = FIRST_PORT + 100 * (1 + clusters.len() as u16);
+            clusters.push((engine, Cluster::start(System::Dkv(engine), &data, first_port)?));
+        }
+    }
     let leader = etcd.wait_for_leader().await?;
-    dkv.wait_for_leader().await?;
-    dkv.wait_for_history().await?;
+    for (_, dkv) in &mut clusters {
+        dkv.wait_for_leader().await?;
+        wait_for_history(&dkv.connect(0).await?).await?;
+    }
     let etcd_version = etcd.status(leader).await?.version;
     let mut loads = Vec::new();
     for (name, operation, clients) in LOADS {
+        if is_puts_only && operation != Operation::Put {
+            continue;
+        }
         let run = async |cluster: &Cluster| {
-            let load = Load { operation, clients, value_bytes, keys: KEYS };
+            let load = Load { operation, clients, value_bytes, keys };
             let measurement = measure(load, &cluster.endpoints(), duration).await?;
             measurement.check().map_err(|source| Error::Comparison {
                 system: cluster.system,
@@ -76,11 +96,23 @@ pub(crate) async fn run(
             })?;
             Ok::<_, Error>(measurement)
         };
-        let (etcd, dkv) = (run(&etcd).await?, run(&dkv).await?);
-        loads.push(Row { load: name, clients, ratio: dkv.per_second / etcd.per_second, dkv, etcd });
+        let etcd = run(&etcd).await?;
+        for (engine, cluster) in &clusters {
+            let (engine, dkv, etcd) = (engine.to_string(), run(cluster).await?, etcd.clone());
+            loads.push(Row {
+                load: name,
+                engine,
+                clients,
+                ratio: dkv.per_second / etcd.per_second,
+                dkv,
+                etcd,
+            });
+        }
     }
     etcd.stop().await;
-    dkv.stop().await;
+    for (_, dkv) in clusters {
+        dkv.stop().await;
+    }
     Ok(Comparison { etcd_version, sync_ms, loads })
 }
 

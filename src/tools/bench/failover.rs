@@ -4,15 +4,14 @@
 //! leader waits longer for its result, so a new put is sent every few milliseconds. The next round begins when the killed
 //! member has restarted and caught up.
 
-use std::path::Path;
 use std::time::Duration;
 
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval};
 
-use super::Error;
 use super::cluster::{Cluster, MEMBERS, System};
+use super::{Error, Setup};
 use crate::api::messages::{PutRequest, PutResponse};
 use crate::client::submit;
 use crate::tools::up::data_directory;
@@ -36,8 +35,8 @@ pub(crate) struct Failover {
 }
 
 /// Kills the leader `rounds` times, which must be at least 1.
-pub(crate) async fn run(data: Option<&Path>, rounds: u16) -> Result<Failover, Error> {
-    let mut cluster = Cluster::start(System::Dkv, &data_directory(data)?, FIRST_PORT)?;
+pub(crate) async fn run(setup: Setup<'_>, rounds: u16) -> Result<Failover, Error> {
+    let mut cluster = Cluster::start(System::Dkv(setup.engine), &data_directory(setup.data)?, FIRST_PORT)?;
     let mut seconds = Vec::new();
     for _ in 0..rounds {
         seconds.push(round(&mut cluster).await?.as_secs_f64());

@@ -1,7 +1,5 @@
 //! Writes numbered keys, and measures how long it takes to list them in pages, as Kubernetes does.
 
-use std::path::Path;
-
 use prost::Message;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -9,7 +7,7 @@ use tokio::time::Instant;
 
 use super::cluster::{Cluster, MEMBERS};
 use super::side_by_side::{self, SideBySide};
-use super::{Error, join, request};
+use super::{Error, Setup, dataset, join, request};
 use crate::api::messages::{PutRequest, RangeRequest, Request, RequestOp, ResponseHeader, TxnRequest};
 use crate::client::prefix_end;
 
@@ -43,7 +41,7 @@ struct Page {
 
 /// Keys sort like their numbers.
 pub(super) fn key(number: u32) -> Vec<u8> {
-    [PREFIX, format!("{number:012}").as_bytes()].concat()
+    dataset::key(number.into())
 }
 
 /// Puts the first `keys` keys through all members, `per_revision` of them in each transaction.
@@ -92,9 +90,9 @@ pub(crate) struct Listing {
 }
 
 /// Fills the store, and lists it at a revision that later puts have made a past one. Checks each page's size and count.
-pub(crate) async fn list(data: Option<&Path>, load: List) -> Result<SideBySide<Listing>, Error> {
+pub(crate) async fn list(setup: Setup<'_>, load: List) -> Result<SideBySide<Listing>, Error> {
     let List { keys, page_keys, value_bytes } = load;
-    side_by_side::run(data, async |cluster| {
+    side_by_side::run(setup, async |cluster| {
         put(cluster, keys, (TXN_BYTES / value_bytes.max(1)).clamp(1, TXN_PUTS), value_bytes).await?;
         let channel = cluster.connect(0).await?;
         let read = async |range| request::<_, Page>(&channel, "/etcdserverpb.KV/Range", range).await;

@@ -3,7 +3,6 @@
 //! Each lease is renewed three times per TTL, as etcd's client does. The renewals are spread evenly over time, and over
 //! streams to all members.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,7 +17,7 @@ use tonic::transport::Channel;
 use super::cluster::{Cluster, MEMBERS};
 use super::keys::Skipped;
 use super::side_by_side::{self, SideBySide};
-use super::{Error, bidi_stream, join, request};
+use super::{Error, Setup, bidi_stream, join, request};
 use crate::api::proto::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 
 /// The leases to keep alive.
@@ -104,8 +103,8 @@ async fn measure(cluster: &Cluster, load: Leases, counters: &Counters) -> Result
 }
 
 /// Fails if a lease expires.
-pub(crate) async fn run(data: Option<&Path>, load: Leases) -> Result<SideBySide<Upkeep>, Error> {
-    side_by_side::run(data, async |cluster| {
+pub(crate) async fn run(setup: Setup<'_>, load: Leases) -> Result<SideBySide<Upkeep>, Error> {
+    side_by_side::run(setup, async |cluster| {
         let (counters, mut streams) = (Arc::new(Counters::default()), JoinSet::new());
         for stream in 0..load.leases.min(load.streams.into()) {
             let channel = cluster.connect(stream as usize % usize::from(MEMBERS)).await?;

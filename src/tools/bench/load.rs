@@ -51,7 +51,7 @@ pub(crate) struct Load {
 }
 
 /// The result of a load.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct Measurement {
     pub(crate) seconds: f64,
     answered: usize,
@@ -75,7 +75,7 @@ pub(crate) struct Failures {
 }
 
 impl Measurement {
-    fn new(seconds: f64, Samples { mut latencies, failures }: Samples) -> Measurement {
+    pub(super) fn new(seconds: f64, Samples { mut latencies, failures }: Samples) -> Measurement {
         latencies.sort_unstable();
         let percentile_ms = |permille| percentile_ms(&latencies, permille);
         Measurement {
@@ -105,10 +105,16 @@ pub(in crate::tools) fn percentile_ms(sorted: &[u32], permille: usize) -> f64 {
 
 /// What clients observed after the warm-up.
 #[derive(Default)]
-struct Samples {
+pub(super) struct Samples {
     /// In microseconds.
     latencies: Vec<u32>,
-    failures: Vec<Status>,
+    pub(super) failures: Vec<Status>,
+}
+
+impl Samples {
+    pub(super) fn push(&mut self, latency: Duration) {
+        self.latencies.push(u32::try_from(latency.as_micros()).unwrap_or(u32::MAX));
+    }
 }
 
 /// The state that all clients share.
@@ -163,9 +169,7 @@ impl Client {
                 continue;
             }
             match result {
-                Ok(()) => {
-                    samples.latencies.push(u32::try_from(sent.elapsed().as_micros()).unwrap_or(u32::MAX))
-                }
+                Ok(()) => samples.push(sent.elapsed()),
                 Err(status) => {
                     samples.failures.push(status);
                     sleep(FAILURE_PAUSE).await;

@@ -1,26 +1,33 @@
 //! The benchmarks of `dkv bench`.
 //!
-//! [`load`] runs clients against any cluster with etcd's API. The others start their own three-member [`cluster`] on this
+//! [`load`] runs clients against any cluster with etcd's API. Most others start their own three-member [`cluster`] on this
 //! machine. [`watch`], [`keys`] and [`leases`] measure etcd and dkv [`side_by_side`].
+//! [`large`] holds a member on disk to a memory limit, and [`engine`] measures the engines without a server.
 
 pub(crate) mod catch_up;
 mod cluster;
 pub(crate) mod compare;
+mod dataset;
+pub(crate) mod engine;
 pub(crate) mod failover;
 pub(crate) mod keys;
+pub(crate) mod large;
 pub(crate) mod leases;
 pub(crate) mod load;
+mod progress;
+mod scratch;
 pub(crate) mod side_by_side;
 mod usage;
 pub(crate) mod watch;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use prost::Message;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::Stream;
@@ -35,9 +42,18 @@ use self::load::Failures;
 use super::supervisor;
 use super::up::NoHome;
 use crate::client::{ClientError, EndpointError, call};
+use crate::kv::EngineError;
+use crate::node::EngineKind;
 
 /// A workload fails if a server is silent for this long. An overloaded etcd can be silent for many seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// Where a benchmark starts its dkv cluster, and on which engine.
+#[derive(Clone, Copy)]
+pub(crate) struct Setup<'a> {
+    pub(crate) data: Option<&'a Path>,
+    pub(crate) engine: EngineKind,
+}
 
 /// Why a benchmark has no valid result.
 #[derive(Debug, thiserror::Error)]
@@ -80,6 +96,39 @@ pub(crate) enum Error {
     LeaseExpired,
     #[error("cannot read the memory and CPU time of member {name} from /proc: {source}")]
     Usage { name: String, source: io::Error },
+    #[error("{}: {source}", path.display())]
+    File { path: PathBuf, source: io::Error },
+    #[error("the disk of {} has {free_mib} MiB free, and the benchmark needs {needed_mib} MiB: use less data or \
+             another --directory", path.display())]
+    NoSpace { path: PathBuf, free_mib: u128, needed_mib: u128 },
+    #[error("member {name} exited ({status}); its log ends with:\n{log}")]
+    MemberStopped { name: String, status: ExitStatus, log: String },
+    #[error("member {name} used {} MiB of memory, and the limit is {} MiB", peak_bytes.div_ceil(1 << 20), limit_bytes >> 20)]
+    Memory { name: String, peak_bytes: u64, limit_bytes: u64 },
+    #[error("{what} took longer than {timeout:?}")]
+    Timeout { what: &'static str, timeout: Duration },
+    #[error("the members have the different hashes {hashes:?} at revision {revision}")]
+    Hashes { revision: i64, hashes: [u32; 2] },
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    #[error("fjall failed: {0}")]
+    Fjall(#[from] fjall::Error),
+    #[error("cannot handle signals: {0}")]
+    Signals(#[source] io::Error),
+    #[error("interrupted")]
+    Interrupted,
+}
+
+/// Catches SIGINT and SIGTERM from now on. The future waits for either.
+fn interrupted() -> Result<impl Future<Output = ()>, Error> {
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Error::Signals)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(Error::Signals)?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
 }
 
 /// Makes one unary call.

@@ -2,12 +2,10 @@
 //!
 //! Only one cluster runs at a time, so that an idle cluster takes no CPU time from the measured one.
 
-use std::path::Path;
-
 use serde::Serialize;
 
-use super::Error;
-use super::cluster::{Cluster, System};
+use super::cluster::{Cluster, System, wait_for_history};
+use super::{Error, Setup};
 use crate::tools::up::data_directory;
 
 /// The first member's client port, if it is free.
@@ -22,14 +20,14 @@ pub(crate) struct SideBySide<T> {
 }
 
 pub(super) async fn run<T>(
-    data: Option<&Path>,
+    setup: Setup<'_>,
     workload: impl AsyncFn(&Cluster) -> Result<T, Error>,
 ) -> Result<SideBySide<T>, Error> {
-    let data = data_directory(data)?;
+    let data = data_directory(setup.data)?;
     let measure = async |system| {
         let mut cluster = Cluster::start(system, &data, FIRST_PORT)?;
         let leader = cluster.wait_for_leader().await?;
-        cluster.wait_for_history().await?;
+        wait_for_history(&cluster.connect(0).await?).await?;
         let version = cluster.status(leader).await?.version;
         let result = workload(&cluster).await;
         cluster.stop().await;
@@ -38,6 +36,6 @@ pub(super) async fn run<T>(
             .map_err(|error| Error::Workload { system, source: error.into() })
     };
     let (etcd_version, etcd) = measure(System::Etcd).await?;
-    let (_, dkv) = measure(System::Dkv).await?;
+    let (_, dkv) = measure(System::Dkv(setup.engine)).await?;
     Ok(SideBySide { etcd_version, dkv, etcd })
 }

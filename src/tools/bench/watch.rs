@@ -1,7 +1,5 @@
 //! Measures watchers: the rate at which many of them receive the same events, and the memory that idle ones take.
 
-use std::path::Path;
-
 use prost::Message;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -12,7 +10,7 @@ use tonic::transport::Channel;
 use super::cluster::{Cluster, MEMBERS};
 use super::keys::{self, PREFIX, Skipped};
 use super::side_by_side::{self, SideBySide};
-use super::{Error, bidi_stream, join, next};
+use super::{Error, Setup, bidi_stream, join, next};
 use crate::api::proto::watch_request::RequestUnion;
 use crate::api::proto::{WatchCreateRequest, WatchRequest};
 use crate::client::prefix_range;
@@ -110,9 +108,9 @@ pub(crate) struct Delivery {
 }
 
 /// Spreads the watchers over all members, and measures how long they take to receive the events of all puts.
-pub(crate) async fn fan_out(data: Option<&Path>, load: FanOut) -> Result<SideBySide<Delivery>, Error> {
+pub(crate) async fn fan_out(setup: Setup<'_>, load: FanOut) -> Result<SideBySide<Delivery>, Error> {
     let FanOut { watchers, streams, puts, value_bytes } = load;
-    side_by_side::run(data, async |cluster| {
+    side_by_side::run(setup, async |cluster| {
         let streams = open_streams(cluster, MEMBERS, (watchers, streams), |_| prefix_range(PREFIX)).await?;
         let mut receivers = JoinSet::new();
         for mut stream in streams {
@@ -137,11 +135,11 @@ pub(crate) struct Memory {
 
 /// Creates all watchers at one member, each for its own key, and measures that member's memory.
 pub(crate) async fn memory(
-    data: Option<&Path>,
+    setup: Setup<'_>,
     watchers: u32,
     streams: u16,
 ) -> Result<SideBySide<Memory>, Error> {
-    side_by_side::run(data, async |cluster| {
+    side_by_side::run(setup, async |cluster| {
         let before = cluster.usage(0)?.resident_bytes as f64;
         let mut streams =
             open_streams(cluster, 1, (watchers, streams), |number| (keys::key(number), Vec::new())).await?;

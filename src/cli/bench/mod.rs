@@ -1,13 +1,18 @@
 //! `dkv bench`: measures the throughput and latency of a dkv or etcd cluster.
 
+mod engine;
+mod large;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::Serialize;
 
+use super::engine_flags;
 use super::{FAILED, fail, print};
 use crate::client::Endpoints;
+use crate::node::EngineKind;
 use crate::tools::bench::catch_up::{self, CatchUp};
 use crate::tools::bench::compare::{self, Comparison, Row};
 use crate::tools::bench::failover::{self, Failover};
@@ -16,8 +21,11 @@ use crate::tools::bench::leases::{self, Leases};
 use crate::tools::bench::load::{self, Load, Measurement, Operation};
 use crate::tools::bench::side_by_side::SideBySide;
 use crate::tools::bench::watch::{self, FanOut};
-use crate::tools::bench::{Error, MEMBERS};
+use crate::tools::bench::{Error, MEMBERS, Setup};
 use crate::tools::json;
+
+/// The exit status after Ctrl-C.
+const INTERRUPTED: u8 = 130;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -51,6 +59,10 @@ enum Command {
     Failover(FailoverArguments),
     /// Restart a lagging follower of a local cluster, and measure the throughput while it catches up
     CatchUp(CatchUpArguments),
+    /// Fill a member with more data than it has memory; measure its restart, a new member's catch-up, and shrinking
+    Large(large::Arguments),
+    /// Measure the engines without a server: level 0, the block cache, Bloom filters, flushes, and all side by side
+    Engine(engine::Arguments),
 }
 
 #[derive(clap::Args, Debug)]
@@ -77,6 +89,9 @@ struct LoadArguments {
 /// The arguments of every benchmark that starts its own cluster.
 #[derive(clap::Args, Debug)]
 struct LocalArguments {
+    /// Engine of the dkv members: memory, redb or fjall
+    #[arg(long, value_name = "ENGINE", default_value = "memory", value_parser = engine_flags::engine)]
+    engine: EngineKind,
     /// Directory for temporary data, on a disk that honours fsync [default: dkv in the user's data directory]
     #[arg(long, value_name = "DIRECTORY")]
     data: Option<PathBuf>,
@@ -85,16 +100,35 @@ struct LocalArguments {
     json: bool,
 }
 
+impl LocalArguments {
+    fn setup(&self) -> Setup<'_> {
+        Setup { data: self.data.as_deref(), engine: self.engine }
+    }
+}
+
 #[derive(clap::Args, Debug)]
 struct CompareArguments {
+    /// Engines to compare with etcd, each in its own cluster: memory, redb or fjall
+    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = engine_flags::engine)]
+    engine: Vec<EngineKind>,
+    /// Run only the loads of puts
+    #[arg(long)]
+    puts_only: bool,
     /// Duration of each load
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
     /// Size of each value, in bytes
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     value_bytes: u32,
-    #[command(flatten)]
-    local: LocalArguments,
+    /// Number of distinct keys
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    keys: u64,
+    /// Directory for temporary data, on a disk that honours fsync [default: dkv in the user's data directory]
+    #[arg(long, value_name = "DIRECTORY")]
+    data: Option<PathBuf>,
+    /// Print one JSON object
+    #[arg(long)]
+    json: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -207,9 +241,14 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             Command::Leases(arguments) => print_unless_interrupted(run_leases(arguments)).await,
             Command::Failover(arguments) => print_unless_interrupted(run_failover(arguments)).await,
             Command::CatchUp(arguments) => print_unless_interrupted(run_catch_up(arguments)).await,
+            Command::Large(arguments) => large::run(arguments).await,
+            Command::Engine(arguments) => engine::run(arguments).await,
         }
     });
-    result.unwrap_or_else(|error| fail(FAILED, &error))
+    result.unwrap_or_else(|error| match error {
+        Error::Interrupted => ExitCode::from(INTERRUPTED),
+        error => fail(FAILED, &error),
+    })
 }
 
 async fn print_unless_interrupted(
@@ -217,7 +256,7 @@ async fn print_unless_interrupted(
 ) -> Result<ExitCode, Error> {
     tokio::select! {
         output = benchmark => Ok(print(&output?).err().unwrap_or(ExitCode::SUCCESS)),
-        _ = tokio::signal::ctrl_c() => Ok(ExitCode::from(130)),
+        _ = tokio::signal::ctrl_c() => Ok(ExitCode::from(INTERRUPTED)),
     }
 }
 
@@ -249,20 +288,22 @@ async fn run_load(operation: Operation, arguments: &LoadArguments) -> Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
-async fn run_compare(
-    CompareArguments { seconds, value_bytes, local }: &CompareArguments,
-) -> Result<String, Error> {
-    let comparison = compare::run(local.data.as_deref(), Duration::from_secs(*seconds), *value_bytes).await?;
-    if local.json {
+async fn run_compare(arguments: &CompareArguments) -> Result<String, Error> {
+    let CompareArguments { ref engine, puts_only, seconds, value_bytes, keys, ref data, json } = *arguments;
+    let (data, duration) = (data.as_deref(), Duration::from_secs(seconds));
+    let settings =
+        compare::Settings { data, engines: engine, is_puts_only: puts_only, duration, value_bytes, keys };
+    let comparison = compare::run(&settings).await?;
+    if json {
         return Ok(json::line(&comparison));
     }
     let Comparison { etcd_version, sync_ms, loads } = comparison;
-    let mut text = format!("{:<30}{:^27}{:^27}\n{:<30}", "", "dkv", format!("etcd {etcd_version}"), "");
+    let mut text = format!("{:<38}{:^27}{:^27}\n{:<32}engine", "", "dkv", format!("etcd {etcd_version}"), "");
     text += &format!("{:>9}{:>9}{:>9}", "/s", "p50 ms", "p99 ms").repeat(2);
     text += "  dkv/etcd\n";
     let columns = |of: &Measurement| format!("{:>9.0}{:>9.2}{:>9.2}", of.per_second, of.p50_ms, of.p99_ms);
-    for Row { load, dkv, etcd, ratio, .. } in &loads {
-        text += &format!("{load:<30}{}{}{ratio:>10.2}\n", columns(dkv), columns(etcd));
+    for Row { load, engine, dkv, etcd, ratio, .. } in &loads {
+        text += &format!("{load:<32}{engine:<6}{}{}{ratio:>10.2}\n", columns(dkv), columns(etcd));
     }
     Ok(format!(
         "{text}\n{MEMBERS} members each on this machine, {seconds} s for each load, values of {value_bytes} bytes; \
@@ -290,13 +331,12 @@ fn report<T: Serialize>(
         let ratio = if etcd > 0.0 { format!("{:.2}", dkv / etcd) } else { "-".to_owned() };
         text += &format!("{name:<22}{dkv:>14.decimals$}{etcd:>14.decimals$}{ratio:>10}\n");
     }
-    format!("{text}\n{MEMBERS} members each on this machine; {workload}\n")
+    format!("{text}\n{MEMBERS} members each on this machine, engine {}; {workload}\n", local.engine)
 }
 
 async fn run_fan_out(arguments: &FanOutArguments) -> Result<String, Error> {
     let FanOutArguments { watchers, streams, puts, value_bytes, ref local } = *arguments;
-    let results =
-        watch::fan_out(local.data.as_deref(), FanOut { watchers, streams, puts, value_bytes }).await?;
+    let results = watch::fan_out(local.setup(), FanOut { watchers, streams, puts, value_bytes }).await?;
     Ok(report(
         &results,
         local,
@@ -308,7 +348,7 @@ async fn run_fan_out(arguments: &FanOutArguments) -> Result<String, Error> {
 async fn run_watchers(
     WatchersArguments { watchers, streams, local }: &WatchersArguments,
 ) -> Result<String, Error> {
-    let results = watch::memory(local.data.as_deref(), *watchers, *streams).await?;
+    let results = watch::memory(local.setup(), *watchers, *streams).await?;
     Ok(report(
         &results,
         local,
@@ -323,7 +363,7 @@ async fn run_watchers(
 
 async fn run_list(arguments: &ListArguments) -> Result<String, Error> {
     let ListArguments { keys, page_keys, value_bytes, ref local } = *arguments;
-    let results = keys::list(local.data.as_deref(), List { keys, page_keys, value_bytes }).await?;
+    let results = keys::list(local.setup(), List { keys, page_keys, value_bytes }).await?;
     Ok(report(
         &results,
         local,
@@ -335,7 +375,7 @@ async fn run_list(arguments: &ListArguments) -> Result<String, Error> {
 async fn run_leases(arguments: &LeasesArguments) -> Result<String, Error> {
     let LeasesArguments { leases, streams, ttl, seconds, ref local } = *arguments;
     let load = Leases { leases, streams, ttl_seconds: ttl, duration: Duration::from_secs(seconds) };
-    let results = leases::run(local.data.as_deref(), load).await?;
+    let results = leases::run(local.setup(), load).await?;
     Ok(report(
         &results,
         local,
@@ -348,7 +388,7 @@ async fn run_leases(arguments: &LeasesArguments) -> Result<String, Error> {
 }
 
 async fn run_failover(FailoverArguments { rounds, local }: &FailoverArguments) -> Result<String, Error> {
-    let result = failover::run(local.data.as_deref(), *rounds).await?;
+    let result = failover::run(local.setup(), *rounds).await?;
     if local.json {
         return Ok(json::line(&result));
     }
@@ -361,7 +401,7 @@ async fn run_failover(FailoverArguments { rounds, local }: &FailoverArguments) -
 async fn run_catch_up(arguments: &CatchUpArguments) -> Result<String, Error> {
     let CatchUpArguments { misses, value_bytes, keys, clients, ref local } = *arguments;
     let load = Load { operation: Operation::Put, clients, value_bytes, keys };
-    let result = catch_up::run(local.data.as_deref(), load, misses).await?;
+    let result = catch_up::run(local.setup(), load, misses).await?;
     if local.json {
         return Ok(json::line(&result));
     }

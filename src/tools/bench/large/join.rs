@@ -1,0 +1,75 @@
+//! Adds an empty member while clients overwrite keys, waits until it has caught up, and compares the members' hashes.
+
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::{Bench, POLL, steady};
+use crate::api::messages::{HashKvRequest, HashKvResponse, MemberAddRequest, PutRequest};
+use crate::cluster::random::Random;
+use crate::tools::bench::dataset::key;
+use crate::tools::bench::keys::Skipped;
+use crate::tools::bench::load::Measurement;
+use crate::tools::bench::{Error, request};
+
+/// How an empty member caught up.
+#[derive(Serialize)]
+pub(crate) struct Joined {
+    /// The time from the start of its process until it had applied what the leader had applied a moment before.
+    pub(crate) seconds: f64,
+    /// The puts at the leader meanwhile.
+    pub(crate) puts: Measurement,
+    /// The revision at which both members have `hash`.
+    pub(crate) revision: i64,
+    pub(crate) hash: u32,
+    /// Of the leader and of the new member.
+    pub(crate) peak_memory_bytes: [u64; 2],
+}
+
+impl Bench<'_> {
+    pub(super) async fn join(&self) -> Result<Joined, Error> {
+        let [leader, new] = &self.members;
+        let add = MemberAddRequest { peer_urls: vec![new.peer_url.clone()], is_learner: false };
+        request::<_, Skipped>(&leader.channel, "/etcdserverpb.Cluster/MemberAdd", add).await?;
+
+        let mut random = Random::new(u64::MAX);
+        let put = || {
+            let (key, value) = (key(random.below(self.dataset.keys)), self.dataset.value(&mut random));
+            let (channel, put) = (leader.channel.clone(), PutRequest { key, value, ..PutRequest::default() });
+            async move { request::<_, Skipped>(&channel, "/etcdserverpb.KV/Put", put).await.map(drop) }
+        };
+        let catch_up = self.limited("the catch-up", self.catch_up());
+        let (seconds, puts) = steady::during(self.settings.rate, put, catch_up).await?;
+
+        let revision = new.wait_for_read(self.settings).await?;
+        let hash = async |member| {
+            let method = "/etcdserverpb.Maintenance/HashKV";
+            let response = self.long_call("hashing", member, method, HashKvRequest { revision }).await;
+            response.map(|HashKvResponse { hash, .. }| hash)
+        };
+        let (hash, other) = tokio::try_join!(hash(leader), hash(new))?;
+        if hash != other {
+            return Err(Error::Hashes { revision, hashes: [hash, other] });
+        }
+        let peak_memory_bytes = [leader.check().await?, new.check().await?];
+        Ok(Joined { seconds, puts, revision, hash, peak_memory_bytes })
+    }
+
+    /// Starts the new member and waits until it is a voter. Returns the seconds until it had caught up.
+    async fn catch_up(&self) -> Result<f64, Error> {
+        let ([leader, new], start, mut caught_up) = (&self.members, Instant::now(), None);
+        new.start().await?;
+        loop {
+            let goal = leader.status().await?.raft_applied_index;
+            sleep(POLL).await;
+            if let Ok(status) = new.status().await
+                && status.raft_applied_index >= goal
+            {
+                let seconds = *caught_up.get_or_insert(start.elapsed().as_secs_f64());
+                if !status.is_learner {
+                    return Ok(seconds);
+                }
+            }
+            self.progress.show(format_args!("catching up: {} MiB on disk", new.disk_bytes() >> 20));
+        }
+    }
+}
