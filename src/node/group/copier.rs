@@ -101,7 +101,13 @@ impl Copier {
                     (self.call, self.answered_at) = (None, Instant::now());
                 }
             }
-            CopyWork::Cancel => self.goal = None,
+            CopyWork::Cancel => {
+                if self.goal.take().is_some() {
+                    tracing::info!(
+                        "stopped copying: the log has reached this member, or the leader has changed"
+                    );
+                }
+            }
             CopyWork::Accepted => {
                 let copy = self.copy.take().expect("the verdict follows a report");
                 tracing::info!(
