@@ -8,7 +8,9 @@
 //! | [`bug_search`] | searches for every injected bug |
 //! | [`explorer`] | stateright's Explorer, and traces as text |
 //! | [`suite`] | runs configurations and auxiliary models in parallel |
+//! | [`engine`] | the model of the disk engines |
 //! | [`machine`] | models of history, leases and watches in the state machine |
+//! | [`host`] | the model of the host |
 //! | [`store`] | models of the key-value store alone |
 //! | [`actors`] | the actor model: production replicas as stateright actors |
 //! | [`refinement`] | the abstract cluster, and the check that replicas refine it |
@@ -85,6 +87,7 @@ pub mod checker;
 pub mod cluster;
 pub mod configurations;
 pub mod direct;
+pub mod engine;
 pub mod explorer;
 pub mod host;
 pub mod inputs;

@@ -16,6 +16,9 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use dkv_models::bugs::Bug;
 use dkv_models::configurations::{self, Configuration, Set};
+use dkv_models::engine::bugs::EngineBug;
+use dkv_models::host::bugs::HostBug;
+use dkv_models::machine::bugs::MachineBug;
 use dkv_models::suite::auxiliary;
 
 use crate::cli::check::{self, Budgets, Selection};
@@ -156,12 +159,17 @@ enum Command {
     ///
     /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
     /// interrupted.
-    Host(cli::host::Arguments),
+    Host(cli::scenarios::Arguments<HostBug>),
     /// Checks the models of the state machine: history, leases, feature levels and watch delivery.
     ///
     /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
     /// interrupted.
-    Machine(cli::machine::Arguments),
+    Machine(cli::scenarios::Arguments<MachineBug>),
+    /// Checks the model of the disk engines: flushes, checkpoints, crashes and the copy of a store.
+    ///
+    /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
+    /// interrupted.
+    Engine(cli::scenarios::Arguments<EngineBug>),
     /// Lists the configurations.
     List {
         /// List the injected bugs instead.
@@ -204,8 +212,9 @@ fn main() -> ExitCode {
         }
         Command::Widen(arguments) => ExitCode::from(cli::widen::run(&arguments)),
         Command::Simulate(simulation) => ExitCode::from(simulation.run()),
-        Command::Host(arguments) => ExitCode::from(cli::host::run(&arguments)),
-        Command::Machine(arguments) => ExitCode::from(cli::machine::run(&arguments)),
+        Command::Host(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
+        Command::Machine(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
+        Command::Engine(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Bugs { bugs, json, save, threads, sharding } => {
             let threads = threads.unwrap_or_else(cores);
             ExitCode::from(cli::bugs::search(bugs, &sharding, json, save.as_deref(), threads))

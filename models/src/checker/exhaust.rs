@@ -58,6 +58,13 @@ pub trait Explored: Model {
     }
 }
 
+/// The `sometimes` properties that a scenario names.
+pub(crate) fn witnesses<M: Model>(mut all: Vec<Property<M>>, names: &[&str]) -> Vec<Property<M>> {
+    all.retain(|witness| names.contains(&witness.name));
+    assert_eq!(all.len(), names.len(), "one of {names:?} is not a witness of this model");
+    all
+}
+
 /// A model whose `sometimes` properties are asked until they are met, and no longer. Stateright would ask them at every state, and
 /// copy the path to each that shows one. Its invariants are one property for the checker.
 struct Witnessed<M: Model> {

@@ -4,6 +4,7 @@ pub mod check;
 pub mod difference;
 pub mod exhaust;
 pub mod history;
+pub mod injection;
 pub mod recorded;
 pub mod report;
 pub mod simulate;

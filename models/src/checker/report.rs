@@ -81,6 +81,15 @@ pub struct Report {
 }
 
 impl Report {
+    /// Fails a run that holds with other states and transitions than the pinned ones, if any are given.
+    pub(crate) fn pinned(mut self, counts: Option<(usize, usize)>) -> Report {
+        let changed = counts.filter(|pinned| *pinned != (self.distinct_states, self.transitions));
+        if let (Verdict::Holds, Some(pinned)) = (&self.verdict, changed) {
+            self.verdict = Verdict::Changed { pinned };
+        }
+        self
+    }
+
     /// Whether every reachable state was visited.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {

@@ -13,7 +13,7 @@ use dkv::replica::Failure;
 use dkv::sim::servers::{Property, Run};
 
 use super::{SCENARIOS, empty_engine};
-use crate::checker::report::Verdict;
+use crate::checker::injection::Finding;
 use crate::search::progress::Watch;
 
 /// How many seeds the simulation gets for one bug, and how many rounds each runs.
@@ -95,7 +95,7 @@ bugs! {
         in None, breaks [SnapshotFiles]
     SnapshotRemovedBeforeLoad "snapshot-removed-before-load"
         "A snapshot is removed while the store has yet to load it."
-        in None, breaks [SnapshotFiles]
+        in Some("host-two-snapshots"), breaks [SnapshotFiles]
     RetryWithoutPause "retry-without-pause"
         "A snapshot that failed is tried again at once."
         in None, breaks [RetriesBackOff]
@@ -350,18 +350,6 @@ impl machine::Rules for Injected {
     }
 }
 
-/// How a bug was found.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Finding {
-    /// The scenario or the seed.
-    pub place: String,
-    /// The name of the property that it broke.
-    pub property: &'static str,
-    /// What happened.
-    pub detail: String,
-}
-
 impl HostBug {
     /// Looks for the bug in its scenario, or else in the simulation. Only a property that it is meant to break counts.
     #[must_use]
@@ -369,13 +357,9 @@ impl HostBug {
         let Some(scenario) = SCENARIOS.iter().find(|scenario| Some(scenario.name) == self.scenario()) else {
             return self.simulate(watch);
         };
-        let Verdict::Violated { broken, .. } = scenario.check(Some(self), watch).verdict else { return None };
-        let is_expected = self.breaks().iter().any(|property| property.name() == broken.property);
-        is_expected.then(|| Finding {
-            place: scenario.name.to_owned(),
-            property: broken.property,
-            detail: broken.detail,
-        })
+        let is_expected =
+            |found: &Finding| self.breaks().iter().any(|property| property.name() == found.property);
+        Finding::of(scenario.check(Some(self), watch)).filter(is_expected)
     }
 
     /// Looks for the bug in the simulation, seed by seed.
@@ -392,6 +376,7 @@ impl HostBug {
                 place: format!("seed {seed}"),
                 property: violation.property.name(),
                 detail: violation.detail,
+                steps: None,
             })
         })
     }

@@ -25,7 +25,7 @@ use self::bugs::{HostBug, Injected, with_bug};
 use self::scenarios::Step;
 pub use self::scenarios::{SCENARIOS, Scenario};
 use crate::checker::exhaust::{Counters, Explored, watched};
-use crate::checker::report::{Report, Verdict};
+use crate::checker::report::Report;
 use crate::search::progress::Watch;
 
 /// Without an active bug, [`Injected`] runs the rules that ship. Using one type halves the compile time.
@@ -189,17 +189,13 @@ impl Scenario {
     #[must_use]
     pub fn check(&'static self, bug: Option<HostBug>, watch: &Watch) -> Report {
         let model = || HostModel { scenario: self, bug, counters: Counters::default() };
-        let mut report = match self.handshakes {
+        let report = match self.handshakes {
             None => watched(self.name, Some(self.pinned.0), None, watch, &model),
             Some(situation) => {
                 let model = || admission::AdmissionModel { situation, bug, counters: Counters::default() };
                 watched(self.name, Some(self.pinned.0), None, watch, &model)
             }
         };
-        let counts = (report.distinct_states, report.transitions);
-        if report.verdict == Verdict::Holds && bug.is_none() && counts != self.pinned {
-            report.verdict = Verdict::Changed { pinned: self.pinned };
-        }
-        report
+        report.pinned(bug.is_none().then_some(self.pinned))
     }
 }

@@ -6,41 +6,11 @@ use std::cell::Cell;
 use dkv::kv::Revision;
 use dkv::machine::{Rules, Shipped, Table};
 
-macro_rules! bugs {
-    ($($bug:ident $name:literal $summary:literal in $scenario:literal, breaks $($property:ident)|+;)*) => {
-        /// A bug of the state machine or of the watchers. Numbers name issues of etcd.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
-        pub enum MachineBug {
-            $(#[doc = $summary] $bug),*
-        }
-
-        impl MachineBug {
-            /// All bugs.
-            pub const ALL: &[MachineBug] = &[$(MachineBug::$bug),*];
-
-            /// Its name on the command line.
-            #[must_use]
-            pub fn name(self) -> &'static str {
-                match self { $(MachineBug::$bug => $name),* }
-            }
-
-            /// The scenario that finds it.
-            #[must_use]
-            pub fn scenario(self) -> &'static str {
-                match self { $(MachineBug::$bug => $scenario),* }
-            }
-
-            /// The properties that it is meant to break.
-            #[must_use]
-            pub fn breaks(self) -> &'static [&'static str] {
-                match self { $(MachineBug::$bug => &[$(stringify!($property)),+]),* }
-            }
-        }
-    };
-}
+use crate::checker::injection::bugs;
 
 bugs! {
+    /// A bug of the state machine or of the watchers. Numbers name issues of etcd.
+    MachineBug:
     HistoryBeforeRaise "history-before-raise"
         "A store keeps history at level 1."
         in "levels", breaks level_1_is_the_old_store;

@@ -21,17 +21,15 @@ mod stores;
 mod subscriber;
 mod watch;
 
-use stateright::{Model, Property};
-
 use self::bugs::MachineBug;
 use self::counts::CountsModel;
 use self::history::HistoryModel;
 use self::scenarios::Bounds;
 pub use self::scenarios::{SCENARIOS, Scenario};
 use self::watch::WatchModel;
-use crate::checker::exhaust::{Counters, watched};
-use crate::checker::report::{Report, Verdict};
-use crate::properties::Broken;
+use crate::checker::exhaust::{Counters, watched, witnesses};
+use crate::checker::injection::Finding;
+use crate::checker::report::Report;
 use crate::search::progress::Watch;
 
 /// One `always` property for each name that a state's violation can have, and one for any other name.
@@ -47,13 +45,6 @@ macro_rules! invariants {
 }
 use invariants;
 
-/// The `sometimes` properties that a scenario names.
-fn witnesses<M: Model>(mut all: Vec<Property<M>>, names: &[&str]) -> Vec<Property<M>> {
-    all.retain(|witness| names.contains(&witness.name));
-    assert_eq!(all.len(), names.len(), "one of {names:?} is not a witness of this model");
-    all
-}
-
 impl Scenario {
     /// The scenario with this name.
     #[must_use]
@@ -65,7 +56,7 @@ impl Scenario {
     #[must_use]
     pub fn check(&'static self, bug: Option<MachineBug>, watch: &Watch) -> Report {
         let (name, expected) = (self.name, Some(self.pinned.0));
-        let mut report = match &self.bounds {
+        let report = match &self.bounds {
             Bounds::History(logs) => watched(name, expected, None, watch, &|| HistoryModel {
                 logs,
                 bug,
@@ -78,24 +69,15 @@ impl Scenario {
             }),
             Bounds::Watch(setup) => watched(name, expected, None, watch, &|| WatchModel::new(setup, bug)),
         };
-        let counts = (report.distinct_states, report.transitions);
-        if report.verdict == Verdict::Holds && bug.is_none() && counts != self.pinned {
-            report.verdict = Verdict::Changed { pinned: self.pinned };
-        }
-        report
+        report.pinned(bug.is_none().then_some(self.pinned))
     }
 }
 
 impl MachineBug {
-    /// Looks for the bug in its scenario. Only a property that it is meant to break counts. Returns the violation, and
-    /// the number of steps that lead to it.
+    /// Looks for the bug in its scenario. Only a property that it is meant to break counts.
     #[must_use]
-    pub fn find(self, watch: &Watch) -> Option<(Broken, usize)> {
-        match Scenario::named(self.scenario())?.check(Some(self), watch).verdict {
-            Verdict::Violated { broken, path, .. } if self.breaks().contains(&broken.property) => {
-                Some((broken, path.len()))
-            }
-            _ => None,
-        }
+    pub fn find(self, watch: &Watch) -> Option<Finding> {
+        let report = Scenario::named(self.scenario())?.check(Some(self), watch);
+        Finding::of(report).filter(|found| self.breaks().contains(&found.property))
     }
 }

@@ -20,6 +20,7 @@ const LAYERS: &[&str] = &[
     "store",
     "host",
     "machine",
+    "engine",
     "suite",
     "explorer",
     "bug_search",

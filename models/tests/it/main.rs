@@ -9,6 +9,7 @@ mod bugs;
 mod convictions;
 mod cycles;
 mod difference;
+mod engine;
 mod executions;
 mod explorer;
 mod gate;

@@ -9,9 +9,9 @@ use dkv::host::{MembershipError, Reply, Ticket};
 use dkv::raft::NodeId;
 use dkv::replica::Failure;
 use dkv::sim::servers::Action::{
-    Call, Copy, Crash, DiskFull, Elapse, RunOldRelease, Start, StartEmpty, StartFromCopy,
+    Call, Copy, Crash, Cut, DiskFull, Elapse, RunOldRelease, Start, StartEmpty, StartFromCopy,
 };
-use dkv::sim::servers::Call::{AddLearner, AddVoter, Read, Remove, Transfer, Write};
+use dkv::sim::servers::Call::{AddLearner, AddVoter, Defragment, Read, Remove, Transfer, Write};
 use dkv::sim::servers::{Action, Release, Settings, Worker};
 
 use self::Step::{Now, WhenIdle};
@@ -93,7 +93,7 @@ const DEFAULT: Scenario = Scenario {
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 25] = [
+pub static SCENARIOS: [Scenario; 26] = [
     Scenario {
         name: "host-restart",
         pinned: (16_985, 33_960),
@@ -252,6 +252,39 @@ pub static SCENARIOS: [Scenario; 25] = [
         sequences: &[&[Now(Call(B, 1, Remove(A))), TICK_B, TICK_B]],
         must_succeed: &[1],
         witness: ("successor_leads", |state| state.has_succeeded(1) && state.cluster.leader() == Some(B)),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-two-snapshots",
+        pinned: (122, 250),
+        reason: "a learner installs a second snapshot while its store has yet to load the first",
+        members: 1,
+        setup: &[(Call(A, 9, AddLearner), 0), (Start(B, 7), 3)],
+        prelude: &[
+            Cut((A, B), true),
+            Call(A, 1, Write),
+            Elapse(A, REQUEST_TIMEOUT),
+            Call(A, 2, Defragment),
+            Cut((A, B), false),
+            Elapse(A, HEARTBEAT),
+            Elapse(A, HEARTBEAT),
+            Elapse(A, HEARTBEAT),
+            Cut((A, B), true),
+            Call(A, 3, Write),
+            Elapse(A, REQUEST_TIMEOUT),
+            Call(A, 4, Defragment),
+            Cut((A, B), false),
+        ],
+        sequences: &[&[Now(Elapse(A, HEARTBEAT)), Now(Elapse(A, HEARTBEAT))]],
+        slow_workers: &[(B, Worker::Apply)],
+        witness: ("second_installed_before_first_is_loaded", |state| {
+            let node = |id| state.cluster.host(id).map(|host| host.replica().node());
+            node(A).zip(node(B)).is_some_and(|(leader, learner)| {
+                let last = leader.log().snapshot().last;
+                // One write lies between the two snapshots.
+                learner.log().snapshot().last == last && learner.applied_index().next() < last.index
+            })
+        }),
         ..DEFAULT
     },
     Scenario {

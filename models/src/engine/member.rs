@@ -1,0 +1,285 @@
+//! One member on disk: the shipped [`Overlay`] and [`fitness`], and a stand-in for the shell's threads and files.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+
+use dkv::engine::{Fitness, FlushId, Overlay, fitness, is_checkpoint};
+use dkv::raft::{Durable, Entry, EntryId, Payload, Term};
+
+use super::bugs::{EngineBug, Injected, is};
+use super::rows::{KEYS, Layer, Log, Rows, ascending, entry, write};
+
+/// A store in the member's directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Store {
+    pub(super) rows: Rows,
+    /// The last entry in it. A new store and an unfinished copy have none.
+    pub(super) position: Option<u8>,
+    pub(super) was_live: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Flush {
+    id: FlushId,
+    layer: Layer,
+    position: u8,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Member {
+    /// The checkpoint that the durable log names. The log is purged up to it.
+    pub(super) mark: u8,
+    /// The last committed entry in the durable log.
+    pub(super) end: u8,
+    /// The stores that were open in this process, with their lineages. The last one is in use.
+    opened: VecDeque<(u64, Store)>,
+    /// The copies that the host has accepted, with their checkpoints.
+    accepted: VecDeque<(u8, Store)>,
+    /// The copy under way.
+    pub(super) copy: Option<Store>,
+    overlay: Overlay<Layer, Rows, Injected>,
+    pub(super) applied: u8,
+    /// The latest flush that was ordered, and the latest checkpoint.
+    ordered: (FlushId, u8),
+    /// The flushes that are not durable yet.
+    flushes: VecDeque<Flush>,
+    /// The flusher's messages to the overlay.
+    messages: VecDeque<(Rows, FlushId)>,
+    /// The marks that are written to the log and not durable yet.
+    marks: VecDeque<u8>,
+}
+
+/// A step of one of the member's threads.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Work {
+    /// The next entry becomes durable in the log, unless it is, and is applied.
+    Apply,
+    Freeze,
+    Checkpoint,
+    /// The oldest flush becomes durable.
+    Flush,
+    /// The overlay takes a message of the flusher, and skips this many earlier ones.
+    Flushed(usize),
+    SyncMark,
+    /// The member begins to use an accepted copy.
+    Switch,
+    RemoveOldStore,
+}
+
+impl Member {
+    /// Starts a process on this store, with a log from `mark` to `end`. The other stores are removed.
+    pub(super) fn start(mark: u8, end: u8, store: Store) -> Member {
+        let id = FlushId::default();
+        Member {
+            mark,
+            end,
+            opened: [(id.lineage, store)].into(),
+            accepted: VecDeque::new(),
+            copy: None,
+            overlay: Overlay::over(Some((store.rows, id))),
+            applied: store.position.unwrap_or(0),
+            ordered: (id, mark),
+            flushes: VecDeque::new(),
+            messages: VecDeque::new(),
+            marks: VecDeque::new(),
+        }
+    }
+
+    /// The member needs no checkpoint up to this entry.
+    pub(super) fn commit(&self) -> u8 {
+        self.accepted.back().map_or(self.applied, |(checkpoint, _)| *checkpoint)
+    }
+
+    /// The rows of the store in use.
+    pub(super) fn live_rows(&self) -> Rows {
+        self.opened.back().map_or_else(Rows::default, |(_, store)| store.rows)
+    }
+
+    /// The host accepts a durable copy, and writes its mark.
+    pub(super) fn accept(&mut self, checkpoint: u8, copy: Store) {
+        self.accepted.push_back((checkpoint, copy));
+        self.marks.push_back(checkpoint);
+        if is(EngineBug::StoreRemovedBeforeMark) {
+            self.opened.clear();
+        }
+    }
+
+    /// The steps that the member's queues call for.
+    pub(super) fn queued_work(&self) -> impl Iterator<Item = Work> {
+        let is_marked =
+            |(checkpoint, _): &(u8, _)| *checkpoint <= self.mark || is(EngineBug::SwitchBeforeMark);
+        let is_flushing = |lineage| self.flushes.iter().any(|flush| flush.id.lineage == lineage);
+        let work = [
+            (!self.flushes.is_empty(), Work::Flush),
+            (!self.marks.is_empty(), Work::SyncMark),
+            (self.accepted.front().is_some_and(is_marked), Work::Switch),
+            (self.opened.len() > 1 && !is_flushing(self.opened[0].0), Work::RemoveOldStore),
+        ];
+        enabled(work).chain((0..self.messages.len()).map(Work::Flushed))
+    }
+
+    /// The steps that the member may take on its own.
+    pub(super) fn new_work(&self, log: &Log) -> impl Iterator<Item = Work> {
+        enabled([
+            (self.applied < log.last() && self.accepted.is_empty(), Work::Apply),
+            (*self.overlay.active() != Layer::default(), Work::Freeze),
+            (self.ordered.1 < self.applied, Work::Checkpoint),
+        ])
+    }
+
+    pub(super) fn perform(&mut self, work: Work, log: &Log) {
+        let mut checkpoints = Vec::new();
+        match work {
+            Work::Apply => {
+                log.apply(self.applied, self.applied + 1, self.overlay.active_mut());
+                self.applied += 1;
+                self.end = self.end.max(self.applied);
+            }
+            Work::Freeze | Work::Checkpoint => {
+                let checkpoint = (work == Work::Checkpoint).then_some(self.applied);
+                let layer = self.overlay.freeze(checkpoint.map(entry), &mut checkpoints);
+                self.ordered.0.number += 1;
+                self.ordered.1 = checkpoint.unwrap_or(self.ordered.1);
+                self.flushes.push_back(Flush { id: self.ordered.0, layer, position: self.applied });
+            }
+            Work::Flush => self.flush(),
+            Work::Flushed(skipped) => {
+                let (base, id) = self.messages.drain(..=skipped).next_back().expect("the step is enabled");
+                self.overlay.flushed(base, id, &mut checkpoints);
+            }
+            Work::SyncMark => {
+                self.mark = self.marks.pop_front().expect("the step is enabled");
+                self.end = self.end.max(self.mark);
+            }
+            Work::Switch => {
+                let (checkpoint, store) = self.accepted.pop_front().expect("the step is enabled");
+                let id = FlushId { lineage: self.ordered.0.lineage + 1, number: 0 };
+                self.opened.push_back((id.lineage, store));
+                self.overlay = Overlay::over(Some((store.rows, id)));
+                (self.applied, self.ordered) = (checkpoint, (id, checkpoint));
+            }
+            Work::RemoveOldStore => _ = self.opened.pop_front(),
+        }
+        // Raft ignores a checkpoint that an installed one has overtaken.
+        for checkpoint in checkpoints.iter().map(|id| id.index.0 as u8) {
+            if checkpoint > *self.marks.back().unwrap_or(&self.mark) {
+                self.marks.push_back(checkpoint);
+            }
+        }
+    }
+
+    fn flush(&mut self) {
+        let Flush { id, layer, position } = self.flushes[0];
+        if let Some((_, store)) = self.opened.iter_mut().find(|(lineage, _)| *lineage == id.lineage) {
+            store.was_live = true;
+            if store.position.replace(position) != Some(position) && is(EngineBug::PositionOutsideBatch) {
+                return;
+            }
+            write(&mut store.rows, layer, KEYS);
+            self.messages.push_back((store.rows, id));
+        }
+        self.flushes.pop_front();
+    }
+
+    fn durable_log(&self) -> Durable<()> {
+        let mut log = Durable::empty();
+        (log.snapshot.last, log.purged) = (entry(self.mark), entry(self.mark));
+        // Until it gets entry 2, the member has the uncommitted entries of a deposed leader.
+        let stale = (2..5).filter(|_| self.end == 1).map(|index| EntryId { term: Term(2), ..entry(index) });
+        let ids = (self.mark + 1..=self.end).map(entry).chain(stale);
+        log.entries.extend(ids.map(|id| Entry { id, payload: Payload::Noop }));
+        log
+    }
+
+    /// The stores that a start would find after a crash now, with the verdict on each.
+    pub(super) fn directory(&self) -> Vec<(Store, Fitness)> {
+        let log = self.durable_log();
+        let opened = self.opened.iter().map(|(_, store)| store);
+        let stores = opened.chain(self.accepted.iter().map(|(_, store)| store)).chain(&self.copy);
+        let judged =
+            |store: &Store| Some(fitness::<Injected, _>(entry(store.position?), store.was_live, &log));
+        stores.filter_map(|store| Some((*store, judged(store)?))).collect()
+    }
+
+    /// The stores that a start may choose from. It can create an empty one if the log names no checkpoint.
+    pub(super) fn usable_stores(&self) -> Vec<Store> {
+        let usable = self.directory().into_iter().filter(|(_, fitness)| *fitness == Fitness::Usable);
+        let mut stores: Vec<_> = usable.map(|(store, _)| store).collect();
+        if stores.is_empty() && !is_checkpoint(&self.durable_log().snapshot) {
+            stores.push(Store::default());
+        }
+        stores
+    }
+
+    /// Compares `get` of every key, and `scan` from every key, with the log.
+    pub(super) fn check_reads(&self, log: &Log) -> Result<(), String> {
+        let rows = log.fold(self.applied);
+        for key in 0..KEYS {
+            let Ok(value) = self.overlay.get(|layer| layer[key], |base| Ok::<_, Infallible>(base[key]));
+            let scan = self.overlay.scan(|layer| ascending(layer, key), |base| ascending(base, key).map(Ok));
+            let Ok(scanned): Result<Vec<_>, Infallible> = scan.collect();
+            if value != rows[key] || !ascending(&rows, key).eq(scanned.iter().copied()) {
+                return Err(format!(
+                    "key {key} reads {value:?} and scans {scanned:?}, but the log gives {rows:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_store_exists(&self) -> Result<(), String> {
+        let directory = self.directory();
+        if self.usable_stores().is_empty() || directory.iter().any(|(_, it)| *it == Fitness::LogIsShort) {
+            return Err(format!(
+                "the log goes from {} to {}, and a start finds {directory:?}",
+                self.mark, self.end
+            ));
+        }
+        Ok(())
+    }
+
+    /// Every store that a start may choose has the state at its position, and the log continues it.
+    pub(super) fn check_replay(&self, log: &Log) -> Result<(), String> {
+        for Store { rows, position, .. } in self.usable_stores() {
+            let (position, Member { mark, end, .. }) = (position.unwrap_or(0), self);
+            if !(mark..=end).contains(&&position) {
+                return Err(format!("a start takes a store at {position} for a log from {mark} to {end}"));
+            }
+            if rows != log.fold(position) {
+                return Err(format!("a store at {position} has {rows:?}, not {:?}", log.fold(position)));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_copies(&self, log: &Log) -> Result<(), String> {
+        for &(checkpoint, Store { rows, position, .. }) in &self.accepted {
+            let expected = log.fold(checkpoint);
+            if (position, rows) != (Some(checkpoint), expected) {
+                return Err(format!(
+                    "checkpoint {checkpoint} is {expected:?}, but its copy is {rows:?} at {position:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a frozen delete hides a row of the base while a newer layer is frozen too.
+    pub(super) fn hides_row_under_two_layers(&self) -> bool {
+        let hides = |layer: &Layer, base: &Rows| ascending(base, 0).any(|(key, _)| layer[key] == Some(None));
+        self.overlay.frozen().nth(1).zip(self.overlay.base()).is_some_and(|(layer, base)| hides(layer, base))
+    }
+
+    /// Whether a message of an old store is under way while the new store has frozen changes.
+    pub(super) fn has_late_message(&self) -> bool {
+        self.overlay.is_flushing() && self.messages.iter().any(|(_, id)| id.lineage != self.ordered.0.lineage)
+    }
+
+    pub(super) fn accepted_copies(&self) -> usize {
+        self.accepted.len()
+    }
+}
+
+fn enabled<const N: usize>(work: [(bool, Work); N]) -> impl Iterator<Item = Work> {
+    work.into_iter().filter_map(|(is_enabled, work)| is_enabled.then_some(work))
+}

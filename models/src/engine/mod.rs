@@ -1,0 +1,46 @@
+//! A stateright model of the [disk engines](dkv::engine): `cargo model engine`.
+//!
+//! It runs the production overlay, start and copy logic on maps of three keys. Raft, the host and the shell's threads
+//! and files are stand-ins. Every check compares with the fold of one committed log.
+//!
+//! | file | content |
+//! |---|---|
+//! | `model`, `scenarios` | the actions and properties, and their bounds |
+//! | `member` | a member that applies, flushes, purges, switches stores and crashes |
+//! | `transfer` | a leader, and the copy of its store |
+//! | `rows` | the maps and the log |
+//! | [`bugs`] | the injected bugs |
+
+pub mod bugs;
+mod member;
+mod model;
+mod rows;
+mod scenarios;
+mod transfer;
+
+use self::bugs::EngineBug;
+use self::model::EngineModel;
+pub use self::scenarios::{SCENARIOS, Scenario};
+use crate::checker::exhaust::{Counters, watched};
+use crate::checker::injection::Finding;
+use crate::checker::report::Report;
+use crate::search::progress::Watch;
+
+impl Scenario {
+    /// Visits every reachable state, with this bug or none. Without a bug, other counts than the pinned ones fail.
+    #[must_use]
+    pub fn check(&'static self, bug: Option<EngineBug>, watch: &Watch) -> Report {
+        let model = || EngineModel { setup: &self.setup, bug, counters: Counters::default() };
+        watched(self.name, Some(self.pinned.0), None, watch, &model)
+            .pinned(bug.is_none().then_some(self.pinned))
+    }
+}
+
+impl EngineBug {
+    /// Looks for the bug in its scenario. Only a property that it is meant to break counts.
+    #[must_use]
+    pub fn find(self, watch: &Watch) -> Option<Finding> {
+        let scenario = SCENARIOS.iter().find(|scenario| scenario.name == self.scenario())?;
+        Finding::of(scenario.check(Some(self), watch)).filter(|found| self.breaks().contains(&found.property))
+    }
+}

@@ -1,0 +1,123 @@
+//! The bounds of the engine model, with their pinned counts.
+
+use super::model::{Budget, Setup};
+
+/// The model with its bounds.
+#[derive(Debug)]
+pub struct Scenario {
+    /// Its name on the command line.
+    pub name: &'static str,
+    /// Whether only the nightly run checks it.
+    pub is_deep: bool,
+    /// The distinct states and the transitions.
+    pub pinned: (usize, usize),
+    pub(super) setup: Setup,
+}
+
+const NOTHING: Budget = Budget {
+    crashes: 0,
+    whole_copies: 0,
+    lost_answers: 0,
+    donor_restarts: 0,
+    stale_announcements: 0,
+    appends: 0,
+};
+
+const TWO_KEYS: &[&str] = &["put a", "delete a", "put b", "delete b"];
+
+/// Every short log passes through the layers in every rhythm.
+const OVERLAY: Setup = Setup {
+    prefix: &["put b"],
+    entries: &[TWO_KEYS, TWO_KEYS, TWO_KEYS],
+    kept_flushes: None,
+    budget: NOTHING,
+    witnesses: &["delete_under_two_layers"],
+};
+
+/// A new member flushes, purges and crashes.
+const CRASH: Setup = Setup {
+    prefix: &[],
+    entries: &[&["put a"], &["put b"], &["delete a"]],
+    budget: Budget { crashes: 2, ..NOTHING },
+    witnesses: &["replays_after_checkpoint"],
+    ..OVERLAY
+};
+
+/// A member switches to copies while flushes of its old stores are under way.
+const SWITCH: Setup = Setup {
+    prefix: &["put a"],
+    entries: &[&["put b"], &["delete a"], &["put c"], &["delete b"]],
+    budget: Budget { crashes: 1, whole_copies: 2, ..NOTHING },
+    witnesses: &["late_flush_message", "old_store_is_behind", "copy_is_uninstalled", "two_usable_stores"],
+    ..OVERLAY
+};
+
+/// The leader changes rows on both sides of the cursor. It has deleted the row that the follower still has.
+const WRITES: Setup = Setup {
+    prefix: &["put c", "put a", "put b", "delete c"],
+    entries: &[TWO_KEYS, TWO_KEYS],
+    kept_flushes: Some(1),
+    budget: NOTHING,
+    witnesses: &[
+        "installed_during_writes",
+        "installed_after_overflow",
+        "installed_at_requested_checkpoint",
+        "installed_after_decline",
+        "two_accepted_copies",
+    ],
+};
+
+/// Answers are lost, announcements are stale, and the donor restarts.
+const FAULTS: Setup = Setup {
+    prefix: &["put a", "put b"],
+    entries: &[&["delete a"], &["put c"]],
+    budget: Budget { lost_answers: 1, donor_restarts: 1, stale_announcements: 1, ..NOTHING },
+    witnesses: &["installed_during_writes", "installed_after_donor_restart", "installed_after_decline"],
+    ..WRITES
+};
+
+/// The follower crashes, and its log may reach the entry of a copy that was never installed.
+const COPY_CRASH: Setup = Setup {
+    kept_flushes: Some(2),
+    budget: Budget { crashes: 1, appends: 1, ..NOTHING },
+    witnesses: &[
+        "copy_is_uninstalled",
+        "two_usable_stores",
+        "old_store_is_behind",
+        "installed_after_decline",
+    ],
+    ..FAULTS
+};
+
+const fn quick(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
+    Scenario { name, is_deep: false, pinned, setup }
+}
+
+const fn deep(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
+    Scenario { name, is_deep: true, pinned, setup }
+}
+
+/// All scenarios.
+pub static SCENARIOS: &[Scenario] = &[
+    quick("engine-overlay", (67_313, 185_852), OVERLAY),
+    quick("engine-crash", (4_689, 15_286), CRASH),
+    quick("engine-switch", (67_518, 238_175), SWITCH),
+    quick("copy-writes", (25_331, 51_362), WRITES),
+    quick("copy-faults", (32_386, 85_174), FAULTS),
+    quick("copy-crash", (10_890, 29_573), COPY_CRASH),
+    deep(
+        "copy-writes-deep",
+        (791_387, 1_910_046),
+        Setup { entries: &[TWO_KEYS, TWO_KEYS, TWO_KEYS], ..WRITES },
+    ),
+    deep(
+        "copy-faults-deep",
+        (416_577, 1_338_439),
+        Setup { entries: &[&["put c"], &["delete a"], &["put b"]], kept_flushes: Some(2), ..FAULTS },
+    ),
+    deep(
+        "copy-crash-deep",
+        (187_929, 643_623),
+        Setup { budget: Budget { crashes: 1, appends: 1, ..FAULTS.budget }, ..COPY_CRASH },
+    ),
+];
