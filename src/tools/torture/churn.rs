@@ -132,6 +132,9 @@ impl Nemesis<'_> {
         let what =
             self.announce(format!("{} joins, and {} is removed", self.name(joining), self.name(leaving)));
 
+        if self.members.any_on_disk() {
+            self.wait_for_purge(0).await?;
+        }
         let peer_url = &format!("http://{}", self.members.slots[joining].peer_address);
         let id = self.change(joining, Change::Add { peer_url }).await?;
         self.members.occupy(joining, id, (cluster.join(","), "existing"), self.proxy);

@@ -272,6 +272,10 @@ impl Members {
         self.settings.engines.of(self.slots[slot].number)
     }
 
+    pub(super) fn any_on_disk(&self) -> bool {
+        self.settings.engines.any_on_disk()
+    }
+
     /// The logs of all members, including the removed ones.
     pub(super) fn logs(&self) -> impl Iterator<Item = PathBuf> {
         (1..=self.named).map(|number| self.settings.log(&format!("n{number}")))

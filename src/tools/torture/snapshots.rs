@@ -10,10 +10,14 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 
 use super::error::Error;
 use super::nemesis::{Nemesis, slow};
+use super::requests::endpoint;
+use crate::api::messages::{DeleteRangeRequest, DeleteRangeResponse};
+use crate::client::call;
 use crate::node::storage::layout::is_snapshot;
 use crate::node::storage::snapshots::{ARRIVING, WRITING};
 
@@ -22,6 +26,10 @@ const MARGIN_ENTRIES: u64 = 200;
 
 /// How long a member stays down at most. On a slow machine it may then catch up from the log.
 const DOWN_MAX: Duration = Duration::from_secs(10);
+
+/// How many entries [`pad_log`] adds, and how long it may take.
+const PADDING_ENTRIES: usize = 1000;
+const PADDING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest delay of a packet during `interrupt-copy`.
 const COPY_DELAY_MS: u64 = 50;
@@ -71,6 +79,17 @@ impl Drop for Disturbance {
         self.damaged.values().for_each(|file| drop(invert_byte(file)));
         self.obstacles.iter().for_each(|path| drop(fs::remove_dir(path)));
     }
+}
+
+/// Adds entries that change nothing: they delete a key that no client writes.
+async fn pad_log(address: &str) {
+    let Ok(channel) = endpoint(address).connect().await else { return };
+    let delete = |_| {
+        let request =
+            DeleteRangeRequest { key: b"padding".as_slice().into(), ..DeleteRangeRequest::default() };
+        call::<_, DeleteRangeResponse>(channel.clone(), "/etcdserverpb.KV/DeleteRange", request)
+    };
+    (0..PADDING_ENTRIES).map(delete).collect::<JoinSet<_>>().join_all().await;
 }
 
 impl Nemesis<'_> {
@@ -140,10 +159,22 @@ impl Nemesis<'_> {
 
     /// Kills a member, and waits until the others have compacted the entries that it needs next.
     async fn fall_behind(&mut self, victim: usize) -> Result<(), Error> {
-        let needed = self.last_index().await + self.members.log_entries_max() + MARGIN_ENTRIES;
+        let missed = self.last_index().await;
         self.members.process(victim).kill().await;
+        self.wait_for_purge(missed).await
+    }
+
+    /// Waits until the members have purged an entry from their logs. With engines on disk it adds entries to get there,
+    /// because only a member that the log no longer reaches copies a store.
+    pub(super) async fn wait_for_purge(&mut self, index: u64) -> Result<(), Error> {
+        let needed = index + self.members.log_entries_max() + MARGIN_ENTRIES;
         let end = Instant::now() + DOWN_MAX;
         while Instant::now() < end && !self.is_stopped() && self.last_index().await < needed {
+            if self.members.any_on_disk()
+                && let Some(leader) = self.leader().await
+            {
+                timeout(PADDING_TIMEOUT, pad_log(&self.members.slots[leader].client_address)).await.ok();
+            }
             self.wait(Duration::from_millis(100)).await?;
         }
         Ok(())
