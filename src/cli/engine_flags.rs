@@ -1,5 +1,8 @@
 //! The flags that choose a member's engine.
 
+use clap::ArgAction::Set;
+use clap::builder::BoolishValueParser;
+
 use crate::node::server::Extras;
 use crate::node::{EngineKind, EngineOptions};
 
@@ -16,7 +19,7 @@ pub(super) struct EngineFlags {
     #[arg(long, value_name = "SIZE", value_parser = cache_size)]
     cache_bytes: Option<u64>,
     /// Bypass the page cache of the operating system; only for redb
-    #[arg(long)]
+    #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     direct_io: bool,
 }
 

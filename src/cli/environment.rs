@@ -6,7 +6,8 @@ use std::ffi::OsString;
 use crate::tools::supervisor::Event;
 
 /// Settings that etcd does not have. They have no `ETCD_*` variable.
-const OWN_SETTINGS: &[&str] = &["AUTO_COMPACTION", "MAX_LEVEL", "RECORD", "RECORD_BYTES"];
+const OWN_SETTINGS: &[&str] =
+    &["AUTO_COMPACTION", "CACHE_BYTES", "DIRECT_IO", "ENGINE", "MAX_LEVEL", "RECORD", "RECORD_BYTES"];
 
 /// Values that etcd reads as false.
 const FALSE: &[&str] = &["false", "f", "0"];
