@@ -42,6 +42,9 @@ pub(crate) struct Problems {
     /// The feature levels, which explain a call that is refused as unimplemented.
     #[prost(message, optional, tag = "11")]
     pub(crate) levels: Option<Levels>,
+    /// The name of the engine. Without it, the member is in memory.
+    #[prost(string, optional, tag = "12")]
+    pub(crate) engine: Option<String>,
 }
 
 /// The feature levels that one member knows.
@@ -138,6 +141,7 @@ impl Api {
         };
         Problems {
             levels: Some(levels),
+            engine: Some(self.client.engine().kind.to_string()),
             is_disk_full: !self.client.has_room(),
             stalls: self.client.stalls().iter().map(ToString::to_string).collect(),
             is_store_full: self.client.filling() == Filling::Full,

@@ -30,6 +30,7 @@ use crate::kv::View;
 use crate::machine::{Meta, Tables};
 use crate::node::client::Client;
 use crate::node::metrics::{Counter, DROPPED_LOG_LINES, Times};
+use crate::node::quota::db_sizes;
 use crate::raft::NodeId;
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -216,6 +217,7 @@ impl Collector for MemberMetrics {
         let out = &mut Exporter(encoder);
         self.consensus(out)?;
         self.storage(out)?;
+        self.engine(out)?;
         self.history(out)?;
         self.watches(out)?;
         self.leases(out)?;
@@ -262,10 +264,10 @@ impl MemberMetrics {
         let (client, view) = (&self.client, self.client.view());
         let revision = view.position().revision;
         out.gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", revision.0)?;
-        let help = "Memory used by keys, values, leases and history.";
-        out.gauge("etcd_mvcc_db_total_size_in_bytes", help, view.size_bytes())?;
-        let help = "The same without history that is compacted automatically.";
-        out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, client.used_bytes(&view))?;
+        let [size, size_in_use] = db_sizes(client, &view);
+        out.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory or disk space of the store.", size)?;
+        let help = "The content of the store; in memory, without history that is compacted automatically.";
+        out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, size_in_use)?;
         out.gauge("etcd_server_quota_backend_bytes", "The quota for the store.", client.quota_bytes())?;
         out.gauge(
             "dkv_disk_has_room",
@@ -286,6 +288,28 @@ impl MemberMetrics {
         )
     }
 
+    fn engine(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let (kind, monitor) = (self.client.engine().kind, self.client.engine_monitor());
+        out.info("dkv_engine_info", "The storage engine.", vec![("engine", kind.to_string())])?;
+        let disk_bytes = monitor.disk_bytes.load(Ordering::Relaxed);
+        out.gauge("dkv_engine_disk_bytes", "The disk space of the store.", disk_bytes)?;
+        let [hits, misses] = monitor.cache_reads.each_ref().map(|count| count.load(Ordering::Relaxed));
+        out.counter("dkv_engine_cache_hits_total", "Blocks read from the store's cache.", hits)?;
+        out.counter("dkv_engine_cache_misses_total", "Blocks read from the store's files.", misses)?;
+        let unflushed = self.client.view().unflushed_bytes();
+        out.gauge("dkv_engine_unflushed_bytes", "Changes that wait for the next flush.", unflushed)?;
+        let flushes = vec![(Labels::new(), &monitor.flushes)];
+        out.histograms("dkv_engine_flush_duration_seconds", "The latency of one flush.", flushes)?;
+        out.counter(
+            "dkv_engine_flush_waits_total",
+            "Times that entries waited for a flush.",
+            monitor.waits.get(),
+        )?;
+        out.counter("dkv_engine_rewrites_total", "Rewrites of the store.", monitor.rewrites.get())?;
+        let copied = monitor.copied_bytes.get();
+        out.counter("dkv_engine_copied_bytes_total", "Bytes copied from the stores of leaders.", copied)
+    }
+
     fn history(&self, out: &mut Exporter<'_>) -> fmt::Result {
         let view = self.client.view();
         let meta = Meta::of(&view).map_err(|_| fmt::Error)?;
@@ -295,7 +319,7 @@ impl MemberMetrics {
         out.gauge("etcd_debugging_mvcc_keys_total", "Live keys.", view.key_count() as u64)?;
         let compacted = meta.compacted.map_or(0, |revision| revision.0);
         out.gauge("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction.", compacted)?;
-        out.gauge("dkv_history_bytes", "Memory used by history.", view.usage().history_bytes)
+        out.gauge("dkv_history_bytes", "The size of the history.", view.usage().history_bytes)
     }
 
     fn watches(&self, out: &mut Exporter<'_>) -> fmt::Result {

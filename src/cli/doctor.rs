@@ -35,7 +35,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 }
 
 fn to_text(diagnosis: &Diagnosis) -> String {
-    let Diagnosis { findings, directories, furthest, levels } = diagnosis;
+    let Diagnosis { findings, directories, furthest, levels, engines } = diagnosis;
     let mut text = String::new();
     for Finding { place, problem, reason, remedy } in findings {
         let harmless = if problem.is_harmless() { " (harmless)" } else { "" };
@@ -50,6 +50,7 @@ fn to_text(diagnosis: &Diagnosis) -> String {
                       this directory";
         writeln!(text, "{place}: {advice}").expect("writing to a string cannot fail");
     }
+    text.extend(engines.iter().map(|engine| format!("{engine}\n")));
     text.extend(levels.as_ref().map(ToString::to_string));
     if diagnosis.is_healthy() {
         text.push_str("No action is needed.\n");

@@ -7,10 +7,12 @@ use std::process::ExitCode;
 use super::initial_cluster::{self, InitialClusterError};
 use super::revision_bump::{BumpError, RevisionBump};
 use super::{FAILED, USAGE, fail, print};
+use crate::node::EngineKind;
 use crate::node::damage::{Corruption, Kind};
 use crate::node::disk::Directory;
 use crate::node::founding::{BEFORE, NewMember, Survivor, draw, finish, remains, replace, stranger};
 use crate::node::wal::{OpenError, SEGMENT_BYTES};
+use crate::tools::inspect;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -97,6 +99,10 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     }
     let disk = Directory::take(path)?;
     finish(&disk)?;
+    let engine = match inspect::engine(&disk)? {
+        EngineKind::Memory => String::new(),
+        engine => format!(" --engine {engine}"),
+    };
     let remains = remains(&disk).map_err(unusable)?;
     let state = bump.apply(&remains.state)?;
     let token = match initial_cluster_token {
@@ -130,7 +136,7 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     let (place, kept) = (path.display(), kept.display());
     print(&format!(
         "\nDone. The old data directory is preserved in {kept}. Start the new cluster with:\n  dkv serve \
-         --name {name} --data-dir {place} --initial-cluster {name}=ADDRESS --initial-cluster-token {token}\n"
+         --name {name} --data-dir {place}{engine} --initial-cluster {name}=ADDRESS --initial-cluster-token {token}\n"
     ))?;
     Ok(())
 }

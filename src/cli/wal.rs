@@ -1,6 +1,6 @@
 //! `dkv wal`: verifies, prints and repairs a member's write-ahead log.
 //!
-//! `verify` and `dump` never write, so they are safe while the member runs. A concurrent write can look like
+//! `verify` and `dump` are safe while the member runs; `verify` then skips the store. A concurrent write can look like
 //! corruption, because a file is not read atomically. Real corruption does not move, so an error is reported
 //! only if two consecutive reads find it.
 
@@ -13,13 +13,17 @@ use serde::Serialize;
 
 use super::entries::describe;
 use super::{FAILED, USAGE, fail, print};
+use crate::engine::is_checkpoint;
+use crate::node::EngineKind;
 use crate::node::damage::{Corruption, Kind, REPLACE};
 use crate::node::disk::Directory;
 use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
 use crate::node::wal::{self, Batch, OpenError};
-use crate::raft::{Bytes, Entry, Index, Write};
-use crate::tools::inspect::{Content, read, retry_until_stable};
+use crate::raft::{Bytes, Entry, Index, SnapshotMeta, Write};
+use crate::tools::inspect::{
+    self, Content, REPLACE_STORE, StoreDamage, StoreState, read, retry_until_stable,
+};
 use crate::tools::json::{self, EntryJson};
 
 #[derive(clap::Args, Debug)]
@@ -61,6 +65,8 @@ struct Repair {
 struct VerifyJson {
     directory: String,
     sound: bool,
+    engine: String,
+    store: StoreState,
     segments: usize,
     next_batch: u64,
     torn: bool,
@@ -212,7 +218,9 @@ fn verify(Place { directory: path, json }: &Place) -> Result<(), Ended> {
         let damage = Corruption { kind: Kind::Missing, file, offset_bytes: 0, reason, remedy: REPLACE };
         return Err(OpenError::Damaged(damage).into());
     }
-    let text = if *json { json::line(&content.json(path)) } else { content.to_text(path) };
+    let unusable = |StoreDamage { reason, .. }| io::Error::other(format!("{reason}. {REPLACE_STORE}"));
+    let store = (inspect::engine(&disk)?, inspect::verify_store(path, &content)?.map_err(unusable)?);
+    let text = if *json { json::line(&content.json(path, store)) } else { content.to_text(path, store) };
     Ok(print(&text)?)
 }
 
@@ -222,11 +230,13 @@ impl Content {
         self.durable.entries.front().zip(self.durable.entries.back())
     }
 
-    fn json(&self, path: &Path) -> VerifyJson {
+    fn json(&self, path: &Path, (engine, store): (EngineKind, StoreState)) -> VerifyJson {
         let Content { member, log, durable, committed } = self;
         VerifyJson {
             directory: path.display().to_string(),
             sound: true,
+            engine: engine.to_string(),
+            store,
             segments: log.segment_count(),
             next_batch: log.next_batch,
             torn: log.is_torn,
@@ -244,7 +254,7 @@ impl Content {
         }
     }
 
-    fn to_text(&self, path: &Path) -> String {
+    fn to_text(&self, path: &Path, (engine, store): (EngineKind, StoreState)) -> String {
         let Content { member, log, durable, committed } = self;
         let mut text = format!("{} is valid\n", path.display());
         let mut line = |name: &str, value: String| text.push_str(&format!("  {name:<9} {value}\n"));
@@ -255,11 +265,12 @@ impl Content {
                 format!("{member:x} of cluster {cluster:016x}, started {} times", start.generation),
             );
         }
+        line("engine", format!("{engine}{}", store.remark()));
         line("log", format!("{} segments, {} batches written", log.segment_count(), log.next_batch - 1));
         let vote = durable.hard_state.voted_for.map_or(String::new(), |vote| format!(", voted for {vote:x}"));
         line("term", format!("{}{vote}", durable.hard_state.term));
         if durable.snapshot.last.index > Index::ZERO {
-            line("snapshot", format!("{}, {} bytes", durable.snapshot.last, durable.snapshot.size_bytes));
+            line("snapshot", snapshot_text(&durable.snapshot));
         }
         line("entries", self.entries().map_or("none".to_owned(), |(a, b)| format!("{} to {}", a.id, b.id)));
         line("committed", format!("at least up to {committed}"));
@@ -298,6 +309,15 @@ fn dump(Place { directory: path, json }: &Place) -> Result<(), Ended> {
     Ok(outcome.map(drop)?)
 }
 
+fn snapshot_text(snapshot: &SnapshotMeta) -> String {
+    let SnapshotMeta { last, size_bytes, .. } = snapshot;
+    if is_checkpoint(snapshot) {
+        format!("{last}, a checkpoint")
+    } else {
+        format!("{last}, {size_bytes} bytes")
+    }
+}
+
 /// What a batch without writes is for.
 fn purpose(batch: &Batch<'_>) -> &'static str {
     if batch.begins_segment { "begins a segment" } else { "marks all earlier batches as durable" }
@@ -325,7 +345,7 @@ fn batch_text(batch: &Batch<'_>) -> String {
             }
         }
         if let Some(snapshot) = snapshot {
-            line(format_args!("snapshot {}, {} bytes", snapshot.last, snapshot.size_bytes));
+            line(format_args!("snapshot {}", snapshot_text(snapshot)));
         }
         if let Some(purge) = purge {
             let rest = if purge.keep_suffix { "" } else { " and discard all later entries" };

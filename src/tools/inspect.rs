@@ -1,16 +1,33 @@
 //! Reads and verifies a data directory without writing to it, for `dkv wal` and `dkv doctor`.
+//!
+//! The exception is a fjall store, because fjall has no read-only mode. So a store is opened only under the directory's lock.
 
+use std::fs::{File, TryLockError};
 use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
 
 use crate::engine::is_checkpoint;
+use crate::kv::{KeyRange, View};
+use crate::machine::{Table, Tables};
 use crate::node::damage::{Corruption, Kind};
 use crate::node::disk::{Directory, Disk};
 use crate::node::member::Record;
 use crate::node::snapshots::Snapshots;
-use crate::node::storage::layout::store_of;
+use crate::node::storage::engine::start;
+use crate::node::storage::layout::{LOCK, image_end, store_of};
 use crate::node::wal::{self, OpenError, Summary};
 use crate::node::{EngineKind, committed};
 use crate::raft::{Bytes, Durable, EntryId, Index};
+
+/// The time between two messages about the verification of a store.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The remedy for a store that is damaged or missing.
+pub(crate) const REPLACE_STORE: &str = "Remove this member from the cluster and add a new one with an empty data directory. If no \
+     other member is left, restore a backup";
 
 /// The verified content of a data directory.
 pub(crate) struct Content {
@@ -55,4 +72,85 @@ pub(crate) fn read(disk: &Directory) -> Result<Content, OpenError> {
     }
     let committed = durable.committed_up_to(known).last().map_or(durable.snapshot.last, |entry| entry.id);
     Ok(Content { member: Record::read(disk)?, log, durable, committed })
+}
+
+/// What is known about the store or image of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum StoreState {
+    /// The member needs none to start.
+    None,
+    /// The member is running, so the store was not opened.
+    InUse,
+    /// Every row was read.
+    Verified,
+}
+
+impl StoreState {
+    /// The words that follow the name of the engine.
+    pub(crate) fn remark(self) -> &'static str {
+        match self {
+            StoreState::None => "",
+            StoreState::InUse => " (store not verified while the member runs)",
+            StoreState::Verified => " (store verified)",
+        }
+    }
+}
+
+/// Why a store cannot be used. The remedy is [`REPLACE_STORE`].
+pub(crate) struct StoreDamage {
+    pub(crate) is_missing: bool,
+    pub(crate) reason: String,
+}
+
+/// Reads every row of the store of a stopped member, and reports the progress on standard error. The member cannot start
+/// meanwhile. `content` is what [`read`] has found.
+pub(crate) fn verify_store(
+    path: &Path,
+    content: &Content,
+) -> Result<Result<StoreState, StoreDamage>, OpenError> {
+    let disk = Directory::look_at(path)?;
+    let is_missing = !disk.names()?.iter().any(|name| store_of(name).is_some() || image_end(name).is_some());
+    if is_missing && !is_checkpoint(&content.durable.snapshot) {
+        return Ok(Ok(StoreState::None));
+    }
+    // A copy of a directory may lack the file.
+    let lock = match File::open(path.join(LOCK)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        lock => Some(lock?),
+    };
+    match lock.as_ref().map_or(Ok(()), File::try_lock) {
+        Err(TryLockError::WouldBlock) => return Ok(Ok(StoreState::InUse)),
+        Err(TryLockError::Error(error)) => return Err(error.into()),
+        Ok(()) => {}
+    }
+    // The member may have stopped only after `content` was read.
+    let (log, durable) = wal::inspect(&disk, |_| ())?;
+    let state = start::inspect_store(&disk, log.log, &durable).and_then(|store| {
+        let Some(store) = store else { return Ok(StoreState::None) };
+        let (last, applied) = (durable.last(), store.position().applied);
+        if !durable.covers(applied) {
+            return Err(io::Error::other(format!(
+                "the log ends at entry {last}, but the store has entry {applied}"
+            )));
+        }
+        read_rows(path, &store).map(|()| StoreState::Verified)
+    });
+    Ok(state.map_err(|error| StoreDamage { is_missing, reason: start::cause(&error) }))
+}
+
+fn read_rows(path: &Path, store: &(impl View + Tables)) -> io::Result<()> {
+    let all = KeyRange::all();
+    let keys = store.range(&all).map(|found| found.map(|kv| kv.key.len() + kv.record.value.len()));
+    let rows = Table::ALL.into_iter().flat_map(|table| store.rows(table, "".into()));
+    let (mut read_bytes, mut reported_at) = (0, Instant::now());
+    for size_bytes in keys.chain(rows.map(|found| found.map(|(key, row)| key.len() + row.bytes.len()))) {
+        read_bytes += size_bytes? as u64;
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            reported_at = Instant::now();
+            let (done, total) = (read_bytes >> 20, store.usage().total_bytes() >> 20);
+            eprintln!("{}: verifying the store: {done} of at most {total} MiB", path.display());
+        }
+    }
+    Ok(())
 }

@@ -124,7 +124,7 @@ function drawMember(member, lead) {
   member.state.classList.toggle('same', Boolean(compared) && !different);
   member.state.classList.toggle('different', different);
   const hash = (compared?.hash ?? status.hash?.keys)?.toString(16).padStart(8, '0') ?? '';
-  const verdict = !compared ? 'not compared yet'
+  const verdict = !compared ? (status.is_too_large_to_hash ? 'too large to compare' : 'not compared yet')
     : different ? `hash mismatch at index ${compared.position}`
       : `matches ${compared.same} ${compared.same === 1 ? 'peer' : 'peers'} at ${compared.position}`;
   say(member.state, `${hash} ${verdict}`.trim());

@@ -1,7 +1,7 @@
 //! Hashes of the store, for comparing members: all members have the same hash at the same entry.
 //!
 //! A hash reads every key. So a separate thread computes it on demand from a view, and then idles for much longer than it
-//! worked.
+//! worked. A large store on disk is never hashed: that would displace its cache, and keep replaced values on disk.
 //!
 //! Left out: hashing at agreed entries. While the store changes quickly, two members rarely hash the same entry.
 
@@ -20,6 +20,14 @@ const IDLE_FACTOR: u32 = 19;
 /// The shortest time between two hashes.
 const IDLE_MIN: Duration = Duration::from_millis(50);
 
+/// The largest store on disk that is hashed without an operator's request.
+const ON_DISK_BYTES_MAX: u64 = 64 << 20;
+
+/// Whether a store with content of this size is hashed only for a call of `Hash` or `HashKV`.
+pub(crate) fn is_too_large_to_hash(is_on_disk: bool, size_bytes: u64) -> bool {
+    is_on_disk && size_bytes > ON_DISK_BYTES_MAX
+}
+
 /// The [hash](backup::hash) of a store's keys; nothing before there was one.
 pub type StoreHash = Option<u32>;
 
@@ -36,6 +44,10 @@ fn run(client: &Client, mut requests: Receiver<()>, mut latest: Publisher<Index,
         batch.clear();
         let begun = Instant::now();
         let view = client.view();
+        if is_too_large_to_hash(view.is_on_disk(), view.size_bytes()) {
+            latest.publish(view.position().applied.index, None);
+            continue;
+        }
         // An engine that fails stops the server by itself.
         let Ok(hash) = backup::hash(&view) else { return };
         latest.publish(view.position().applied.index, Some(hash));

@@ -1,18 +1,20 @@
-//! The quota: how much memory a member's keys and values may take.
+//! The quota: how large a member's keys and values may grow.
 //!
-//! All keys are in memory, and all members hold the same keys. Without a limit, the operating system would kill one member
-//! after another. So a member refuses puts at its quota, as etcd does. Deletes and reads continue.
+//! All members hold the same keys. Without a limit, the operating system would kill one member in memory after another. So
+//! a member refuses puts at its quota, as etcd does. Deletes and reads continue. A member on disk has no quota by default.
 //!
 //! Each member applies its own quota to its own clients before it proposes. Entries in the log are always applied. The log
 //! and the requests in flight have separate limits.
 
 use std::fs;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::Level;
 
 use crate::node::client::Client;
+use crate::node::storage::engine::SharedEngine;
 
 /// The part of the memory that keys may take unless somebody says otherwise. A snapshot that comes in is beside what there was for
 /// a moment, and the system wants something too.
@@ -53,6 +55,16 @@ impl QuotaUsage {
 pub fn default_bytes() -> u64 {
     let limit = super::memory::limit_bytes(&|path| fs::read_to_string(path).unwrap_or_default());
     limit.map_or(UNKNOWN_BYTES, |bytes| bytes / SHARE)
+}
+
+/// etcd's `dbSize` and `dbSizeInUse`. On disk they are the store's space and its content. In memory they are the content
+/// and the part of it that counts for the quota.
+pub(crate) fn db_sizes(client: &Client, view: &SharedEngine) -> [u64; 2] {
+    if view.is_on_disk() {
+        [client.engine_monitor().disk_bytes.load(Ordering::Relaxed), view.size_bytes()]
+    } else {
+        [view.size_bytes(), client.used_bytes(view)]
+    }
 }
 
 /// Logs when the store is nearly full, when it is full, and when it has space again.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::digest::Digests;
+use super::digest::{Digests, is_too_large_to_hash};
 use super::quota::Filling;
 use super::status::Follower;
 use crate::kv::View;
@@ -31,9 +31,11 @@ struct MemberStatus {
     terms: Vec<u64>,
     /// By member id. Empty unless this member leads.
     followers: BTreeMap<u64, FollowerStatus>,
+    engine: String,
     has_room: bool,
     is_store_full: bool,
     hash: Option<StoreHash>,
+    is_too_large_to_hash: bool,
 }
 
 #[derive(Serialize)]
@@ -65,7 +67,8 @@ impl Reporter {
     /// The member's [`MemberStatus`], or `None` if the member is stopping or overloaded.
     pub(crate) async fn report(&self) -> Option<Value> {
         let status = self.client.status().await?;
-        let position = self.client.view().position();
+        let view = self.client.view();
+        let position = view.position();
         let (hashed, hash) = self.digests.latest(position.applied.index);
         let followers = status.followers.iter().map(|(id, follower)| {
             let Follower { matched, heard, takes_snapshot } = *follower;
@@ -86,6 +89,8 @@ impl Reporter {
             max_level: self.client.max_level().number(),
             terms: status.listed.iter().map(|id| id.term.0).collect(),
             followers: followers.collect(),
+            engine: self.client.engine().kind.to_string(),
+            is_too_large_to_hash: is_too_large_to_hash(view.is_on_disk(), view.size_bytes()),
             has_room: self.client.has_room(),
             is_store_full: self.client.filling() == Filling::Full,
             hash: hash.map(|keys| StoreHash { applied: hashed.0, keys }),

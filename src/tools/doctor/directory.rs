@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::members::RunningCluster;
 use super::{Finding, Problem};
+use crate::node::EngineKind;
 use crate::node::damage::{Damage, Kind, REPLACE};
 use crate::node::disk::{Directory, Disk, ETCD_DIRECTORY, ETCD_REMEDY, is_etcd_directory};
 use crate::node::founding::is_unused;
@@ -18,7 +19,9 @@ use crate::node::member::{self, Identity, Record};
 use crate::node::roll::{Held, told};
 use crate::node::wal::{OpenError, SEGMENT_BYTES};
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, NodeId, Payload};
-use crate::tools::inspect::{Content, read, retry_until_stable};
+use crate::tools::inspect::{
+    self, Content, REPLACE_STORE, StoreDamage, StoreState, read, retry_until_stable,
+};
 use crate::tools::json::EntryJson;
 
 /// How far a file's modification time may be in the future. A file server has its own clock.
@@ -29,6 +32,9 @@ const CLOCKS_APART_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct DataDirectory {
     pub(super) place: String,
     record: Record,
+    engine: EngineKind,
+    /// `None` if the log or the store is corrupt.
+    store: Option<StoreState>,
     /// The last entry, and the last entry known to be committed. `None` if the log is corrupt.
     ends: Option<(EntryId, EntryId)>,
     /// The configuration at the last committed entry.
@@ -46,6 +52,8 @@ pub(super) struct DirectoryJson<'a> {
     directory: &'a str,
     member: String,
     cluster: String,
+    engine: String,
+    store: Option<StoreState>,
     last: Option<EntryJson>,
     committed: Option<EntryJson>,
 }
@@ -57,6 +65,8 @@ impl DataDirectory {
             directory: &self.place,
             member: format!("{member:x}"),
             cluster: format!("{cluster:016x}"),
+            engine: self.engine.to_string(),
+            store: self.store,
             last: self.ends.map(|(last, _)| last.into()),
             committed: self.ends.map(|(_, committed)| committed.into()),
         }
@@ -67,20 +77,23 @@ impl fmt::Display for DataDirectory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Identity { cluster, member } = self.record.identity;
         write!(f, "{}: member {member:x} of cluster {cluster:016x}", self.place)?;
-        self.ends.map_or(Ok(()), |(last, committed)| {
-            write!(f, ", last entry {last}, committed at least up to {committed}")
-        })
+        if let Some((last, committed)) = self.ends {
+            write!(f, ", last entry {last}, committed at least up to {committed}")?;
+        }
+        write!(f, ", engine {}{}", self.engine, self.store.map_or("", StoreState::remark))
     }
 }
 
 /// The directory with the most up-to-date log (§5.4.1), if there are several to compare. Directories of other
-/// clusters are ignored.
+/// clusters are ignored, and so are those with an unusable store.
 pub(super) fn furthest<'a>(
     all: &'a [DataDirectory],
     running: Option<&RunningCluster>,
 ) -> Option<&'a DataDirectory> {
     let cluster = running.map(|running| running.cluster).or_else(|| common_cluster(all))?;
-    let own = all.iter().filter(|directory| directory.record.identity.cluster == cluster);
+    let own = all
+        .iter()
+        .filter(|directory| directory.record.identity.cluster == cluster && directory.store.is_some());
     let ends = own.filter_map(|directory| Some((directory, directory.ends?.0)));
     (ends.clone().count() > 1)
         .then(|| ends.max_by_key(|(_, last)| (last.term, last.index)))?
@@ -117,9 +130,17 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
                       member";
         find(Problem::DamagedBytes, reason.to_owned(), remedy);
     }
-    let (mut snapshot_bytes, mut found) = (0, None);
-    match retry_until_stable(|| read(&disk)) {
-        Ok(Content { log, durable, committed, .. }) => {
+    let (mut snapshot_bytes, mut found, mut store) = (0, None, None);
+    let content = retry_until_stable(|| read(&disk));
+    match content.and_then(|content| Ok((inspect::verify_store(Path::new(place), &content)?, content))) {
+        Ok((verdict, Content { log, durable, committed, .. })) => {
+            match verdict {
+                Ok(state) => store = Some(state),
+                Err(StoreDamage { is_missing: true, reason }) => {
+                    find(Problem::MissingSegment, reason, REPLACE_STORE)
+                }
+                Err(StoreDamage { reason, .. }) => find(Problem::DamagedBytes, reason, REPLACE_STORE),
+            }
             snapshot_bytes = durable.snapshot.size_bytes;
             found = Some((durable, committed));
             if matches!(record, Ok(None)) && !is_unused(&disk)? {
@@ -155,7 +176,7 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
                 let reason = "not a dkv data directory".to_owned();
                 find(Problem::ForeignDirectory, reason, "Pass the member's --data-dir");
             }
-            return Ok(summarize(place, &disk, record, None));
+            return Ok(summarize(place, &disk, record, None, None));
         }
     }
     let available = free_bytes(place)?;
@@ -179,7 +200,7 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
                       order writes by time, but certificate checks need a correct clock";
         find(Problem::ClockStep, reason, remedy);
     }
-    Ok(summarize(place, &disk, record, found))
+    Ok(summarize(place, &disk, record, found, store))
 }
 
 fn summarize(
@@ -187,7 +208,9 @@ fn summarize(
     disk: &Directory,
     record: io::Result<Option<Record>>,
     found: Option<(Durable<Bytes>, EntryId)>,
+    store: Option<StoreState>,
 ) -> Option<DataDirectory> {
+    let engine = inspect::engine(disk).unwrap_or_default();
     // An unreadable member file is already reported.
     let (record, place, peer_positions) = (record.unwrap_or_default()?, place.to_owned(), told(disk));
     let Some((durable, committed)) = found else {
@@ -195,6 +218,8 @@ fn summarize(
         return Some(DataDirectory {
             place,
             record,
+            engine,
+            store,
             ends: None,
             members,
             was_member: false,
@@ -213,6 +238,8 @@ fn summarize(
     Some(DataDirectory {
         place,
         record,
+        engine,
+        store,
         ends,
         members,
         was_member,

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use super::certificate::RENEW;
+use super::engines::MemberEngine;
 use super::levels::LevelReport;
 use super::{Finding, Problem};
 use crate::api::diagnostics::{self, Problems, RefusalKind};
@@ -20,6 +21,7 @@ use crate::api::messages::{
 use crate::client::{Endpoints, Unreachable, call, call_with_metadata};
 use crate::host::address::Address;
 use crate::node::damage::REPLACE;
+use crate::node::monitor::digest::is_too_large_to_hash;
 
 /// How long a member may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,6 +61,10 @@ impl Answer {
     fn member(&self) -> u64 {
         self.status.header.as_ref().map_or(0, |header| header.member_id)
     }
+
+    fn engine(&self) -> MemberEngine {
+        MemberEngine::of(&self.status, &self.problems)
+    }
 }
 
 /// A cluster that runs.
@@ -67,6 +73,7 @@ pub(super) struct RunningCluster {
     /// The ids of its members.
     pub(super) members: BTreeSet<u64>,
     pub(super) levels: LevelReport,
+    pub(super) engines: Vec<MemberEngine>,
 }
 
 /// The answer from each address.
@@ -122,12 +129,14 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
             let furthest =
                 answers.values().flatten().max_by_key(|answer| answer.status.raft_applied_index)?;
             let own = answers.values().flatten().filter(|answer| answer.cluster() == furthest.cluster());
+            let own: BTreeMap<_, _> = own.map(|answer| (answer.member(), answer)).collect();
             let levels: Vec<_> =
-                own.map(|answer| (answer.member(), answer.problems.levels.as_ref())).collect();
+                own.values().map(|answer| (answer.member(), answer.problems.levels.as_ref())).collect();
             return Some(RunningCluster {
                 cluster: furthest.cluster(),
                 members: furthest.members.iter().map(|member| member.id).collect(),
                 levels: LevelReport::of(&furthest.members, &levels),
+                engines: own.values().map(|answer| answer.engine()).collect(),
             });
         }
         sleep(PAUSE).await;
@@ -197,10 +206,14 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
     let request = MemberListRequest { linearizable: false };
     let list = call(channel.clone(), "/etcdserverpb.Cluster/MemberList", request);
     let list: MemberListResponse = timeout(TIMEOUT, list).await.map_err(silent)?.map_err(refused)?;
-    let hash = call(channel, "/etcdserverpb.Maintenance/HashKV", HashKvRequest::default());
-    let hash = timeout(TIMEOUT, hash).await.ok().and_then(Result::ok);
-    let hash = hash.map(|found: HashKvResponse| (found.hash, found.hash_revision));
-    Ok(Answer { status, problems, members: list.members, clock, hash })
+    let mut answer = Answer { status, problems, members: list.members, clock, hash: None };
+    // The member would go on reading its store after the timeout.
+    if !is_too_large_to_hash(answer.engine().is_on_disk(), answer.status.db_size_in_use.unsigned_abs()) {
+        let hash = call(channel, "/etcdserverpb.Maintenance/HashKV", HashKvRequest::default());
+        let hash = timeout(TIMEOUT, hash).await.ok().and_then(Result::ok);
+        answer.hash = hash.map(|found: HashKvResponse| (found.hash, found.hash_revision));
+    }
+    Ok(answer)
 }
 
 /// The least skew of a clock that showed `date` between our times `before` and `after`, and whether that clock
@@ -220,21 +233,13 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
     let answered: Vec<(&String, &Answer)> =
         answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?))).collect();
     let has_leader = answered.iter().any(|(_, answer)| answer.status.leader != 0);
+    let is_any_on_disk = answered.iter().any(|(_, answer)| answer.engine().is_on_disk());
     let mut refused = BTreeMap::new();
     for (address, answer) in &answered {
         let Answer { status, problems, clock, .. } = answer;
         let reached = reached.get(&answer.cluster()).copied().unwrap_or_default();
         refused.extend(problems.refused_peers.iter().map(|peer| (peer.member_id, peer)));
-        if problems.is_store_full {
-            let (size, quota) = (status.db_size_in_use, status.db_size_quota);
-            let reason = format!(
-                "the member rejects puts: its store uses {size} bytes, and the quota is {quota} bytes"
-            );
-            let remedy = "Delete keys. With --auto-compaction off, also run `dkv compact REVISION`, because history \
-                          counts. Or, if the machines have enough memory, restart the members one at \
-                          a time with a larger --quota-backend-bytes";
-            findings.push(Finding::new(address, Problem::FullStore, reason, remedy));
-        }
+        findings.extend(answer.engine().check_quota(address, is_any_on_disk));
         if problems.is_disk_full {
             let reason =
                 "the disk is full: the member serves reads, but gives up leadership or rejects writes";

@@ -1,20 +1,22 @@
 //! `dkv doctor`: diagnoses members and clusters, and suggests remedies.
 //!
 //! It reads data directories, even while their members run, queries running members, and compares the results.
-//! It never writes. It waits a few seconds for transient conditions, such as an election, to pass.
+//! It changes no data. It waits a few seconds for transient conditions, such as an election, to pass.
 //!
 //! ```text
-//! directory      one member's log, snapshot and identity, and the disk and clock under them
+//! directory      one member's log, snapshot, store and identity, and the disk and clock under them
 //! members        the status of running members, and which members do not answer
+//! engines        the engines of running members, and their quotas
 //! levels         the feature level, and the members that keep it from rising
 //! certificate    the validity period of a certificate
 //! ```
 //!
 //! Left out: divergence between members under constant writes, because hashes are compared at equal revisions
-//! only; and divergence of members that need more than two seconds to hash their keys.
+//! only; and divergence of members that need more than two seconds to hash their keys, or have a large store on disk.
 
 mod certificate;
 mod directory;
+mod engines;
 mod levels;
 mod members;
 
@@ -24,6 +26,7 @@ use std::{fmt, io};
 use serde::Serialize;
 
 use self::directory::{DataDirectory, DirectoryJson};
+use self::engines::MemberEngine;
 use self::levels::LevelReport;
 use super::up::kept_in;
 use crate::client::{ClientTls, EndpointError, Endpoints};
@@ -35,7 +38,7 @@ pub(crate) enum Problem {
     TornTail,
     /// A file is corrupt.
     DamagedBytes,
-    /// A part of the log, or a snapshot, is gone.
+    /// A part of the log, a snapshot or a store is gone.
     MissingSegment,
     /// The directory belongs to another member or cluster, or to none.
     ForeignDirectory,
@@ -47,6 +50,8 @@ pub(crate) enum Problem {
     FullDisk,
     /// The store has reached its quota.
     FullStore,
+    /// The store of a member in memory is close to its quota.
+    NearlyFullStore,
     /// A snapshot cannot be written, read or received.
     FailedSnapshot,
     /// Two clocks differ, or one has gone back.
@@ -74,7 +79,7 @@ pub(crate) enum Problem {
 impl Problem {
     /// Whether no action is needed now.
     pub(crate) fn is_harmless(self) -> bool {
-        matches!(self, Problem::TornTail | Problem::ExpiringCertificate)
+        matches!(self, Problem::TornTail | Problem::NearlyFullStore | Problem::ExpiringCertificate)
     }
 }
 
@@ -89,6 +94,7 @@ impl fmt::Display for Problem {
             Problem::StalledThread => "stalled thread",
             Problem::FullDisk => "full disk",
             Problem::FullStore => "full store",
+            Problem::NearlyFullStore => "nearly full store",
             Problem::FailedSnapshot => "failed snapshot",
             Problem::ClockStep => "clock step",
             Problem::LostQuorum => "lost quorum",
@@ -149,6 +155,7 @@ struct DiagnosisJson<'a> {
     directories: Vec<DirectoryJson<'a>>,
     furthest: Option<&'a str>,
     levels: Option<&'a LevelReport>,
+    engines: &'a [MemberEngine],
 }
 
 /// Why the doctor cannot examine what the arguments name.
@@ -172,6 +179,8 @@ pub(crate) struct Diagnosis {
     pub(crate) furthest: Option<String>,
     /// The feature levels, if a running member has answered.
     pub(crate) levels: Option<LevelReport>,
+    /// The engines of the running members that have answered.
+    pub(crate) engines: Vec<MemberEngine>,
 }
 
 impl Diagnosis {
@@ -188,6 +197,7 @@ impl Diagnosis {
             directories: self.directories.iter().map(DataDirectory::json).collect(),
             furthest: self.furthest.as_deref(),
             levels: self.levels.as_ref(),
+            engines: &self.engines,
         }
     }
 }
@@ -239,5 +249,6 @@ pub(crate) fn examine(targets: &[String], credentials: &ClientTls) -> Result<Dia
     }
     directory::compare(&examined, running.as_ref(), &mut findings);
     let furthest = directory::furthest(&examined, running.as_ref()).map(|examined| examined.place.clone());
-    Ok(Diagnosis { findings, directories: examined, furthest, levels: running.map(|running| running.levels) })
+    let (levels, engines) = running.map(|running| (running.levels, running.engines)).unzip();
+    Ok(Diagnosis { findings, directories: examined, furthest, levels, engines: engines.unwrap_or_default() })
 }

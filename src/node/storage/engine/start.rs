@@ -101,7 +101,7 @@ impl Search {
 }
 
 /// The message of an error without the remedy.
-fn cause(error: &io::Error) -> String {
+pub(crate) fn cause(error: &io::Error) -> String {
     error.to_string().replace(&format!(". {REMEDY}"), "")
 }
 
@@ -211,10 +211,23 @@ pub(crate) fn inspect<D: Disk>(
         }
         return Ok(engine);
     }
+    Ok(inspect_store(disk, log_id, log)?.expect("a checkpoint without a store is an error"))
+}
+
+/// Opens the store or image that the member would start from, for a tool. The member must not be running. Returns `None`
+/// if the member would build a new one from its snapshot file and its log.
+pub(crate) fn inspect_store(
+    disk: &impl Disk,
+    log_id: u64,
+    log: &Durable<Bytes>,
+) -> io::Result<Option<SharedEngine>> {
     let path =
         disk.path().ok_or_else(|| io::Error::other("a store can be inspected only in a local directory"))?;
     let stores =
         Stores::new(AnyDisk::new(Directory::look_at(&path)?), Options::new(EngineKind::Redb), log_id)?;
     let mut search = Search::run(&Arc::new(stores.read_only()), log)?;
-    Ok(search.usable.take().ok_or_else(|| search.missing(snapshot))?.0.engine)
+    match search.usable.take() {
+        None if is_checkpoint(&log.snapshot) => Err(search.missing(&log.snapshot)),
+        found => Ok(found.map(|(found, _)| found.engine)),
+    }
 }
