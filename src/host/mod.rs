@@ -248,6 +248,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             rules: PhantomData,
         };
         host.pass_on(effects, out);
+        // A sole voter has no leader to wait for. On disk, the election timeout would be most of its restart.
+        let configuration = host.node().configuration();
+        if host.config.is_on_disk
+            && !configuration.is_joint()
+            && configuration.voters.iter().eq([&host.node().id()])
+        {
+            host.timers[Timer::Election as usize] = Some(now);
+        }
         host.announce();
         host.settle(out);
         host
