@@ -72,10 +72,10 @@ conform_simulation() {
     conform sim --members --seed "$seed" --seeds "$3"
 }
 
-# record_torture MINUTES: injects faults into a cluster of real processes, which record their steps.
+# record_torture MINUTES: injects faults into real processes, one for each engine, which record their steps.
 record_torture() {
     rm -rf "$out/torture"
-    dkv torture --seed "$seed" --minutes "$1" --record --out "$out/torture"
+    dkv torture --seed "$seed" --minutes "$1" --engine memory,redb,fjall --record --out "$out/torture"
 }
 
 # Replays the recordings of record_torture one by one, then together under the cluster's invariants.

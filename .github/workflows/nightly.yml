@@ -62,7 +62,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [widen, simulation-conformance, etcd, torture, upgrade, planted, mutants]
+        step: [widen, simulation-conformance, etcd, torture, engines, kubernetes-on-disk, upgrade, large, planted, mutants]
     env:
       DKV_SEED: ${{ needs.seed.outputs.seed }}
     steps:

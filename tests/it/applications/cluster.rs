@@ -1,5 +1,6 @@
 //! Three dkv members with TLS, started with the commands of `docs/kubernetes.md` on loopback addresses.
 
+use std::env;
 use std::path::Path;
 use std::process::Command;
 
@@ -11,6 +12,9 @@ use crate::formats::read;
 use crate::server::free_port;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// The variable that chooses the members' engine. The default is memory.
+const ENGINE: &str = "APPLICATIONS_ENGINE";
 
 pub(super) struct Cluster {
     // The members come first, so that they are dropped while their logs exist.
@@ -67,7 +71,12 @@ impl Cluster {
         let expand =
             |word: String| word.replace("$NAME", NAMES[member]).replace("$ADDRESS", &address(member));
         let arguments = self.recipe("member").into_iter().map(expand);
-        Process::start(&format!("member {}", NAMES[member]), self.dkv().args(arguments))
+        let mut dkv = self.dkv();
+        if let Some(engine) = env::var_os(ENGINE) {
+            // These make reads from disk and checkpoints frequent.
+            dkv.env("DKV_ENGINE", engine).env("DKV_CACHE_BYTES", "1MiB").env("DKV_SNAPSHOT_COUNT", "100");
+        }
+        Process::start(&format!("member {}", NAMES[member]), dkv.args(arguments))
     }
 
     pub(super) fn kill(&mut self, member: usize) {
