@@ -40,6 +40,9 @@ pub(super) struct Arguments {
     /// Puts per second while the second member catches up
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
+    /// Size of the range that one request deletes; at most 32MiB, the limit of a member on disk
+    #[arg(long, value_name = "SIZE", default_value = "4MiB", value_parser = delete_size)]
+    delete_bytes: u64,
     /// The disk space has settled when it has not changed for this long
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
     settle_seconds: u64,
@@ -76,6 +79,10 @@ fn data_size(text: &str) -> Result<u64, &'static str> {
     Some(size(text)?).filter(|bytes| *bytes >= 64 << 10).ok_or("expected at least 64KiB")
 }
 
+fn delete_size(text: &str) -> Result<u64, &'static str> {
+    Some(size(text)?).filter(|bytes| *bytes <= 32 << 20).ok_or("expected at most 32MiB")
+}
+
 fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
@@ -91,6 +98,7 @@ pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
         memory_bytes,
         cache_bytes,
         rate: arguments.rate,
+        delete_bytes: arguments.delete_bytes,
         settle: Duration::from_secs(arguments.settle_seconds),
         phases: arguments.phases.clone(),
         directory: arguments.directory.clone(),

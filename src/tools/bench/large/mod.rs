@@ -67,6 +67,8 @@ pub(crate) struct Settings {
     pub(crate) cache_bytes: u64,
     /// The puts per second during the catch-up.
     pub(crate) rate: u32,
+    /// The most that one request deletes, unless three keys are larger.
+    pub(crate) delete_bytes: u64,
     /// The disk space has settled when it has not changed for this long.
     pub(crate) settle: Duration,
     pub(crate) phases: Vec<Phase>,

@@ -12,9 +12,6 @@ use crate::tools::bench::keys::Skipped;
 use crate::tools::bench::load::Measurement;
 use crate::tools::bench::{Error, request};
 
-/// The most that one request deletes. A member on disk refuses more than 32 MiB.
-const DELETE_BYTES: u64 = 16 << 20;
-
 /// More than a member counts for a key besides its name and its value.
 const KEY_OVERHEAD_BYTES: u64 = 256;
 
@@ -80,7 +77,8 @@ impl Bench<'_> {
     /// Divides the keys into groups, and deletes the first three quarters of each. Returns the number of keys left.
     async fn delete(&self) -> Result<u64, Error> {
         let keys = self.dataset.keys;
-        let group_keys = 4 * (DELETE_BYTES / 3 / (self.dataset.pair_bytes() + KEY_OVERHEAD_BYTES)).max(1);
+        let group_keys =
+            4 * (self.settings.delete_bytes / 3 / (self.dataset.pair_bytes() + KEY_OVERHEAD_BYTES)).max(1);
         let mut live_keys = keys;
         for first in (0..keys).step_by(group_keys as usize) {
             let count = group_keys.min(keys - first) * 3 / 4;
