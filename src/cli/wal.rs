@@ -21,9 +21,7 @@ use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
 use crate::node::wal::{self, Batch, OpenError};
 use crate::raft::{Bytes, Entry, Index, SnapshotMeta, Write};
-use crate::tools::inspect::{
-    self, Content, REPLACE_STORE, StoreDamage, StoreState, read, retry_until_stable,
-};
+use crate::tools::inspect::{self, Content, StoreDamage, StoreState, read, retry_until_stable};
 use crate::tools::json::{self, EntryJson};
 
 #[derive(clap::Args, Debug)]
@@ -218,7 +216,7 @@ fn verify(Place { directory: path, json }: &Place) -> Result<(), Ended> {
         let damage = Corruption { kind: Kind::Missing, file, offset_bytes: 0, reason, remedy: REPLACE };
         return Err(OpenError::Damaged(damage).into());
     }
-    let unusable = |StoreDamage { reason, .. }| io::Error::other(format!("{reason}. {REPLACE_STORE}"));
+    let unusable = |damage: StoreDamage| io::Error::other(format!("{}. {}", damage.reason, damage.remedy()));
     let store = (inspect::engine(&disk)?, inspect::verify_store(path, &content)?.map_err(unusable)?);
     let text = if *json { json::line(&content.json(path, store)) } else { content.to_text(path, store) };
     Ok(print(&text)?)

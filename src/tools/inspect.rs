@@ -26,8 +26,12 @@ use crate::raft::{Bytes, Durable, EntryId, Index};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The remedy for a store that is damaged or missing.
-pub(crate) const REPLACE_STORE: &str = "Remove this member from the cluster and add a new one with an empty data directory. If no \
+const REPLACE_STORE: &str = "Remove this member from the cluster and add a new one with an empty data directory. If no \
      other member is left, restore a backup";
+
+/// The remedy for a damaged store if the log names no checkpoint.
+const REBUILD_STORE: &str =
+    "Delete the store. The member builds a new one from its snapshot file and its log";
 
 /// The verified content of a data directory.
 pub(crate) struct Content {
@@ -97,10 +101,18 @@ impl StoreState {
     }
 }
 
-/// Why a store cannot be used. The remedy is [`REPLACE_STORE`].
+/// Why a store cannot be used.
 pub(crate) struct StoreDamage {
     pub(crate) is_missing: bool,
+    /// Whether the log and the snapshot file lack a part of its content.
+    pub(crate) is_needed: bool,
     pub(crate) reason: String,
+}
+
+impl StoreDamage {
+    pub(crate) fn remedy(&self) -> &'static str {
+        if self.is_needed { REPLACE_STORE } else { REBUILD_STORE }
+    }
 }
 
 /// Reads every row of the store of a stopped member, and reports the progress on standard error. The member cannot start
@@ -126,20 +138,22 @@ pub(crate) fn verify_store(
     }
     // The member may have stopped only after `content` was read.
     let (log, durable) = wal::inspect(&disk, |_| ())?;
+    let mut is_needed = is_checkpoint(&durable.snapshot);
     let state = start::inspect_store(&disk, log.log, &durable).and_then(|store| {
         let Some(store) = store else { return Ok(StoreState::None) };
         let (last, applied) = (durable.last(), store.position().applied);
         if !durable.covers(applied) {
+            is_needed = true;
             return Err(io::Error::other(format!(
                 "the log ends at entry {last}, but the store has entry {applied}"
             )));
         }
         read_rows(path, &store).map(|()| StoreState::Verified)
     });
-    Ok(state.map_err(|error| StoreDamage { is_missing, reason: start::cause(&error) }))
+    Ok(state.map_err(|error| StoreDamage { is_missing, is_needed, reason: start::cause(&error) }))
 }
 
-fn read_rows(path: &Path, store: &(impl View + Tables)) -> io::Result<()> {
+fn read_rows(path: &Path, store: &impl Tables) -> io::Result<()> {
     let all = KeyRange::all();
     let keys = store.range(&all).map(|found| found.map(|kv| kv.key.len() + kv.record.value.len()));
     let rows = Table::ALL.into_iter().flat_map(|table| store.rows(table, "".into()));

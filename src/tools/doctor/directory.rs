@@ -19,9 +19,7 @@ use crate::node::member::{self, Identity, Record};
 use crate::node::roll::{Held, told};
 use crate::node::wal::{OpenError, SEGMENT_BYTES};
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, NodeId, Payload};
-use crate::tools::inspect::{
-    self, Content, REPLACE_STORE, StoreDamage, StoreState, read, retry_until_stable,
-};
+use crate::tools::inspect::{self, Content, StoreState, read, retry_until_stable};
 use crate::tools::json::EntryJson;
 
 /// How far a file's modification time may be in the future. A file server has its own clock.
@@ -80,7 +78,8 @@ impl fmt::Display for DataDirectory {
         if let Some((last, committed)) = self.ends {
             write!(f, ", last entry {last}, committed at least up to {committed}")?;
         }
-        write!(f, ", engine {}{}", self.engine, self.store.map_or("", StoreState::remark))
+        // A directory that has lost its store would look like one of a member in memory.
+        self.store.map_or(Ok(()), |store| write!(f, ", engine {}{}", self.engine, store.remark()))
     }
 }
 
@@ -136,10 +135,12 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
         Ok((verdict, Content { log, durable, committed, .. })) => {
             match verdict {
                 Ok(state) => store = Some(state),
-                Err(StoreDamage { is_missing: true, reason }) => {
-                    find(Problem::MissingSegment, reason, REPLACE_STORE)
+                Err(damage) => {
+                    store = (!damage.is_needed).then_some(StoreState::None);
+                    let problem =
+                        if damage.is_missing { Problem::MissingSegment } else { Problem::DamagedBytes };
+                    find(problem, damage.reason.clone(), damage.remedy());
                 }
-                Err(StoreDamage { reason, .. }) => find(Problem::DamagedBytes, reason, REPLACE_STORE),
             }
             snapshot_bytes = durable.snapshot.size_bytes;
             found = Some((durable, committed));

@@ -75,6 +75,19 @@ fn storage_and_address_faults_are_injected_and_survived() {
     });
 }
 
+#[test]
+fn members_on_disk_write_checkpoints_and_survive_kills() {
+    let scratch = Scratch::new("torture-engines");
+    let out = scratch.0.join("out");
+    let arguments =
+        "--seed 1 --minutes 0.1 --clients 2 --faults kill --snapshot-count 10 --engine memory,redb,fjall";
+    let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
+    assert_eq!(status, Some(0), "{summary}");
+    assert_eq!(summary["engines"], serde_json::json!(["memory", "redb", "fjall"]));
+    assert!(summary["stores"]["checkpoints"].as_u64() > Some(0), "{summary}");
+    assert!(!out.join("n3").exists(), "the directory of fjall is removed too");
+}
+
 /// A script that holds the level stands in for release 0.1.0, which `.ci/nightly upgrade` builds.
 #[test]
 fn an_upgrade_ends_with_watches_and_leases() {

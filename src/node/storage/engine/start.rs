@@ -43,6 +43,8 @@ struct Search {
     log_is_short: bool,
     /// Why stores cannot be used.
     problems: Vec<String>,
+    /// Whether a store could not be opened.
+    is_damaged: bool,
 }
 
 impl Search {
@@ -79,7 +81,10 @@ impl Search {
                     }
                 }
                 Ok(None) => {}
-                Err(error) => search.problems.push(format!("cannot open {name}: {}", cause(&error))),
+                Err(error) => {
+                    search.is_damaged = true;
+                    search.problems.push(format!("cannot open {name}: {}", cause(&error)));
+                }
             }
         }
         Ok(search)
@@ -215,7 +220,7 @@ pub(crate) fn inspect<D: Disk>(
 }
 
 /// Opens the store or image that the member would start from, for a tool. The member must not be running. Returns `None`
-/// if the member would build a new one from its snapshot file and its log.
+/// if there is none, and the member would build one from its snapshot file and its log.
 pub(crate) fn inspect_store(
     disk: &impl Disk,
     log_id: u64,
@@ -228,6 +233,7 @@ pub(crate) fn inspect_store(
     let mut search = Search::run(&Arc::new(stores.read_only()), log)?;
     match search.usable.take() {
         None if is_checkpoint(&log.snapshot) => Err(search.missing(&log.snapshot)),
+        None if search.is_damaged => Err(io::Error::other(search.problems.join("; "))),
         found => Ok(found.map(|(found, _)| found.engine)),
     }
 }

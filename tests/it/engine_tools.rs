@@ -1,0 +1,218 @@
+//! The tools that run members or read their directories, with each engine.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::browser::request;
+use crate::directory::{Scratch, change};
+use crate::member::Serve;
+use crate::server::{Up, free_port, succeed};
+
+/// A value that a store holds as it is, because it does not repeat itself.
+const VALUE: &str = "sphinx-of-black-quartz:judge_my_vow/0123456789";
+
+fn dkv(arguments: &[&str]) -> Command {
+    let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
+    dkv.args(arguments);
+    dkv
+}
+
+fn json(arguments: &[&str]) -> Value {
+    let output = dkv(arguments).arg("--json").output().expect("the program exists");
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("it is text")
+}
+
+fn get(member: &Serve, path: &str) -> String {
+    let port = member.clients.rsplit(':').next().and_then(|port| port.parse().ok()).expect("it has a port");
+    request(port, "1.0", "GET", path, "").expect("the member answers").1
+}
+
+fn metric(member: &Serve, name: &str) -> u64 {
+    let body = get(member, "/metrics");
+    let value = body.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+    value.unwrap_or_else(|| panic!("{name} is missing: {body}"))
+}
+
+/// The command of a member that is alone and takes a snapshot after a few entries.
+fn serve(directory: &Path) -> (Command, String) {
+    let clients = format!("127.0.0.1:{}", free_port());
+    let mut serve = dkv(&["serve", "--data-dir", text(directory), "--listen-client-urls", &clients]);
+    serve.args(["--initial-cluster", &format!("default=127.0.0.1:{}", free_port())]);
+    serve.args(["--snapshot-count", "4", "--heartbeat-interval", "20", "--election-timeout", "200"]);
+    (serve, clients)
+}
+
+fn start(directory: &Path, arguments: &[&str]) -> Serve {
+    let (mut serve, clients) = serve(directory);
+    Serve::begin(serve.args(arguments), clients).unwrap_or_else(|(status, log)| panic!("{status}: {log}"))
+}
+
+/// Writes until the log names a checkpoint after the key.
+fn fill(member: &Serve, directory: &Path) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut puts = 0;
+    while puts < 8 || !succeed(&mut dkv(&["wal", "verify", text(directory)])).contains("a checkpoint") {
+        assert!(Instant::now() < deadline, "there is no checkpoint");
+        puts += u32::from(member.asked(&["put", "key", VALUE]).0);
+    }
+}
+
+fn files_below(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(path) else { return vec![path.to_owned()] };
+    entries.flatten().flat_map(|entry| files_below(&entry.path())).collect()
+}
+
+fn store(directory: &Path) -> PathBuf {
+    let mut paths = fs::read_dir(directory).expect("it exists").flatten().map(|entry| entry.path());
+    paths.find(|path| text(path).contains("/store-")).expect("there is a store")
+}
+
+fn on_disk(test: fn(&str, &Path)) {
+    thread::scope(|scope| {
+        for engine in ["redb", "fjall"] {
+            let name = format!("{}-{engine}", thread::current().name().unwrap_or_default().replace(':', "-"));
+            scope.spawn(move || test(engine, &Scratch::new(&name).0.join("member")));
+        }
+    });
+}
+
+#[test]
+fn a_member_reports_its_engine() {
+    on_disk(|engine, directory| {
+        let member = start(directory, &["--engine", engine]);
+        fill(&member, directory);
+        assert_eq!(metric(&member, &format!("dkv_engine_info{{engine=\"{engine}\"}}")), 1);
+        assert!(metric(&member, "dkv_engine_flush_duration_seconds_count") > 0);
+        let used = metric(&member, "etcd_mvcc_db_total_size_in_use_in_bytes");
+        assert!(used > 0 && used < metric(&member, "etcd_mvcc_db_total_size_in_bytes"));
+        assert!(get(&member, "/status").contains(&format!(r#""engine":"{engine}""#)));
+
+        let diagnosis = json(&["doctor", &member.clients, text(directory)]);
+        let (running, stored) = (&diagnosis["engines"][0], &diagnosis["directories"][0]);
+        assert_eq!(diagnosis["well"], true, "{diagnosis}");
+        assert!(running["engine"] == engine && running["quota_bytes"].is_null(), "{diagnosis}");
+        assert!(stored["engine"] == engine && stored["store"] == "in-use", "{diagnosis}");
+    });
+}
+
+#[test]
+fn the_store_of_a_stopped_member_is_verified() {
+    on_disk(|engine, directory| {
+        let member = start(directory, &["--engine", engine]);
+        fill(&member, directory);
+        member.stop();
+        let diagnosis = json(&["doctor", text(directory)]);
+        assert!(
+            diagnosis["well"] == true && diagnosis["directories"][0]["store"] == "verified",
+            "{diagnosis}"
+        );
+        assert_eq!(json(&["wal", "verify", text(directory)])["engine"], engine);
+        assert!(succeed(&mut dkv(&["wal", "dump", text(directory)])).contains("a checkpoint"));
+
+        let store = store(directory);
+        let finds = |problem: &str, reason: &str| {
+            let diagnosis = json(&["doctor", text(directory)]);
+            let finding = &diagnosis["findings"][0];
+            assert!(
+                finding["problem"] == problem && finding["reason"].to_string().contains(reason),
+                "{diagnosis}"
+            );
+            assert!(finding["remedy"].to_string().contains("empty data directory"), "{diagnosis}");
+            assert_eq!(json(&["wal", "verify", text(directory)])["sound"], false);
+        };
+        // fjall's journal is large, sparse and unused.
+        for file in files_below(&store).iter().filter(|file| !text(file).ends_with(".jnl")) {
+            change(file, |bytes| {
+                let places = bytes.windows(6).enumerate().filter(|(_, part)| *part == b"quartz");
+                let places: Vec<_> = places.map(|(at, _)| at).collect();
+                places.into_iter().for_each(|at| bytes[at] ^= 1);
+            });
+        }
+        finds("damaged-bytes", text(Path::new(store.file_name().expect("it has a name"))));
+        fs::rename(&store, directory.with_extension("moved")).expect("the directory is writable");
+        finds("missing-segment", "the store is missing");
+    });
+}
+
+#[test]
+fn a_store_that_does_not_open_is_reported_before_the_first_checkpoint() {
+    let scratch = Scratch::new("doctor-no-checkpoint");
+    let directory = scratch.0.join("member");
+    let flags = ["--engine", "redb", "--max-level", "1"];
+    let member = start(&directory, &flags);
+    assert!((0..5).any(|_| member.asked(&["put", "key", VALUE]).0));
+    member.stop();
+    change(&store(&directory), |bytes| bytes.fill(1));
+    let finding = &json(&["doctor", text(&directory)])["findings"][0];
+    assert!(finding["reason"].to_string().contains(".redb"), "{finding}");
+    assert!(finding["remedy"].to_string().contains("Delete the store"), "{finding}");
+
+    fs::remove_file(store(&directory)).expect("the directory is writable");
+    let member = start(&directory, &flags);
+    assert!((0..5).any(|_| member.asked(&["get", "key"]).1.contains(VALUE)));
+}
+
+#[test]
+fn a_member_on_disk_can_be_recovered() {
+    on_disk(|engine, directory| {
+        let member = start(directory, &["--engine", engine]);
+        fill(&member, directory);
+        member.stop();
+        let flags = ["--force-new-cluster", "--yes", "--initial-cluster-token", "new"];
+        let advice = succeed(dkv(&["recover", text(directory)]).args(flags));
+        assert!(advice.contains(&format!("--engine {engine}")), "{advice}");
+        let member = start(directory, &["--engine", engine, "--initial-cluster-token", "new"]);
+        assert!((0..5).any(|_| member.asked(&["get", "key"]).1.contains(VALUE)));
+    });
+}
+
+#[test]
+fn the_engine_can_come_from_the_file_and_the_environment() {
+    let scratch = Scratch::new("engine-settings");
+    let (directory, file) = (scratch.0.join("member"), scratch.0.join("dkv.toml"));
+    fs::write(&file, "engine = \"redb\"\ncache-bytes = \"2MiB\"\ndirect-io = false\n")
+        .expect("it is writable");
+    let member = start(&directory, &["--config-file", text(&file)]);
+    assert_eq!(metric(&member, "dkv_engine_info{engine=\"redb\"}"), 1);
+    member.stop();
+    let (mut command, clients) = serve(&directory);
+    let refusal = Serve::begin(command.env("DKV_ENGINE", "fjall").env("DKV_DIRECT_IO", "true"), clients);
+    let (status, log) = refusal.err().expect("fjall has no direct I/O");
+    assert!(status.code() == Some(2) && log.contains("but the engine is fjall"), "{log}");
+}
+
+#[test]
+fn up_gives_each_member_its_engine_and_converts() {
+    let engines = |up: &Up| {
+        let engine = |endpoint: &String| {
+            let port = endpoint.rsplit(':').next().and_then(|port| port.parse().ok()).expect("it has a port");
+            let (_, status) = request(port, "1.0", "GET", "/status", "").expect("the member answers");
+            serde_json::from_str::<Value>(&status).expect("it is JSON")["engine"].clone()
+        };
+        up.endpoints.iter().map(engine).collect::<Vec<_>>()
+    };
+    let up =
+        Up::start_with("up-engines", 26_500, &["--engine", "fjall,memory,disk", "--cache-bytes", "1MiB"]);
+    assert_eq!(engines(&up), ["fjall", "memory", "redb"]);
+    up.dkv(&["put", "key", VALUE]);
+    let up = up.again(26_500);
+    assert_eq!(engines(&up), ["memory"; 3]);
+    assert!(up.dkv(&["get", "key"]).contains(VALUE));
+
+    let scratch = Scratch::new("up-two-engines");
+    for command in [["up", "--data"], ["torture", "--out"]] {
+        let output =
+            dkv(&command).args([text(&scratch.0), "--engine", "redb,fjall"]).output().expect("it exists");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && error.contains("--engine lists 2 engines"), "{error}");
+    }
+}
