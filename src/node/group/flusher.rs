@@ -64,6 +64,7 @@ impl Flusher {
     fn work(&mut self, mut writer: Writer, jobs: &mpsc::Receiver<Job>) -> io::Result<()> {
         let (monitor, mut rewrites, mut measure_at) =
             (Arc::clone(&self.stores.monitor), Rewrites::default(), Instant::now());
+        let mut flushed_at = Instant::now();
         writer.go_live();
         self.source.follow(&writer, None);
         loop {
@@ -72,6 +73,7 @@ impl Flusher {
                     let begun = Instant::now();
                     let batch = writer.write(flush, true)?;
                     monitor.flushes.add(begun.elapsed());
+                    flushed_at = Instant::now();
                     drop(self.bases.push(writer.base()));
                     let followed = writer.follow(&batch);
                     self.source.follow(&writer, Some(batch));
@@ -91,7 +93,8 @@ impl Flusher {
             let now = Instant::now();
             if measure_at <= now {
                 measure_at = now + MEASURE_INTERVAL;
-                let is_bloated = writer.is_bloated(writer.measure()?);
+                writer.measure()?;
+                let is_bloated = writer.is_bloated(now - flushed_at >= BLOATED_FOR)?;
                 rewrites.due_at = is_bloated.then(|| rewrites.due_at.unwrap_or(now + BLOATED_FOR));
             }
             self.rewrite(&mut writer, &mut rewrites).or_else(|error| rewrites.give_up(&mut writer, error))?;

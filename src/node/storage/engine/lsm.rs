@@ -177,6 +177,11 @@ impl Tree for Lsm {
         Ok(directory_bytes(&self.path))
     }
 
+    /// fjall deletes the input of a compaction only during a later one.
+    fn lasting_bytes(&self) -> io::Result<u64> {
+        Ok(self.keyspace.disk_space())
+    }
+
     fn cache_reads(&self) -> [u64; 2] {
         let metrics = self.keyspace.metrics();
         [metrics.block_load_cached_count() as u64, metrics.block_load_io_count() as u64]

@@ -38,6 +38,11 @@ pub(super) trait Tree: Send + Sync {
     /// The space that its files take.
     fn disk_bytes(&self) -> io::Result<u64>;
 
+    /// The same without the files that further writes will free anyway.
+    fn lasting_bytes(&self) -> io::Result<u64> {
+        self.disk_bytes()
+    }
+
     /// The hits and misses of its cache.
     fn cache_reads(&self) -> [u64; 2];
 }

@@ -31,6 +31,8 @@ pub(crate) struct Writer {
     pub(super) head: Option<Head>,
     /// The new store of a rewrite, and the first key that it lacks.
     rewrite: Option<(Arc<Store>, Vec<u8>)>,
+    /// The most content that the store has had during that rewrite.
+    rewritten_bytes: u64,
 }
 
 impl Writer {
@@ -43,7 +45,16 @@ impl Writer {
         let (head, origin) = found.unzip();
         let origin = origin.unwrap_or(Origin { log: stores.log, was_live: false, packed_percent: 0 });
         let (base, id) = (store.base()?, FlushId { lineage: random()?, number: 0 });
-        Ok(Writer { stores: Arc::clone(stores), store, base, id, origin, head, rewrite: None })
+        Ok(Writer {
+            stores: Arc::clone(stores),
+            store,
+            base,
+            id,
+            origin,
+            head,
+            rewrite: None,
+            rewritten_bytes: 0,
+        })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -102,10 +113,12 @@ impl Writer {
         self.head.as_ref().map_or(0, |head| head.usage.total_bytes())
     }
 
-    /// Whether a store of this size is worth a rewrite. Some content takes much space even when it is packed.
-    pub(crate) fn is_bloated(&self, disk_bytes: u64) -> bool {
+    /// Whether the store is worth a rewrite. Some content takes much space even when it is packed.
+    pub(crate) fn is_bloated(&self, is_idle: bool) -> io::Result<bool> {
+        let disk_bytes =
+            if is_idle { self.store.tree.disk_bytes() } else { self.store.tree.lasting_bytes() }?;
         let percent = (self.origin.packed_percent * 3 / 2).max(200);
-        disk_bytes > (self.content_bytes() / 100).saturating_mul(percent).saturating_add(SLACK_BYTES)
+        Ok(disk_bytes > (self.content_bytes() / 100).saturating_mul(percent).saturating_add(SLACK_BYTES))
     }
 
     pub(crate) fn is_rewriting(&self) -> bool {
@@ -119,6 +132,8 @@ impl Writer {
 
     /// Begins or continues a rewrite. When it is complete, returns the old store, which views may still use.
     pub(crate) fn rewrite(&mut self) -> io::Result<Option<Arc<Store>>> {
+        let earlier_bytes = if self.is_rewriting() { self.rewritten_bytes } else { 0 };
+        self.rewritten_bytes = self.content_bytes().max(earlier_bytes);
         let (new, from) = match &mut self.rewrite {
             Some(rewrite) => rewrite,
             none => none.insert((self.stores.create()?, Vec::new())),
@@ -130,10 +145,10 @@ impl Writer {
             return Ok(None);
         }
         let new = Arc::clone(new);
-        let (base, disk_bytes) = (new.base()?, new.tree.disk_bytes()?);
+        let (base, disk_bytes) = (new.base()?, new.tree.lasting_bytes()?);
         (self.base, self.rewrite) = (base, None);
         // A small store is mostly overhead, which says nothing about a large one.
-        self.origin.packed_percent = disk_bytes * 100 / self.content_bytes().max(SLACK_BYTES);
+        self.origin.packed_percent = disk_bytes * 100 / self.rewritten_bytes.max(SLACK_BYTES);
         new.role.is_live.store(self.store.role.is_live(), Ordering::Relaxed);
         Ok(Some(std::mem::replace(&mut self.store, new)))
     }
@@ -154,5 +169,100 @@ impl Drop for Writer {
     fn drop(&mut self) {
         drop(self.cancel_rewrite());
         self.store.role.is_closed.store(true, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::to_bytes;
+    use crate::kv::{Command, Delete, KeyRange, Op, Put, SESSION_TTL_ENTRIES, View};
+    use crate::machine::Machine;
+    use crate::node::storage::disk::any::AnyDisk;
+    use crate::node::storage::disk::simulated::{Fault, SimulatedDisk};
+    use crate::node::storage::engine::{EngineKind, Options, StoredEngine, start};
+    use crate::raft::{Durable, Entry, EntryId, Index, Payload, SnapshotMeta, Term};
+    use crate::random::Random;
+
+    /// The entries before the rewrite.
+    const FIRST_ENTRIES: u64 = 20;
+
+    fn id(index: u64) -> EntryId {
+        EntryId::new(Term(1), Index(index))
+    }
+
+    /// The keys jump about, so that flushes change rows that are copied and rows that are not.
+    fn apply_next(machine: &mut Machine<SharedEngine>) -> io::Result<()> {
+        let index = machine.applied().index.0 + 1;
+        let key = vec![(index * 7 % 16) as u8];
+        let op = match index % 3 {
+            0 => Op::Del(Delete::new(KeyRange::One(key.into()))),
+            _ => Op::Put(Put::new(key, vec![index as u8; 400])),
+        };
+        machine.apply(id(index), &to_bytes(&Command::new(op)).into()).map(drop).map_err(io::Error::other)
+    }
+
+    fn open(disk: &SimulatedDisk, log: &Durable<crate::raft::Bytes>) -> (Arc<Stores>, StoredEngine) {
+        let options = Options { cache_bytes: 16 << 10, ..Options::new(EngineKind::Redb) };
+        let stores = Arc::new(Stores::new(AnyDisk::new(disk.clone()), options, 1).expect("the disk works"));
+        let opened = start::open(&stores, log, u64::MAX).expect("a store has every flush");
+        (stores, opened)
+    }
+
+    /// Alternates flushes with the steps of a rewrite, as the flusher does. Sets `durable` after each flush.
+    fn rewrite(disk: &SimulatedDisk, (operation, fault): (u64, Fault), durable: &mut u64) -> io::Result<()> {
+        let (stores, StoredEngine { engine, writer, .. }) = open(disk, &Durable::empty());
+        let (mut machine, mut writer) = (Machine::open(engine), writer.expect("it is on disk"));
+        writer.go_live();
+        (0..FIRST_ENTRIES).try_for_each(|_| apply_next(&mut machine))?;
+        writer.flush(machine.engine_mut(), true)?;
+        *durable = FIRST_ENTRIES;
+        disk.fail_at(disk.operations() + operation, fault);
+        let mut old = None;
+        loop {
+            apply_next(&mut machine)?;
+            let batch = writer.write(machine.engine_mut().freeze(false, &mut Vec::new()), true)?;
+            *durable += 1;
+            machine.engine_mut().flushed(writer.base(), &mut Vec::new());
+            writer.follow(&batch)?;
+            match old {
+                Some(old) => return stores.remove(old),
+                None => old = writer.rewrite()?,
+            }
+        }
+    }
+
+    #[test]
+    fn a_rewrite_loses_no_flush_after_any_fault() {
+        let mut random = Random::new(0);
+        for fault in [Fault::PowerLoss, Fault::Broken] {
+            for operation in 1.. {
+                let (disk, mut durable) = (SimulatedDisk::new(), 0);
+                let outcome = rewrite(&disk, (operation, fault), &mut durable);
+                disk.crash(&mut random);
+                let log = Durable {
+                    snapshot: SnapshotMeta { last: id(durable), ..SnapshotMeta::default() },
+                    purged: id(durable),
+                    entries: [Entry { id: id(durable + 1), payload: Payload::Noop }].into(),
+                    ..Durable::empty()
+                };
+                let found = open(&disk, &log).1.engine;
+                let mut expected = Machine::open(SharedEngine::new(SESSION_TTL_ENTRIES));
+                while expected.applied() != found.position().applied {
+                    apply_next(&mut expected).expect("it is in memory");
+                }
+                assert_eq!(found.size_bytes(), expected.engine().size_bytes());
+                assert_eq!(
+                    Machine::<_>::open(found).snapshot(),
+                    expected.snapshot(),
+                    "{fault:?} at {operation}"
+                );
+                assert_eq!(disk.names().expect("the disk works").len(), 1, "the other store is removed");
+                if outcome.is_ok() {
+                    assert!(durable > FIRST_ENTRIES + 3, "the rewrite has several steps");
+                    break;
+                }
+            }
+        }
     }
 }
