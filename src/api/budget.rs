@@ -172,7 +172,7 @@ impl Share {
         self.member.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// Runs `work` here if it is short, and on another thread otherwise, because this thread also serves the peers.
+    /// Runs `work` here if it is short, and on another thread otherwise, because this thread serves all clients.
     pub(super) async fn compute<T: Send + 'static>(
         &self,
         is_short: bool,

@@ -98,7 +98,7 @@ pub(super) fn too_many() -> Status {
 /// A reply is larger than gRPC clients can read.
 pub(super) fn reply_too_large(bytes: usize) -> Status {
     Status::resource_exhausted(format!(
-        "the reply would have {bytes} bytes, and the limit is {REPLY_BYTES_MAX}: read the keys in pages"
+        "the reply would have at least {bytes} bytes, and the limit is {REPLY_BYTES_MAX}: read the keys in pages"
     ))
 }
 
@@ -107,6 +107,15 @@ pub(super) fn write_reply_too_large() -> Status {
     Status::resource_exhausted(format!(
         "the reply to this write could exceed {} MiB, so nothing was written: ask for fewer keys, or omit prev_kv",
         WRITE_REPLY_BYTES_MAX >> 20
+    ))
+}
+
+/// A request would delete more than one entry can hold in memory. It was not proposed.
+pub(super) fn deletes_too_much(limit_bytes: u64, remedy: &str) -> Status {
+    Status::resource_exhausted(format!(
+        "this request would delete or overwrite more than {} MiB of keys and values, which is the limit of a \
+         member on disk, so nothing was written: {remedy}",
+        limit_bytes >> 20
     ))
 }
 
@@ -129,6 +138,15 @@ pub(super) fn too_many_keys() -> Status {
     Status::resource_exhausted(format!(
         "a sorted range or a transaction can return at most {} keys: set a limit, or read a smaller range",
         CONNECTION_RESERVED_BYTES / LISTED_KEY_BYTES
+    ))
+}
+
+/// The same for a store on disk, where the list holds copies of the keys and values.
+pub(super) fn list_too_large() -> Status {
+    Status::resource_exhausted(format!(
+        "a sorted range or a transaction can hold at most {} MiB of keys and values at a member on disk: set a \
+         limit, read a smaller range, or read it in key order outside a transaction",
+        CONNECTION_RESERVED_BYTES >> 20
     ))
 }
 

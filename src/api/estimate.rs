@@ -9,6 +9,7 @@ use tonic::Status;
 use super::budget::{CONNECTION_RESERVED_BYTES, Permit, Share};
 use super::grpc::REQUEST_BYTES_MAX;
 use super::reads::{LISTED_KEY_BYTES, SHORT_KEYS};
+use super::walk::Walk;
 use super::{Api, errors};
 use crate::kv::{Delete, KeyRange, Put, Range, Revision, View};
 use crate::machine::{Meta, Op, Txn, for_each_op, visits_at};
@@ -26,7 +27,7 @@ pub(super) struct Footprint {
     /// The key and the length of the value of each put in a transaction.
     puts: Vec<(Bytes, usize)>,
     deletes: Vec<KeyRange>,
-    /// Whether the response is built from a view. It then shares its keys and values with the store.
+    /// Whether the response is built from a view. It then shares its keys and values with a store in memory.
     is_read: bool,
 }
 
@@ -82,8 +83,8 @@ impl Footprint {
         if self.is_read { CONNECTION_RESERVED_BYTES } else { WRITE_REPLY_BYTES_MAX }
     }
 
-    /// The size of the response, or some size above the limit. Returns nothing if that takes more than `visits` keys.
-    fn size(&self, view: &SharedEngine, mut visits: usize) -> Result<Option<usize>, Status> {
+    /// The size of the response, or some size above the limit.
+    fn size(&self, view: &Walk<'_>) -> Result<usize, Status> {
         let (latest, mut bytes) = (view.position().revision, 0);
         for (range, named) in &self.returned {
             if named.is_some() && *named < Meta::of(view)?.compacted {
@@ -93,6 +94,8 @@ impl Footprint {
             let (puts, deletes) =
                 if named.is_some() { (&[][..], &[][..]) } else { (&self.puts[..], &self.deletes[..]) };
             let size = |key: usize, value: usize| match (self.is_read, range.keys_only) {
+                // A read collects the values before it drops them for `keys_only`.
+                _ if view.is_on_disk() => LISTED_KEY_BYTES + key + value,
                 (true, _) => LISTED_KEY_BYTES,
                 (false, true) => LISTED_KEY_BYTES + key,
                 (false, false) => LISTED_KEY_BYTES + key + value,
@@ -102,12 +105,10 @@ impl Footprint {
             let mut kept = 0;
             // The store may reach a future revision before the entry.
             for visit in visits_at(view, &range.keys, named.map_or(latest, |named| named.min(latest))) {
-                let Some(left) = visits.checked_sub(1) else { return Ok(None) };
-                visits = left;
                 let Some(kv) = visit?.found() else { continue };
                 bytes += size(kv.key.len(), kv.record.value.len());
                 if bytes > self.bytes_max() {
-                    return Ok(Some(bytes));
+                    return Ok(bytes);
                 }
                 // A key that the transaction deletes first leaves its place within the limit to a later one.
                 if range.limit > 0 && !deletes.iter().any(|keys| keys.contains(&kv.key)) {
@@ -118,20 +119,20 @@ impl Footprint {
                 }
             }
         }
-        Ok(Some(bytes))
+        Ok(bytes)
     }
 
-    async fn reserve(self, view: SharedEngine, share: &Share) -> Result<Option<Permit>, Status> {
-        let too_large = if self.is_read { errors::too_many_keys } else { errors::write_reply_too_large };
+    async fn reserve(self, view: &SharedEngine, share: &Share) -> Result<Option<Permit>, Status> {
+        let too_large = match (self.is_read, view.is_on_disk()) {
+            (true, true) => errors::list_too_large,
+            (true, false) => errors::too_many_keys,
+            (false, _) => errors::write_reply_too_large,
+        };
         let bytes_max = self.bytes_max();
         // Each range is matched against every put, and each key against every delete.
         let is_short = self.returned.len() + self.puts.len() + self.deletes.len() <= SHORT_KEYS;
-        let quick = if is_short { self.size(&view, SHORT_KEYS)? } else { None };
-        let bytes = match quick {
-            Some(bytes) => Some(bytes),
-            None => share.compute(false, move || self.size(&view, usize::MAX)).await?,
-        };
-        share.reserve(bytes.filter(|bytes| *bytes <= bytes_max).ok_or_else(too_large)?).await
+        let bytes = share.walk(view, is_short, move |view| self.size(view)).await?;
+        if bytes > bytes_max { Err(too_large()) } else { share.reserve(bytes).await }
     }
 }
 
@@ -141,7 +142,7 @@ pub(super) async fn reserve_for_read(
     view: &SharedEngine,
     share: &Share,
 ) -> Result<Option<Permit>, Status> {
-    Footprint { is_read: true, ..Footprint::of_txn(txn) }.reserve(view.clone(), share).await
+    Footprint { is_read: true, ..Footprint::of_txn(txn) }.reserve(view, share).await
 }
 
 impl Api {
@@ -160,6 +161,6 @@ impl Api {
         } else {
             self.client.read().await.map_err(errors::failed)?
         };
-        footprint.reserve(view, share).await
+        footprint.reserve(&view, share).await
     }
 }

@@ -126,6 +126,14 @@ impl Shape {
         self.filter.modified != (0, 0) || self.filter.created != (0, 0)
     }
 
+    /// Drops a value that neither the reply nor the sort needs.
+    pub(super) fn trim(self, mut kv: KeyValue) -> KeyValue {
+        if self.field.keys_only && !matches!(self.order, Some((SortTarget::Value, _))) {
+            kv.record.value = Bytes::default();
+        }
+        kv
+    }
+
     /// The reply, from what the store found.
     fn answer(self, found: RangeOutcome, header: ResponseHeader) -> Reply {
         let RangeOutcome { mut kvs, mut more, count } = found;

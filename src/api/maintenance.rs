@@ -6,23 +6,33 @@
 //!
 //! Left out: activating an alarm manually.
 
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use prost::Message;
 use serde::Deserialize;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tonic::Status;
 
+use super::budget::Share;
 use super::grpc::Deliver;
 use super::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     HashKvRequest, HashKvResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
 };
 use super::page::events::{Contact, StatusError};
+use super::reply::Reply;
+use super::walk::Walk;
 use super::{Api, ETCD_VERSION, errors, kv, reads};
-use crate::kv::{KeyRange, Revision, View};
+use crate::kv::{KeyRange, View};
 use crate::machine::{Meta, range_at};
 use crate::node::backup;
 use crate::node::quota::Filling;
 use crate::tls::HandshakeError;
+
+/// A backup that has had nothing to send for this long sends an empty message.
+const BACKUP_SILENCE: Duration = Duration::from_secs(1);
 
 /// The part of a member's `/status` that decides whether it has an alarm.
 #[derive(Deserialize)]
@@ -57,20 +67,23 @@ pub(super) struct HashResponse {
 
 impl Api {
     /// The hash of the latest revision.
-    pub(super) async fn hash(&self) -> Result<HashResponse, Status> {
-        let HashKvResponse { header, hash, .. } = self.hash_kv(HashKvRequest::default()).await?;
-        Ok(HashResponse { header, hash })
+    pub(super) async fn hash(&self, share: Arc<Share>) -> Result<Reply, Status> {
+        let HashKvResponse { header, hash, .. } = self.hash_at(0, &share).await?;
+        Ok(Reply::of(&HashResponse { header, hash }))
+    }
+
+    pub(super) async fn hash_kv(&self, request: HashKvRequest, share: Arc<Share>) -> Result<Reply, Status> {
+        Ok(Reply::of(&self.hash_at(request.revision, &share).await?))
     }
 
     /// A hash of the keys at one revision. Unlike etcd's, it leaves out the history, so a compaction does not change it
     /// and release 0.1.0 computes the same one.
-    pub(super) async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Status> {
-        let named = kv::revision(request.revision);
-        let view = self.seen(true, Revision::FIRST).await?;
+    async fn hash_at(&self, revision: i64, share: &Share) -> Result<HashKvResponse, Status> {
+        let (named, view) = (kv::revision(revision), self.client.view());
         let (revision, header) = (reads::readable(&view, named)?, self.header(view.position().revision));
         let compact_revision = Meta::of(&view)?.compacted.map_or(-1, |compacted| compacted.0.cast_signed());
-        let hash = spawn_blocking(move || backup::hash_of(range_at(&view, &KeyRange::all(), revision))).await;
-        let hash = hash.map_err(|error| Status::internal(error.to_string()))??;
+        let hash = move |view: &Walk<'_>| Ok(backup::hash_of(range_at(view, &KeyRange::all(), revision))?);
+        let hash = share.walk(&view, false, hash).await?;
         Ok(HashKvResponse {
             header: Some(header),
             hash,
@@ -154,12 +167,26 @@ impl Api {
         let (cluster, header) = (self.cluster, self.header(view.position().revision));
         Ok(move |send: Deliver<'_, SnapshotResponse>| {
             // As in etcd, the checksum at the end does not count.
-            let mut remaining_bytes = backup::content_bytes(&view, &configuration)?;
-            backup::write(&view, cluster, &configuration, |piece| {
-                remaining_bytes = remaining_bytes.saturating_sub(piece.len() as u64);
-                let (header, blob, version) = (Some(header.clone()), piece.to_vec(), ETCD_VERSION.to_owned());
-                send(&SnapshotResponse { header, remaining_bytes, blob, version })
-            })
+            let remaining = Cell::new(backup::content_bytes(&view, &configuration)?);
+            let (send, sent_at) = (RefCell::new(send), Cell::new(Instant::now()));
+            let send = |blob: &[u8]| {
+                remaining.set(remaining.get().saturating_sub(blob.len() as u64));
+                let (header, blob, version) = (Some(header.clone()), blob.to_vec(), ETCD_VERSION.to_owned());
+                let sent = send.borrow_mut()(&SnapshotResponse {
+                    header,
+                    remaining_bytes: remaining.get(),
+                    blob,
+                    version,
+                });
+                sent_at.set(Instant::now());
+                sent
+            };
+            // Counting keys and skipping compacted history may take minutes. An empty message shows the client that the
+            // member is working, and it fails if the client has gone.
+            let step = |_| sent_at.get().elapsed() < BACKUP_SILENCE || send(&[]).is_ok();
+            let end = backup::write_content(&Walk::new(&view, &step), cluster, &configuration, send)?;
+            remaining.set(0);
+            end.iter().try_for_each(|piece| send(piece))
         })
     }
 }

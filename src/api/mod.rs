@@ -12,7 +12,8 @@
 //! | `watch`, `locks` | deliver events to watchers; serve locks and elections |
 //! | `kv`, `reads`, `range_stream`, `writes` | key-value requests, read consistency and compaction |
 //! | `txn`, `txn_level_1` | transactions, and their form at feature level 1 |
-//! | `repeated`, `visits` | refuse requests that cost too much to decode or to apply |
+//! | `repeated`, `visits`, `deletes` | refuse requests that cost too much to decode or to apply |
+//! | `walk` | move long reads off the API thread, and stop them |
 //! | `cluster`, `maintenance`, `health` | membership, operator calls and health checks |
 //! | `reply`, `sender`, `budget`, `estimate` | encode and send replies within a memory budget |
 //! | `http`, `metrics`, `log`, [`page`] | probes, Prometheus, the request log and the status page |
@@ -25,6 +26,7 @@ mod budget;
 mod call;
 mod cluster;
 mod connections;
+mod deletes;
 pub(crate) mod diagnostics;
 mod errors;
 mod estimate;
@@ -50,6 +52,7 @@ mod stream;
 mod txn;
 mod txn_level_1;
 mod visits;
+mod walk;
 mod watch;
 mod writes;
 
@@ -174,7 +177,7 @@ impl Api {
                 intake.unary(request, |request| self.lease_grant(request)).await
             }
             "/etcdserverpb.Lease/LeaseRevoke" => {
-                intake.unary(request, |request| self.lease_revoke(request)).await
+                intake.reply(request, |request, share| self.lease_revoke(request, share)).await
             }
             "/etcdserverpb.Lease/LeaseKeepAlive" => self.bidi_stream(request, Api::lease_keep_alive).await,
             "/etcdserverpb.Lease/LeaseTimeToLive" => {
@@ -222,9 +225,9 @@ impl Api {
                 intake.unary(request, |request| self.move_leader(request)).await
             }
             "/etcdserverpb.Maintenance/Status" => intake.unary(request, |request| self.status(request)).await,
-            "/etcdserverpb.Maintenance/Hash" => intake.unary(request, |()| self.hash()).await,
+            "/etcdserverpb.Maintenance/Hash" => intake.reply(request, |(), share| self.hash(share)).await,
             "/etcdserverpb.Maintenance/HashKV" => {
-                intake.unary(request, |request| self.hash_kv(request)).await
+                intake.reply(request, |request, share| self.hash_kv(request, share)).await
             }
             "/etcdserverpb.Maintenance/Alarm" => intake.unary(request, |request| self.alarm(request)).await,
             "/etcdserverpb.Maintenance/Defragment" => {
@@ -258,6 +261,7 @@ impl Api {
     async fn status(&self, _request: StatusRequest) -> Result<StatusResponse, Status> {
         let (standing, view) = (self.client.standing(), self.client.view());
         let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+        let [db_size, db_size_in_use] = crate::node::quota::db_sizes(&self.client, &view).map(bytes);
         let position = view.position();
         Ok(StatusResponse {
             header: Some(self.header(position.revision)),
@@ -269,8 +273,8 @@ impl Api {
             raft_applied_index: position.applied.index.0,
             errors: self.status_errors(),
             is_learner: !standing.configuration.is_voter(standing.id),
-            db_size: bytes(view.size_bytes()),
-            db_size_in_use: bytes(self.client.used_bytes(&view)),
+            db_size,
+            db_size_in_use,
             db_size_quota: bytes(self.client.quota_bytes()),
         })
     }

@@ -10,7 +10,7 @@ use tonic::Status;
 use super::kv::{self, Read};
 use super::messages::RangeRequest;
 use super::reads::{SHORT_BYTES, SHORT_KEYS, readable};
-use super::reply::Reply;
+use super::reply::{Reply, work_of};
 use super::sender::READ_TIMEOUT;
 use super::stream::Writer;
 use super::{Api, errors};
@@ -45,30 +45,31 @@ impl Api {
         };
 
         let limit = if range.count_only { 0 } else { shape.limit };
-        let (mut chunk, mut chunk_bytes, mut found) = (Vec::new(), 0, 0);
-        for (step, visit) in (1..).zip(visits_at(&view, &range.keys, revision)) {
+        let (mut chunk, mut chunk_bytes, mut found, mut work) = (Vec::new(), 0, 0, 0);
+        for visit in visits_at(&view, &range.keys, revision) {
             if found == limit {
                 break;
             }
-            if step % SHORT_KEYS == 0 {
+            let visit = visit?;
+            work += work_of(&visit, &view);
+            if work >= SHORT_KEYS {
+                work = 0;
                 yield_now().await;
             }
-            let Some(kv) = visit?.found() else { continue };
+            let Some(kv) = visit.found() else { continue };
             if chunk.len() == CHUNK_KEYS || chunk_bytes >= SHORT_BYTES {
                 send(Reply::of(&()).with_list(shape.field, std::mem::take(&mut chunk))).await?;
                 chunk_bytes = 0;
             }
             chunk_bytes += shape.field.encoded_len(&kv) as u64;
-            chunk.push(kv);
+            chunk.push(shape.trim(kv));
             found += 1;
         }
 
         let (keys, mut count) = (range.keys, found as u64);
         if found == limit {
-            count = writer
-                .share()
-                .compute(revision == latest, move || Ok(count_at(&view, &keys, revision)?))
-                .await?;
+            count =
+                writer.share().walk(&view, true, move |view| Ok(count_at(view, &keys, revision)?)).await?;
         }
         let more = !range.count_only && count > found as u64;
         send(kv::range_response(self.header(latest), more, count).with_list(shape.field, chunk)).await

@@ -15,13 +15,15 @@ use std::sync::Arc;
 use http::HeaderMap;
 use tonic::Status;
 
-use super::budget::Share;
+use super::budget::{CONNECTION_RESERVED_BYTES, Share};
+use super::grpc::REQUEST_BYTES_MAX;
 use super::kv::{self, Read};
 use super::messages::{RangeRequest, ResponseHeader, SortTarget};
-use super::reply::{Reply, Scan};
+use super::reply::{REPLY_BYTES_MAX, Reply, Scan};
+use super::walk::{Walk, kv_bytes};
 use super::{Api, errors};
-use crate::kv::{KeyRange, KeyValue, Revision, View};
-use crate::machine::{Meta, Tables, count_at, range_at};
+use crate::kv::{KeyValue, Revision, View};
+use crate::machine::{Meta, count_at, range_at};
 use crate::node::SharedEngine;
 
 /// The metadata that names the revision which a read has to see, in decimal digits.
@@ -49,11 +51,11 @@ pub(super) fn readable(view: &SharedEngine, named: Option<Revision>) -> Result<R
 pub(super) const SHORT_KEYS: usize = 1024;
 pub(super) const SHORT_BYTES: u64 = 256 << 10;
 
-/// The memory for one key in a list. The list shares the key and the value with the store.
+/// The memory for one key in a list. A store in memory shares the key and the value with the list.
 pub(super) const LISTED_KEY_BYTES: usize = size_of::<KeyValue>();
 
 /// The result of one pass over a range, which ends as soon as the size of the reply is known.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Tally {
     /// All keys of the range.
     count: u64,
@@ -61,14 +63,13 @@ struct Tally {
     passed: usize,
     /// The encoded length of those among them that are within the limit, in the store's order.
     length: usize,
+    /// The bytes that the keys which passed have copied from a store on disk, in all and for the largest.
+    copied: usize,
+    largest: usize,
 }
 
 impl Tally {
-    fn of(
-        view: &SharedEngine,
-        Read { range, shape, .. }: &Read,
-        revision: Revision,
-    ) -> Result<Tally, Status> {
+    fn of(view: &Walk<'_>, Read { range, shape, .. }: &Read, revision: Revision) -> Result<Tally, Status> {
         let enough = match shape.order {
             _ if range.count_only => 0,
             None => shape.limit.saturating_add(1),
@@ -78,27 +79,57 @@ impl Tally {
         while tally.passed < enough {
             let Some(kv) = kvs.next().transpose()? else { return Ok(tally) };
             tally.count += 1;
-            if shape.filter.passes(&kv) {
-                tally.passed += 1;
-                tally.length += if tally.passed <= shape.limit { shape.field.encoded_len(&kv) } else { 0 };
+            if !shape.filter.passes(&kv) {
+                continue;
+            }
+            tally.passed += 1;
+            tally.length += if tally.passed <= shape.limit { shape.field.encoded_len(&kv) } else { 0 };
+            if view.is_on_disk() {
+                let bytes = kv_bytes(&shape.trim(kv));
+                (tally.copied, tally.largest) = (tally.copied + bytes, tally.largest.max(bytes));
+                // The rest of the range may take minutes to read.
+                if shape.order.is_some() && tally.list_bytes() > CONNECTION_RESERVED_BYTES {
+                    return Err(errors::list_too_large());
+                } else if tally.length > REPLY_BYTES_MAX {
+                    return Err(errors::reply_too_large(tally.length));
+                }
             }
         }
         Ok(Tally { count: count_at(view, &range.keys, revision)?, ..tally })
     }
+
+    /// The memory for a list of the keys that passed.
+    fn list_bytes(&self) -> usize {
+        self.passed * LISTED_KEY_BYTES + self.copied
+    }
 }
 
-/// Whether a read visits few keys. At an earlier revision a range may have to skip any number of them.
-fn is_short(
-    view: &SharedEngine,
+/// The keys of a sorted range. With a limit, the list is sorted and cut whenever it reaches `capacity`.
+fn sorted(
+    view: &Walk<'_>,
     Read { range, shape, .. }: &Read,
     revision: Revision,
-) -> Result<bool, Status> {
-    Ok(match range.keys {
-        KeyRange::One(_) => true,
-        _ if revision < view.position().revision => false,
-        _ if range.count_only || (shape.is_plain() && shape.limit <= SHORT_KEYS) => true,
-        _ => view.count(&range.keys)? <= SHORT_KEYS as u64,
-    })
+    capacity: usize,
+) -> Result<Vec<KeyValue>, Status> {
+    let (mut kvs, mut bytes) = (Vec::with_capacity(capacity), 0);
+    let candidates = if range.limit == 0 { usize::MAX } else { range.limit as usize };
+    for kv in range_at(view, &range.keys, revision).take(candidates) {
+        let kv = shape.trim(kv?);
+        if !shape.filter.passes(&kv) {
+            continue;
+        }
+        if kvs.len() == capacity {
+            shape.sort_and_limit(&mut kvs);
+            bytes = kvs.iter().map(kv_bytes).sum();
+        }
+        bytes += kv_bytes(&kv);
+        if view.is_on_disk() && capacity * LISTED_KEY_BYTES + bytes > CONNECTION_RESERVED_BYTES {
+            return Err(errors::list_too_large());
+        }
+        kvs.push(kv);
+    }
+    shape.sort_and_limit(&mut kvs);
+    Ok(kvs)
 }
 
 /// The reply to a read. Keys in the store's order are encoded straight from the view. Any other order needs a list.
@@ -108,35 +139,27 @@ async fn reply(
     header: ResponseHeader,
     share: &Share,
 ) -> Result<Reply, Status> {
-    let revision = readable(&view, read.revision)?;
-    let is_short = is_short(&view, &read, revision)?;
-    let counted = share.compute(is_short, move || Ok((Tally::of(&view, &read, revision)?, view, read)));
-    let (tally, view, Read { range, shape, .. }) = counted.await?;
-    let reply = kv::range_response(header, tally.passed > shape.limit, tally.count);
+    let (revision, shape, counted) = (readable(&view, read.revision)?, read.shape, read.clone());
+    let tally = share.walk(&view, true, move |view| Tally::of(view, &counted, revision)).await?;
+    let reply = move || kv::range_response(header.clone(), tally.passed > shape.limit, tally.count);
     let Some((target, _)) = shape.order.filter(|_| tally.passed > 1) else {
-        let count = tally.passed.min(shape.limit);
-        let scan = Scan { view, revision, keys: range.keys, filter: shape.filter, count };
-        return Ok(reply.with_scan(shape.field, scan, tally.length));
+        // A scan holds one value while its client reads it.
+        let (count, reservation) = (tally.passed.min(shape.limit), share.reserve(tally.largest).await?);
+        let scan = Scan { view, revision, keys: read.range.keys, filter: shape.filter, count };
+        return Ok(reply().with_scan(shape.field, scan, tally.length).with_reservation(reservation));
     };
-    // With a limit, the list is sorted and cut whenever it reaches twice the limit.
     let capacity = tally.passed;
-    let reservation = share.reserve(capacity * LISTED_KEY_BYTES).await?;
-    let sort = move || {
-        let mut kvs = Vec::with_capacity(capacity);
-        let candidates = if range.limit == 0 { usize::MAX } else { range.limit as usize };
-        for kv in range_at(&view, &range.keys, revision).take(candidates) {
-            let kv = kv?;
-            if shape.filter.passes(&kv) {
-                if kvs.len() == capacity {
-                    shape.sort_and_limit(&mut kvs);
-                }
-                kvs.push(kv);
-            }
-        }
-        shape.sort_and_limit(&mut kvs);
-        Ok(reply.with_list(shape.field, kvs).with_reservation(reservation))
+    let list_bytes = if view.is_on_disk() && capacity == shape.limit.saturating_mul(2) {
+        // The tally has ended early, and the later keys may have any size.
+        (capacity * (LISTED_KEY_BYTES + REQUEST_BYTES_MAX)).min(CONNECTION_RESERVED_BYTES)
+    } else {
+        tally.list_bytes()
     };
-    share.compute(is_short && target != SortTarget::Value, sort).await
+    let reservation = share.reserve(list_bytes).await?;
+    let may_be_short = target != SortTarget::Value && tally.count <= SHORT_KEYS as u64;
+    let list =
+        move |view: &Walk<'_>| Ok(reply().with_list(shape.field, sorted(view, &read, revision, capacity)?));
+    Ok(share.walk(&view, may_be_short, list).await?.with_reservation(reservation))
 }
 
 impl Api {

@@ -1,6 +1,6 @@
 //! A protobuf message whose length is known and whose bytes are produced piece by piece.
 //!
-//! Keys and values stay in the store until their piece is due, and are then copied once. Protobuf allows fields in any
+//! Keys and values stay in the store until their piece is due, and are then copied. Protobuf allows fields in any
 //! order, so a reply is an ordinary message with its small fields, followed by its keys and its nested replies.
 
 use std::collections::VecDeque;
@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::budget::{PIECE_BYTES, Permit};
 use super::kv::Filter;
-use super::reads::SHORT_KEYS;
+use super::reads::{SHORT_BYTES, SHORT_KEYS};
 use super::{errors, messages};
 use crate::kv::{KeyRange, KeyValue, Revision};
 use crate::machine::{Visit, visits_at};
@@ -125,13 +125,13 @@ impl Reply {
         self.length
     }
 
-    /// Encodes up to [`PIECE_BYTES`]. The piece is shorter, or empty, after many keys were skipped.
+    /// Encodes up to [`PIECE_BYTES`]. The piece is shorter, or empty, after much was read and left out.
     pub(super) fn next_piece(&mut self) -> Result<Vec<u8>, Status> {
         let size = self.length.min(PIECE_BYTES);
         let mut piece =
             Piece { bytes: Vec::with_capacity(size), size, overflow: Vec::new(), scratch: Vec::new() };
-        let mut skipped = 0;
-        while !piece.is_full() && skipped <= SHORT_KEYS {
+        let mut work = 0;
+        while !piece.is_full() && work <= SHORT_KEYS {
             let is_done = match self.parts.front_mut().expect("the parts have the stated length") {
                 Part::Encoded(bytes) => {
                     bytes.advance(piece.fill(bytes));
@@ -142,7 +142,7 @@ impl Reply {
                     kvs.as_slice().is_empty()
                 }
                 Part::Scan(field, scan) => {
-                    scan.advance(*field, &mut piece, &mut skipped)?;
+                    scan.advance(*field, &mut piece, &mut work)?;
                     scan.count == 0
                 }
             };
@@ -156,20 +156,34 @@ impl Reply {
     }
 }
 
+/// The work of a visit, of which the API thread does [`SHORT_KEYS`] without a pause. A store on disk reads every value
+/// that it passes, even one that is left out of the reply.
+pub(super) fn work_of(visit: &Visit, view: &SharedEngine) -> usize {
+    match visit {
+        _ if !view.is_on_disk() => 1,
+        Visit::Found(kv) => 1 + kv.record.value.len() / (SHORT_BYTES as usize / SHORT_KEYS),
+        // Its size is not known.
+        Visit::Skipped(_) => 32,
+    }
+}
+
 impl Scan {
-    /// Encodes keys until the piece is full or too many were skipped, and remembers where to continue.
-    fn advance(&mut self, field: Field, piece: &mut Piece, skipped: &mut usize) -> Result<(), Status> {
+    /// Encodes keys until the piece is full or the work is too much, and remembers where to continue.
+    fn advance(&mut self, field: Field, piece: &mut Piece, work: &mut usize) -> Result<(), Status> {
         let mut visits = visits_at(&self.view, &self.keys, self.revision);
         let next = loop {
-            let visit = visits.next().expect("the view holds the keys that were counted")?;
-            if piece.is_full() || *skipped > SHORT_KEYS {
+            let visit =
+                visits.next().ok_or_else(|| Status::internal("the store lacks keys that it had"))??;
+            if piece.is_full() || *work > SHORT_KEYS {
                 let (Visit::Found(KeyValue { key, .. }) | Visit::Skipped(key)) = visit;
                 break key.as_slice().into();
             }
-            let Some(kv) = visit.found().filter(|kv| self.filter.passes(kv)) else {
-                *skipped += 1;
-                continue;
-            };
+            let cost = work_of(&visit, &self.view);
+            let kv = visit.found().filter(|kv| self.filter.passes(kv));
+            // The size of the piece bounds the work for the keys that it gets whole.
+            let is_whole = kv.is_some() && !(field.keys_only && self.view.is_on_disk());
+            *work += if is_whole { 0 } else { cost };
+            let Some(kv) = kv else { continue };
             piece.put_kv(field, kv);
             self.count -= 1;
             if self.count == 0 {
@@ -238,7 +252,7 @@ pub(super) fn put_head(out: &mut Vec<u8>, number: u8, content: usize) {
 struct Piece {
     bytes: Vec<u8>,
     size: usize,
-    /// The rest of the last key, which did not fit. It shares the key and the value with the store.
+    /// The rest of the last key, which did not fit. It keeps the key and the value alive.
     overflow: Vec<Bytes>,
     scratch: Vec<u8>,
 }

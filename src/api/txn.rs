@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tonic::Status;
 
 use super::budget::Share;
+use super::deletes::Deletion;
 use super::estimate::{Footprint, reserve_for_read};
 use super::messages::{Request, RequestOp, TxnRequest};
 use super::reads::SHORT_BYTES;
@@ -35,11 +36,13 @@ impl Api {
             let view = self.seen(is_serializable, least?).await?;
             let reservation = reserve_for_read(&txn, &view, &share).await?;
             let (header, is_short) = (self.header(view.position().revision), reads_single_keys(&txn));
-            let reply =
-                move || Ok(shapes.answer(evaluate_txn(&view, &txn)?, header).with_reservation(reservation));
-            return share.compute(is_short, reply).await;
+            let reply = share.walk(&view, is_short, move |view| {
+                Ok(shapes.answer(evaluate_txn(view, &txn)?, header.clone()))
+            });
+            return Ok(reply.await?.with_reservation(reservation));
         }
         self.check_visits(&txn, &share).await?;
+        self.check_deletion(|| Deletion::of_txn(&txn), &share).await?;
         let reservation = self.reserve_for_write(Footprint::of_txn(&txn), &share).await?;
         let response = if self.client.level() >= Level::HISTORY {
             self.submit(&Command::Txn(txn)).await?
@@ -69,7 +72,7 @@ fn is_serializable(request: &TxnRequest) -> bool {
     steps.peek().is_some() && steps.all(is_local)
 }
 
-/// Whether no compare and no read covers a range, so that evaluating them takes no time.
+/// Whether no compare and no read covers a range, so that the reply needs no sorting.
 fn reads_single_keys(txn: &Txn) -> bool {
     let is_single = |keys: &KeyRange| matches!(keys, KeyRange::One(_));
     txn.compares.iter().all(|compare| is_single(&compare.keys))

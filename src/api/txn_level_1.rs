@@ -45,9 +45,9 @@ impl Api {
             if Meta::of(&view)?.level >= Level::HISTORY {
                 return self.submit(&Command::Txn(Arc::unwrap_or_clone(txn))).await;
             }
-            let (checked, seen) = (Arc::clone(&txn), view.clone());
+            let checked = Arc::clone(&txn);
             // A compare may cover the whole store.
-            share.compute(false, move || Ok(evaluate_txn(&seen, &checked).map(drop)?)).await?;
+            share.walk(&view, false, move |view| Ok(evaluate_txn(view, &checked).map(drop)?)).await?;
             let mut lowering = Lowering::new(view.position().revision);
             let lowered = lowering.txn(&txn);
             if let Some(refusal) = lowering.refusal.filter(|_| lowered.check().is_err()) {

@@ -61,17 +61,19 @@ fn overlaps(txn: &Txn) -> Vec<(KeyRange, usize)> {
 /// Checks the extra visits to the keys that a walk at `revision` meets, and to the keys that the transaction itself puts.
 fn check(
     overlaps: &[(KeyRange, usize)],
-    mut puts: Vec<Bytes>,
+    puts: &[Bytes],
     view: &impl Tables,
     revision: Revision,
 ) -> Result<(), Status> {
+    let mut puts: Vec<&Bytes> = puts.iter().collect();
     puts.sort_unstable();
     let (mut puts, mut left) = (&puts[..], EXTRA_VISITS_MAX);
     for (keys, extra) in overlaps {
         let (KeyRange::One(from) | KeyRange::Between(from, _) | KeyRange::From(from)) = keys;
-        puts = &puts[puts.partition_point(|key| key < from)..];
+        puts = &puts[puts.partition_point(|key| *key < from)..];
         let own = puts.partition_point(|key| keys.contains(key));
-        let stored = visits_at(view, keys, revision).take(left / extra + 1).count();
+        let mut visits = visits_at(view, keys, revision).take(left / extra + 1);
+        let stored = visits.try_fold(0, |count, visit| visit.map(|_| count + 1))?;
         left = left.checked_sub((own + stored) * extra).ok_or_else(errors::too_many_visits)?;
     }
     Ok(())
@@ -94,7 +96,7 @@ impl Api {
         let view = self.client.read().await.map_err(errors::failed)?;
         // A walk at revision 0 meets every key that is live or has history, once.
         let revision = if walks_history { Revision(0) } else { view.position().revision };
-        share.compute(false, move || check(&overlaps, puts, &view, revision)).await
+        share.walk(&view, false, move |view| check(&overlaps, &puts, view, revision)).await
     }
 }
 

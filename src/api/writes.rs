@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tonic::Status;
 
 use super::budget::Share;
+use super::deletes::Deletion;
 use super::estimate::Footprint;
 use super::messages::{DeleteRangeRequest, PutRequest};
 use super::proto::{CompactionRequest, CompactionResponse};
@@ -42,6 +43,7 @@ impl Api {
         share: Arc<Share>,
     ) -> Result<Reply, Status> {
         let delete = kv::delete(&request)?;
+        self.check_deletion(|| Deletion::Ranges(vec![delete.keys.clone()]), &share).await?;
         let reservation = self.reserve_for_write(Footprint::of_delete(&delete), &share).await?;
         let response = self.submit(&store::Command::new(Op::Del(delete)).into()).await?;
         let (header, is_short) = (self.header(response.revision), response.size_bytes() <= SHORT_BYTES);

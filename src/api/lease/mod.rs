@@ -13,6 +13,7 @@ use tonic::Status;
 
 pub(super) use self::keep_alive::Renewals;
 use super::budget::{CONNECTION_RESERVED_BYTES, Share};
+use super::deletes::Deletion;
 use super::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
     LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -52,10 +53,13 @@ impl Api {
     pub(super) async fn lease_revoke(
         &self,
         request: LeaseRevokeRequest,
-    ) -> Result<LeaseRevokeResponse, Status> {
+        share: Arc<Share>,
+    ) -> Result<Reply, Status> {
         self.require_history(FEATURE).await?;
-        let response = self.submit(&Command::Revoke(LeaseId(request.id))).await?;
-        Ok(LeaseRevokeResponse { header: Some(self.header(response.revision)) })
+        let id = LeaseId(request.id);
+        self.check_deletion(|| Deletion::Lease(id), &share).await?;
+        let response = self.submit(&Command::Revoke(id)).await?;
+        Ok(Reply::of(&LeaseRevokeResponse { header: Some(self.header(response.revision)) }))
     }
 
     /// Answers from this member's timer, after a linearizable read. The timer has then seen every acknowledged

@@ -14,11 +14,11 @@ use tonic::Status;
 use super::{FEATURE, as_in_etcd};
 use crate::api::budget::Share;
 use crate::api::proto::LeaseGrantRequest;
-use crate::api::reads::SHORT_KEYS;
+use crate::api::walk::Walk;
 use crate::api::{Api, errors};
 use crate::kv::{self, Compare, Delete, KeyRange, KeyValue, LeaseId, Put, Relation, Revision, Target, View};
 use crate::machine::watch::Create;
-use crate::machine::{Command, Op, Outcome, Txn, count_at};
+use crate::machine::{Command, Op, Outcome, Txn};
 use crate::node::SharedEngine;
 use crate::raft::Bytes;
 
@@ -47,9 +47,8 @@ pub(super) async fn lowest<R: Ord>(
     share: &Share,
     rank: impl Fn(Revision) -> Option<R> + Send + 'static,
 ) -> Result<Option<KeyValue>, Status> {
-    let is_short = count_at(&view, keys, view.position().revision)? <= SHORT_KEYS as u64;
     let keys = keys.clone();
-    let find = move || {
+    let find = move |view: &Walk<'_>| {
         let mut best = None;
         for kv in view.range(&keys) {
             let kv = kv?;
@@ -61,7 +60,7 @@ pub(super) async fn lowest<R: Ord>(
         }
         Ok(best.map(|(_, kv)| kv))
     };
-    share.compute(is_short, find).await
+    share.walk(&view, true, find).await
 }
 
 /// A transaction that runs `op` if `keys` has the revision that `target` names.
