@@ -1,0 +1,142 @@
+//! The benchmarks of the engines run at tiny sizes, report sane figures, and leave no data behind.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
+use std::sync::{Mutex, PoisonError};
+
+use serde_json::Value;
+
+use crate::server::{free_port, succeed};
+
+/// Runs of `dkv bench large` would race for the same ports.
+static PORTS: Mutex<()> = Mutex::new(());
+
+fn new_directory() -> PathBuf {
+    let path = std::env::temp_dir().join(format!("dkv-bench-{}-{}", std::process::id(), free_port()));
+    fs::create_dir(&path).expect("the temporary directory is writable");
+    path
+}
+
+/// Lets `run` run a benchmark, and checks that no data is left.
+fn bench<T>(arguments: &str, run: impl FnOnce(&mut Command) -> T) -> T {
+    let _ports = arguments.starts_with("large").then(|| PORTS.lock().unwrap_or_else(PoisonError::into_inner));
+    let (directory, mut dkv) = (new_directory(), Command::new(env!("CARGO_BIN_EXE_dkv")));
+    let result = run(dkv.arg("bench").args(arguments.split(' ')).arg("--directory").arg(&directory));
+    fs::remove_dir(&directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
+    result
+}
+
+fn json(output: &str) -> Value {
+    serde_json::from_str(output).unwrap_or_else(|error| panic!("{error}: {output}"))
+}
+
+fn number(value: &Value) -> f64 {
+    value.as_f64().unwrap_or_else(|| panic!("{value} is not a number"))
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().unwrap_or_else(|| panic!("{value} is not an array"))
+}
+
+/// The standard output and standard error of a benchmark that must fail.
+fn failure(arguments: &str) -> [String; 2] {
+    let Output { status, stdout, stderr } = bench(arguments, |dkv| dkv.output().expect("the binary starts"));
+    let texts = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    assert_eq!(status.code(), Some(1), "{texts:?}");
+    texts
+}
+
+#[test]
+fn the_large_benchmark_runs_all_phases() {
+    // A key and its value take 4096 bytes.
+    let sizes = "--data-bytes 768KiB --first-bytes 512KiB --value-bytes 4078 --delete-bytes 256KiB";
+    let report = json(&bench(
+        &format!("large {sizes} --cache-bytes 1MiB --rate 20 --settle-seconds 1 --json"),
+        succeed,
+    ));
+    let growth = list(&report["growth"]);
+    assert_eq!(growth.iter().map(|point| &point["data_bytes"]).collect::<Vec<_>>(), [512 << 10, 768 << 10]);
+    for point in growth {
+        assert!(number(&point["disk_bytes"]) >= number(&point["data_bytes"]), "{point}");
+        for name in ["fill_bytes_per_second", "peak_memory_bytes", "restart_s"] {
+            assert!(number(&point[name]) > 0.0, "{point}");
+        }
+    }
+    assert!(number(&report["catch_up"]["puts"]["answered"]) > 0.0, "{report}");
+    assert!(number(&report["catch_up"]["revision"]) > 1.0, "{report}");
+    assert_eq!(report["shrink"]["live_bytes"], (768 << 10) / 4);
+    assert!(number(&report["shrink"]["probes"]["answered"]) > 0.0, "{report}");
+    assert_eq!(list(&report["shrink"]["members"]).len(), 2);
+    assert_eq!(report["error"], Value::Null);
+}
+
+#[test]
+fn the_large_benchmark_fails_if_a_member_exceeds_its_memory() {
+    let [output, errors] = failure("large --engine fjall --data-bytes 1MiB --memory-bytes 1MiB --json");
+    assert!(errors.contains("MiB of memory, and the limit is 1 MiB"), "{errors}");
+    assert!(json(&output)["error"].is_string(), "{output}");
+}
+
+#[test]
+fn the_large_benchmark_refuses_more_data_than_the_disk_holds() {
+    let [_, errors] = failure("large --data-bytes 1048576GiB");
+    assert!(errors.contains("MiB free, and the benchmark needs"), "{errors}");
+}
+
+#[test]
+fn an_interrupted_large_benchmark_removes_its_data() {
+    let status = bench("large --engine fjall --data-bytes 128MiB --first-bytes 64KiB --sequential", |dkv| {
+        let mut child = dkv.stdout(Stdio::piped()).spawn().expect("the binary starts");
+        let mut lines =
+            BufReader::new(child.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
+        assert!(lines.any(|line| line.contains("data MiB")));
+        succeed(Command::new("kill").args(["-INT", &child.id().to_string()]));
+        child.wait().expect("it is a child")
+    });
+    assert_eq!(status.code(), Some(130));
+}
+
+#[test]
+fn the_engine_benchmark_measures_and_draws_every_figure() {
+    let plots = new_directory();
+    let report =
+        json(&bench("engine --data-bytes 512KiB --json", |dkv| succeed(dkv.arg("--svg").arg(&plots))));
+    let figures = list(&report["figures"]);
+    let names: Vec<_> = figures.iter().map(|figure| &figure["name"]).collect();
+    assert_eq!(names, ["level-0", "cache", "bloom-tables", "bloom-latency", "flush", "engines"]);
+    for figure in figures {
+        let text = |value: &Value| value.as_str().expect("it is a string").to_owned();
+        let svg = fs::read_to_string(plots.join(text(&figure["name"]) + ".svg")).expect("it was drawn");
+        assert!(svg.contains(&text(&figure["title"])) && svg.contains(&text(&figure["y_label"])), "{svg}");
+        assert!(!svg.contains("NaN") && !svg.contains("inf") && svg.len() < 10_000, "{svg}");
+        for series in list(&figure["series"]) {
+            assert_eq!(list(&series["values"]).len(), list(&figure["x"]).len());
+            assert!(svg.contains(&text(&series["name"])), "{svg}");
+        }
+    }
+    fs::remove_dir_all(plots).expect("the plots can be removed");
+
+    let values = |figure: usize, series: usize| -> Vec<f64> {
+        list(&figures[figure]["series"][series]["values"]).iter().map(number).collect()
+    };
+    assert_eq!(list(&figures[0]["x"]), [0, 2, 4, 8, 12, 16, 20, 32]);
+    let hit_rates = values(1, 0);
+    assert!(hit_rates[0] < 50.0 && hit_rates[6] > 80.0 && hit_rates[6] <= 100.0, "{hit_rates:?}");
+    // At this size a run covers only most of the keys.
+    let (skipped, in_vain) = (values(2, 0), values(2, 1));
+    assert!(skipped[0] <= 1.0 && skipped[7] > 16.0 && skipped[7] <= 33.0, "{skipped:?}");
+    assert!(in_vain.iter().all(|tables| *tables < 1.0), "{in_vain:?}");
+    assert_eq!(list(&figures[4]["x"]), [4, 8, 12, 16, 20, 24, 28, 32]);
+    assert_eq!(&list(&figures[5]["x"])[..3], ["memory", "redb", "fjall"]);
+    assert!((0..5).flat_map(|series| values(5, series)).all(|rate| rate > 0.0), "{report}");
+    let space = list(&figures[5]["series"][5]["values"]);
+    assert!(space[0].is_null() && space[1..].iter().all(|factor| number(factor) >= 1.0), "{space:?}");
+}
+
+#[test]
+fn one_experiment_is_chosen_by_its_name() {
+    let table = bench("engine flush --data-bytes 256KiB", succeed);
+    assert!(table.lines().count() == 5 && table.contains("live tables"), "{table}");
+}
