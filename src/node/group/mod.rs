@@ -47,7 +47,7 @@ use super::storage::corruption::REPLACE;
 use super::storage::disk::Disk;
 use super::storage::disk::any::AnyDisk;
 use super::storage::engine::copy::Source;
-use super::storage::engine::{Monitor, StoredEngine, Stores, Writer, start};
+use super::storage::engine::{Monitor, StoredEngine, Stores, Writer, report_reads_on_this_thread, start};
 use super::storage::guard::Guard;
 use super::storage::preallocator;
 use super::storage::snapshots::Snapshots;
@@ -271,7 +271,10 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             report,
             metrics,
         };
-        process.spawn("apply", move || applier.run(work, &apply_pulse))?;
+        process.spawn("apply", move || {
+            report_reads_on_this_thread(Arc::clone(&apply_pulse));
+            applier.run(work, &apply_pulse)
+        })?;
 
         let (call, calls) = queue(WAITING_REQUESTS_MAX);
         let (status, latest_status) = watch(0, RaftStatus::of(node));

@@ -34,7 +34,7 @@ pub(crate) use self::monitor::Monitor;
 pub use self::options::{EngineKind, Options};
 pub(crate) use self::shared::Flush;
 pub use self::shared::SharedEngine;
-pub(crate) use self::store::{Base, Store, forbid_reads_on_this_thread};
+pub(crate) use self::store::{Base, Store, forbid_reads_on_this_thread, report_reads_on_this_thread};
 pub use self::stored::StoredEngine;
 pub(crate) use self::stores::Stores;
 pub(crate) use self::writer::Writer;

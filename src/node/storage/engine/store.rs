@@ -3,7 +3,7 @@
 //! No store knows about keys, history or leases. Each has a single map, so no crash can leave two tables at different
 //! entries.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io, thread};
@@ -13,6 +13,7 @@ use super::monitor::Monitor;
 use crate::codec::{Reader, Writer};
 use crate::kv::{EngineError, Key};
 use crate::machine::Row;
+use crate::node::group::pulse::Pulse;
 use crate::node::storage::disk::is_full;
 use crate::node::storage::preallocator::FULL_DISK_PAUSE;
 use crate::raft::Bytes;
@@ -135,6 +136,16 @@ impl Store {
 
 thread_local! {
     static MAY_READ: Cell<bool> = const { Cell::new(true) };
+    static PULSE: OnceCell<Arc<Pulse>> = const { OnceCell::new() };
+}
+
+/// Makes each row that this thread reads from a store count as progress. One entry may read very many.
+pub(crate) fn report_reads_on_this_thread(pulse: Arc<Pulse>) {
+    PULSE.with(|known| _ = known.set(pulse));
+}
+
+fn beat() {
+    PULSE.with(|pulse| _ = pulse.get().inspect(|pulse| pulse.beat()));
 }
 
 /// Makes a build with debug assertions panic if this thread reads a store.
@@ -153,6 +164,7 @@ impl Base {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Row>, EngineError> {
+        beat();
         self.view().get(key).map_err(|error| self.0.1.unreadable(error))
     }
 
@@ -163,7 +175,10 @@ impl Base {
         until: Option<Vec<u8>>,
         has_bytes: bool,
     ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> + use<'_> {
-        self.view().scan(from, until, has_bytes).map(|row| row.map_err(|error| self.0.1.unreadable(error)))
+        self.view()
+            .scan(from, until, has_bytes)
+            .inspect(|_| beat())
+            .map(|row| row.map_err(|error| self.0.1.unreadable(error)))
     }
 
     /// The rows from `from` on, until they have `bytes_max` bytes. Also returns the key of the next row, if one is left.
@@ -195,4 +210,28 @@ impl fmt::Debug for Base {
 /// The writes of a batch to the keys before `until`, or all of them.
 pub(super) fn writes_before<'a>(batch: &'a [Write], until: Option<&[u8]>) -> &'a [Write] {
     &batch[..batch.partition_point(|(key, _)| until.is_none_or(|until| key.as_slice() < until))]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Engine, KeyRange, Put, View};
+    use crate::node::storage::disk::simulated::SimulatedDisk;
+    use crate::node::storage::engine::{EngineKind, Options, StoredEngine};
+
+    #[test]
+    fn a_thread_that_reads_a_long_range_is_not_stuck() {
+        let mut engine =
+            StoredEngine::open(SimulatedDisk::new(), Options::new(EngineKind::Redb)).expect("the disk works");
+        for key in ["a", "b", "c"] {
+            engine.commit_put(&Put::new(key, ""), Vec::new(), engine.position()).expect("the disk works");
+        }
+        engine.flush().expect("the disk works");
+        let (pulse, mut sample) = (Arc::<Pulse>::default(), None);
+        report_reads_on_this_thread(Arc::clone(&pulse));
+        pulse.during(|| {
+            let stuck: Vec<_> = engine.range(&KeyRange::all()).map(|_| pulse.is_stuck(&mut sample)).collect();
+            assert_eq!((stuck, pulse.is_stuck(&mut sample)), (vec![false; 3], true));
+        });
+    }
 }
