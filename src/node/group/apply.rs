@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, mpsc};
 use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use super::flusher;
 use super::pulse::Pulse;
@@ -13,7 +14,7 @@ use crate::engine::{FlushId, is_checkpoint};
 use crate::handoff::{Publisher, Receiver, Sender, block_on};
 use crate::host::metadata::Roster;
 use crate::host::{ApplyWork, Input, ReplicaInput};
-use crate::kv::{Engine, View};
+use crate::kv::{Engine, EngineError, Revision, View};
 use crate::machine::{Level, Machine, Meta, Response};
 use crate::node::error::ServerError;
 use crate::node::monitor::metrics::Metrics;
@@ -28,6 +29,10 @@ const SIZE_STEP_BYTES: u64 = 1 << 20;
 
 /// How many changes one step of the sweep removes. Entries wait meanwhile, for a few milliseconds.
 const SWEEP_CHANGES: usize = 4096;
+
+/// On disk each change may cost a read. A step there takes this many at a time, until its time is up.
+const SWEEP_CHANGES_ON_DISK: usize = 16;
+const SWEEP_TIME_ON_DISK: Duration = Duration::from_millis(10);
 
 /// The state machine of a server.
 pub(crate) type ServerStore = Machine<SharedEngine>;
@@ -127,7 +132,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
                     out.reports.push(Input::Report(ReplicaInput::Applied { last, responses: Vec::new() }));
                 }
                 ApplyWork::Sweep(compacted) => {
-                    let is_complete = self.store.sweep(compacted, SWEEP_CHANGES).map_err(engine_failed)?;
+                    let is_complete = self.sweep(compacted).map_err(engine_failed)?;
                     out.reports.push(Input::Swept { is_complete });
                     self.flush_if_due(&mut out, pulse)?;
                 }
@@ -164,6 +169,20 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         }
         out.snapshots.into_iter().for_each(|snapshot| drop(self.jobs.push(snapshot)));
         Ok(())
+    }
+
+    /// Takes one step of the sweep. Returns whether the sweep is complete.
+    fn sweep(&mut self, compacted: Revision) -> Result<bool, EngineError> {
+        if !self.store.engine().is_on_disk() {
+            return self.store.sweep(compacted, SWEEP_CHANGES);
+        }
+        let begun = Instant::now();
+        while !self.store.sweep(compacted, SWEEP_CHANGES_ON_DISK)? {
+            if begun.elapsed() >= SWEEP_TIME_ON_DISK {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Begins a checkpoint or a snapshot file. At level 1 the peers need a file, and so does a rollback.
@@ -254,7 +273,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
     }
 }
 
-fn engine_failed(error: crate::kv::EngineError) -> End {
+fn engine_failed(error: EngineError) -> End {
     Some(ApplyError::Engine(error).into())
 }
 
