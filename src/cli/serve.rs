@@ -97,7 +97,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(5..=600_000))]
     election_timeout: u64,
     /// Take a snapshot after this many log entries or 64 MiB of them, once they are as large as the previous
-    /// snapshot
+    /// snapshot; on disk, take a checkpoint after this many or 32 MiB
     #[arg(long, value_name = "ENTRIES", default_value_t = 100_000)]
     snapshot_count: u64,
     /// Reject puts when keys and values take more than this; -1 means no limit, and 0 a third of the memory that the

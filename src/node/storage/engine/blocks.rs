@@ -7,7 +7,8 @@
 //!
 //! redb copies on write, so a crash can tear only blocks that no commit refers to yet. Rewriting a block of checksums keeps
 //! those of all other blocks. The exception is redb's header in block 0, which is overwritten in place. It fits into
-//! one sector, and has its checksum at the end of that sector.
+//! one sector. That sector ends with the least length of the file, because redb panics on a truncated one, and with its own
+//! checksum.
 //!
 //! Writes are collected and go to the file in long runs. If the disk is full they stay in memory, and the sync waits for
 //! space, because redb cannot go on after an error. A read-only file keeps its writes in memory for ever.
@@ -18,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{fmt, io};
 
 use super::store::Role;
-use crate::codec::crc32c;
+use crate::codec::{Reader, crc32c};
 use crate::node::storage::disk::any::AnyFile;
 use crate::node::storage::disk::{DiskFile, is_full};
 
@@ -28,7 +29,8 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 /// How many checksums fit into a block.
 const GROUP_BLOCKS: u64 = BLOCK / 4;
 
-/// Where block 0 has its own checksum.
+/// Where block 0 has the least number of blocks, and its own checksum.
+const HEADER_LENGTH_AT: usize = 500;
 const HEADER_SUM_AT: usize = 508;
 
 /// How many blocks are collected before they are written.
@@ -79,6 +81,10 @@ fn sums_place(group: u64) -> u64 {
 fn sum_range(block: u64) -> std::ops::Range<usize> {
     let at = (block % GROUP_BLOCKS) as usize * 4;
     at..at + 4
+}
+
+fn truncated() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the file is truncated")
 }
 
 /// A buffer of `blocks` blocks at the alignment that direct I/O needs.
@@ -163,7 +169,7 @@ impl Blocks {
     pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let end = offset + out.len() as u64;
         if end > self.length_bytes() {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file is truncated"));
+            return Err(truncated());
         }
         let (first, mut buffer) = (offset / BLOCK, Vec::new());
         let blocks = aligned(&mut buffer, (end.div_ceil(BLOCK) - first) as usize);
@@ -195,9 +201,13 @@ impl Blocks {
         self.reader().read_at(place(first) * BLOCK, out)?;
         for ((block, bytes), sum) in (first..).zip(out.chunks_mut(BLOCK_BYTES)).zip(sums.chunks(4)) {
             let is_intact = if block == 0 {
-                let (header, sum) = bytes[..HEADER_SUM_AT + 4].split_at_mut(HEADER_SUM_AT);
+                let (header, sum) = bytes[..HEADER_SUM_AT + 4].split_at(HEADER_SUM_AT);
                 let is_intact = crc32c(header).to_le_bytes() == *sum;
-                sum.fill(0);
+                if is_intact && Reader::new(&header[HEADER_LENGTH_AT..]).u64()? * BLOCK > self.length_bytes()
+                {
+                    return Err(truncated());
+                }
+                bytes[HEADER_LENGTH_AT..].fill(0);
                 is_intact
             } else {
                 crc32c(bytes).to_le_bytes() == *sum
@@ -214,9 +224,11 @@ impl Blocks {
     /// Writes whole blocks, or the header.
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut file = self.writer()?;
-        if offset == 0 && bytes.len() <= HEADER_SUM_AT {
+        if offset == 0 && bytes.len() <= HEADER_LENGTH_AT {
             let mut block = [0; BLOCK_BYTES];
             block[..bytes.len()].copy_from_slice(bytes);
+            let length = (self.length_bytes() / BLOCK).to_le_bytes();
+            block[HEADER_LENGTH_AT..HEADER_SUM_AT].copy_from_slice(&length);
             let sum = crc32c(&block[..HEADER_SUM_AT]).to_le_bytes();
             block[HEADER_SUM_AT..HEADER_SUM_AT + 4].copy_from_slice(&sum);
             lock(&self.state).pending.insert(place(0), Arc::new(block));
@@ -285,18 +297,27 @@ impl Blocks {
 
     pub(super) fn set_length(&self, length_bytes: u64) -> io::Result<()> {
         let blocks = length_bytes.div_ceil(BLOCK);
-        let (groups, mut file) = (blocks.div_ceil(GROUP_BLOCKS), self.writer()?);
-        if let Some(file) = &mut file {
-            self.role.with_space(|| file.set_length((blocks + groups) * BLOCK))?;
-            // Otherwise a crash could keep later writes but not this length, and leave a length that redb never set.
-            self.role.monitor.pulse.during(|| file.sync())?;
+        let groups = blocks.div_ceil(GROUP_BLOCKS);
+        let mut header = [0; HEADER_LENGTH_AT];
+        let shrinks = length_bytes < self.length_bytes();
+        if shrinks {
+            self.read(0, &mut header)?;
         }
         let mut state = lock(&self.state);
         state.length_blocks = blocks;
         state.pending.split_off(&(blocks + groups));
         state.sums.split_off(&groups);
         state.changed.split_off(&groups);
-        Ok(())
+        drop(state);
+        // The header must never demand more than the file has.
+        if shrinks {
+            self.write(0, &header)?;
+            self.sync()?;
+        }
+        let Some(mut file) = self.writer()? else { return Ok(()) };
+        self.role.with_space(|| file.set_length((blocks + groups) * BLOCK))?;
+        // Otherwise a crash could keep later writes but not this length, and leave a length that redb never set.
+        self.role.monitor.pulse.during(|| file.sync())
     }
 }
 

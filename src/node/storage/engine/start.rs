@@ -98,7 +98,7 @@ impl Search {
             self.problems.join("; ")
         };
         let reason = format!(
-            "{cause}, and the log starts after entry {}. Nothing was changed. {REMEDY}",
+            "{cause}. The log cannot rebuild it, because it starts after entry {}. Nothing was changed. {REMEDY}",
             checkpoint.last
         );
         io::Error::new(io::ErrorKind::InvalidData, reason)
