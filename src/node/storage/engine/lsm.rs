@@ -21,6 +21,7 @@ use fjall::{
     Snapshot,
 };
 use sha2::{Digest, Sha256};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::layer::change_bytes;
 use super::store::{Role, Rows, Tree, TreeView, Write, decode_row, encode_row};
@@ -29,6 +30,9 @@ use crate::kv::Key;
 use crate::machine::Row;
 
 const KEYSPACE: &str = "rows";
+
+/// Where fjall keeps its list of keyspaces, and the only keyspace.
+const KEYSPACE_DIRECTORIES: [&str; 2] = ["keyspaces/0", "keyspaces/1"];
 
 /// The longest key that is stored as it is.
 const PREFIX_BYTES: usize = 16 << 10;
@@ -96,6 +100,19 @@ fn directory_bytes(path: &Path) -> u64 {
     fs::read_dir(path).into_iter().flatten().flatten().map(size).sum()
 }
 
+/// Verifies the manifest of a keyspace, which lists its tables and their order. fjall stores a checksum for it, but does
+/// not verify that. It would serve replaced rows after some damage, and delete the tables that it takes for unused.
+fn verify_manifest(keyspace: &Path) -> io::Result<()> {
+    let current = fs::read(keyspace.join("current"))?;
+    let mut reader = Reader::new(&current);
+    let manifest = fs::read(keyspace.join(format!("v{}", reader.u64()?)))?;
+    if reader.take(16)? == xxh3_128(&manifest).to_le_bytes() {
+        Ok(())
+    } else {
+        Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"))
+    }
+}
+
 pub(super) struct Lsm {
     keyspace: Keyspace,
     database: Database,
@@ -106,6 +123,13 @@ pub(super) struct Lsm {
 impl Lsm {
     /// Opens the tree in a directory, or creates it if the directory is empty.
     pub(super) fn open(path: PathBuf, role: Arc<Role>, cache_bytes: u64) -> io::Result<Lsm> {
+        if fs::read_dir(&path)?.next().is_some() {
+            for keyspace in KEYSPACE_DIRECTORIES {
+                verify_manifest(&path.join(keyspace)).map_err(|error| {
+                    io::Error::new(error.kind(), format!("the manifest in {keyspace} is damaged: {error}"))
+                })?;
+            }
+        }
         let database =
             Database::builder(&path).cache_size(cache_bytes).worker_threads(1).open().map_err(failure)?;
         let keyspace = database.keyspace(KEYSPACE, keyspace_options).map_err(failure)?;
