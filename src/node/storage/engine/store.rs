@@ -224,7 +224,9 @@ mod tests {
         let mut engine =
             StoredEngine::open(SimulatedDisk::new(), Options::new(EngineKind::Redb)).expect("the disk works");
         for key in ["a", "b", "c"] {
-            engine.commit_put(&Put::new(key, ""), Vec::new(), engine.position()).expect("the disk works");
+            engine
+                .commit_put(&Put::<Bytes>::new(key, ""), Vec::new(), engine.position())
+                .expect("the disk works");
         }
         engine.flush().expect("the disk works");
         let (pulse, mut sample) = (Arc::<Pulse>::default(), None);
