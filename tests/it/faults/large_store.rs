@@ -1,0 +1,98 @@
+//! A store on disk is larger than any request may hold in memory. Each request on it streams or is refused.
+
+use std::fs;
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
+
+use dkv::api::messages::{DeleteRangeRequest, PutRequest, RangeRequest, Request, SortOrder};
+use dkv::api::proto::{LeaseGrantRequest, LeaseRevokeRequest};
+use tonic::Code;
+
+use super::replies::{Member, ask, assert_refused, prefix, put, txn};
+use crate::directory::Scratch;
+use crate::member::Serve;
+use crate::server::{free_port, succeed};
+
+const MIB: usize = 1 << 20;
+
+/// The number of values of 1 MiB. It is above the limits on a list and on a delete.
+const KEYS: usize = 132;
+
+const ENGINE: [&str; 2] = ["--engine=redb", "--cache-bytes=4194304"];
+
+/// Runs a command of `dkv`, and checks that its memory stays well below the size of the store.
+fn streams(scratch: &Scratch, line: &str) {
+    let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
+    let mut child =
+        dkv.args(line.split(' ')).current_dir(&scratch.0).stdout(Stdio::null()).spawn().expect("it starts");
+    let mut peak_kib = 0;
+    while child.try_wait().expect("it is a child").is_none() {
+        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
+        peak_kib = peak.and_then(|kib| kib.parse().ok()).unwrap_or(peak_kib);
+        sleep(Duration::from_millis(5));
+    }
+    assert!(child.wait().expect("it has ended").success(), "{line}");
+    assert!((1..(KEYS << 10) * 2 / 3).contains(&peak_kib), "{line}: {peak_kib} KiB");
+}
+
+#[tokio::test]
+async fn requests_on_a_large_store_stream_or_are_refused() {
+    let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
+    serve.arg("serve").args(ENGINE).stderr(Stdio::null());
+    let member = Member::spawn(serve, "");
+    let channel = member.connect().await;
+    ask(&channel, "Lease/LeaseGrant", &LeaseGrantRequest { ttl: 3600, id: 7 }).await.expect("it is granted");
+    let key = |at: usize| format!("k/{at:03}");
+    for at in 0..KEYS {
+        ask(&channel, "KV/Put", &PutRequest { lease: 7, ..put(&key(at), MIB) }).await.expect("it is written");
+    }
+    let range = async |request: RangeRequest| ask(&channel, "KV/Range", &request).await;
+    let exhausted = Code::ResourceExhausted;
+
+    let sorted = RangeRequest { sort_order: SortOrder::Descend.into(), ..prefix("k") };
+    let reads = async {
+        assert!(range(prefix("k")).await.expect("it streams") > KEYS * MIB);
+        assert!(
+            range(RangeRequest { limit: 2, ..sorted.clone() }).await.expect("the list is short") > 2 * MIB
+        );
+        range(RangeRequest { keys_only: true, ..sorted.clone() }).await.expect("the list has no values");
+        assert_refused(range(sorted).await, exhausted, "at most 128 MiB");
+        let keys = txn([Request::Range(RangeRequest { keys_only: true, ..prefix("k") })]);
+        assert_refused(ask(&channel, "KV/Txn", &keys).await, exhausted, "at most 128 MiB");
+    };
+    member.within_mib(KEYS * 2 / 3, reads).await;
+
+    let delete = |until: usize| DeleteRangeRequest {
+        key: key(0).into(),
+        range_end: key(until).into(),
+        ..DeleteRangeRequest::default()
+    };
+    let too_much = "more than 64 MiB of keys and values";
+    assert_refused(ask(&channel, "KV/DeleteRange", &delete(64)).await, exhausted, too_much);
+    assert_refused(
+        ask(&channel, "KV/Txn", &txn([Request::DeleteRange(delete(64))])).await,
+        exhausted,
+        too_much,
+    );
+    let overwrites = txn((0..64).map(|at| Request::Put(put(&key(at), 0))));
+    assert_refused(ask(&channel, "KV/Txn", &overwrites).await, exhausted, too_much);
+    assert_refused(
+        ask(&channel, "Lease/LeaseRevoke", &LeaseRevokeRequest { id: 7 }).await,
+        exhausted,
+        too_much,
+    );
+    ask(&channel, "KV/DeleteRange", &delete(2)).await.expect("it is below the limit");
+
+    let scratch = Scratch::new("large-store");
+    streams(&scratch, &format!("snapshot save backup --endpoints {}", member.address));
+    drop(member);
+    streams(&scratch, "snapshot restore backup --data-dir restored --initial-cluster-token new");
+    let cluster = format!("--initial-cluster=default=127.0.0.1:{}", free_port());
+    let arguments = [&ENGINE[..], &["--initial-cluster-token=new", &cluster]].concat();
+    let restored = Serve::start(&scratch.0.join("restored"), free_port(), &arguments).expect("it starts");
+    let mut get = Command::new(env!("CARGO_BIN_EXE_dkv"));
+    let last = succeed(get.args(["get", &key(KEYS - 1), "--endpoints", &restored.clients]));
+    assert!(last == format!("{}\n{}\n", key(KEYS - 1), "v".repeat(MIB)));
+}
