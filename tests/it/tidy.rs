@@ -24,8 +24,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "tools",
         &[
-            "raft", "kv", "codec", "machine", "replica", "host", "cluster", "sim", "node", "api", "tls",
-            "client",
+            "raft", "kv", "codec", "machine", "engine", "replica", "host", "cluster", "sim", "node", "api",
+            "tls", "client",
         ],
     ),
     (
@@ -35,6 +35,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kv",
             "codec",
             "machine",
+            "engine",
             "replica",
             "cluster",
             "sim",
