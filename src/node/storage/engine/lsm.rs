@@ -31,6 +31,9 @@ use crate::machine::Row;
 
 const KEYSPACE: &str = "rows";
 
+/// fjall's journal. It stays empty, so fjall never replaces it.
+const JOURNAL: &str = "0.jnl";
+
 /// Where fjall keeps its list of keyspaces, and the only keyspace.
 const KEYSPACE_DIRECTORIES: [&str; 2] = ["keyspaces/0", "keyspaces/1"];
 
@@ -124,6 +127,10 @@ impl Lsm {
     /// Opens the tree in a directory, or creates it if the directory is empty.
     pub(super) fn open(path: PathBuf, role: Arc<Role>, cache_bytes: u64) -> io::Result<Lsm> {
         if fs::read_dir(&path)?.next().is_some() {
+            // With a new journal, fjall would not restore its sequence number, and would hide the latest tables.
+            if !path.join(JOURNAL).try_exists()? {
+                return Err(io::Error::new(io::ErrorKind::NotFound, format!("{JOURNAL} is missing")));
+            }
             for keyspace in KEYSPACE_DIRECTORIES {
                 verify_manifest(&path.join(keyspace)).map_err(|error| {
                     io::Error::new(error.kind(), format!("the manifest in {keyspace} is damaged: {error}"))
