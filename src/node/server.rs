@@ -120,7 +120,9 @@ impl<R: Rules> Server<R> {
         Server::start_on_with(disk, settings, &Extras::default(), transport).await
     }
 
-    pub(crate) async fn start_on_with<D>(
+    /// Like [`start_on`](Server::start_on), with further settings.
+    #[doc(hidden)]
+    pub async fn start_on_with<D>(
         disk: D,
         settings: &Settings,
         extras: &Extras,

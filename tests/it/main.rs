@@ -2,15 +2,19 @@
 
 mod answers;
 mod applications;
+mod bench;
 mod browser;
 mod cables;
 mod cases;
+mod checkpoints;
 mod clients;
 mod codec;
 mod coverage;
 mod demo;
 mod directory;
 mod doctor;
+mod engine_tools;
+mod engines;
 mod etcd;
 mod faults;
 mod formats;

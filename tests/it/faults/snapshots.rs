@@ -17,7 +17,7 @@ use crate::server::free_port;
 
 const ALL: [usize; 3] = [0, 1, 2];
 
-pub(super) fn has_etcdctl() -> bool {
+pub(crate) fn has_etcdctl() -> bool {
     let is_there = Command::new("etcdctl").arg("version").stdout(Stdio::null()).status().is_ok();
     if !is_there {
         skip("the tests of defragmentation need `etcdctl`");
@@ -30,13 +30,13 @@ pub(super) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     assert!((0..1200).any(attempt), "{what}");
 }
 
-pub(super) fn defragment(member: &Serve) -> Output {
+pub(crate) fn defragment(member: &Serve) -> Output {
     let arguments = ["--command-timeout=120s", "--endpoints", &member.clients, "defrag"];
     Command::new("etcdctl").env("ETCDCTL_API", "3").args(arguments).output().expect("it runs")
 }
 
 /// Puts a value of one megabyte.
-pub(super) fn put_large(member: &Serve, key: &str) {
+pub(crate) fn put_large(member: &Serve, key: &str) {
     eventually("a put succeeds", || {
         let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
         dkv.args(["put", key, "--endpoints", &member.clients]).stdin(Stdio::piped()).stdout(Stdio::null());

@@ -1,4 +1,4 @@
-//! Commands, history, leases, sweeps and snapshots, on the reference engine and on the server's.
+//! Commands, history, leases, sweeps and snapshots, on the reference engine and on each of the server's.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use dkv::machine::{
     Command, LeaseChange, Level, Machine, Op, Outcome, Refusal, Shipped, Snapshot, Tables, Txn, Usage,
     check_txn, evaluate_txn, write_snapshot,
 };
-use dkv::node::SharedEngine;
+use dkv::node::{EngineKind, SharedEngine};
 use dkv::raft::{Entry, EntryId, Payload};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -16,8 +16,9 @@ use proptest::prelude::*;
 use super::audit::audit;
 use super::commands::{aim, command, keys, level_1_txn};
 use super::reference::{IN_MEMORY, Reference};
-use super::{TERM, apply, put, raise, server, snapshot_of};
+use super::{TERM, apply, on_every_engine, put, raise, server, snapshot_of};
 use crate::cases::config;
+use crate::engines::{Stored, content};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -28,6 +29,10 @@ enum Step {
     Sweep(usize, u64),
     /// The server loads a snapshot, which arrives in pieces of this size.
     Restore(usize),
+    /// The server loses what it has not flushed, and replays its log.
+    Reopen,
+    /// A reader takes a view, and reads it before the next reopen.
+    Pin,
     Report,
     Audit(KeyRange),
 }
@@ -38,6 +43,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Noop),
         5 => (1..6usize, prop_oneof![3 => Just(0), 1 => 1..4u64]).prop_map(|(budget, age)| Step::Sweep(budget, age)),
         1 => (1..200usize).prop_map(Step::Restore),
+        1 => Just(Step::Reopen),
+        1 => Just(Step::Pin),
         2 => Just(Step::Report),
         3 => keys().prop_map(Step::Audit),
     ]
@@ -47,17 +54,20 @@ fn step() -> impl Strategy<Value = Step> {
 struct Run {
     reference: Reference,
     plain: Machine,
-    server: Machine<SharedEngine>,
+    /// Views of the server, each with the snapshot of its time.
+    pinned: Vec<(SharedEngine, Vec<u8>)>,
+    server: Stored,
     /// The time to live of each lease, as the server's reports tell it.
     reported: BTreeMap<LeaseId, u64>,
 }
 
 impl Run {
-    fn new() -> Run {
+    fn new(server: Stored) -> Run {
         Run {
             reference: Reference::new(),
             plain: Machine::default(),
-            server: server(),
+            pinned: Vec::new(),
+            server,
             reported: BTreeMap::new(),
         }
     }
@@ -65,7 +75,7 @@ impl Run {
     fn apply(&mut self, command: &Command) {
         let read_only = match command {
             Command::Txn(txn) if self.reference.level > Level::FIRST => {
-                Some(evaluate_txn(self.server.engine(), txn))
+                Some(evaluate_txn(self.server.machine.engine(), txn))
             }
             _ => None,
         };
@@ -79,7 +89,7 @@ impl Run {
         };
         let outcome = self.reference.apply(id, command);
         let revision = of_store.map_or(self.reference.revision(), |response| response.revision);
-        for response in [apply(&mut self.plain, command), apply(&mut self.server, command)] {
+        for response in [apply(&mut self.plain, command), self.server.apply(command)] {
             assert_eq!((response.revision, &response.outcome), (revision, &outcome), "{command:?}");
         }
         match (read_only, outcome) {
@@ -91,7 +101,7 @@ impl Run {
 
     fn sweep(&mut self, budget: usize, age: u64) -> bool {
         let compacted = self.reference.compacted.map_or(0, |compacted| compacted.0.saturating_sub(age));
-        self.server.sweep(Revision(compacted), budget).expect(IN_MEMORY)
+        self.server.machine.sweep(Revision(compacted), budget).expect(IN_MEMORY)
     }
 
     fn perform(&mut self, step: Step) {
@@ -104,8 +114,8 @@ impl Run {
                 };
                 self.reference.store.advance(entry.id).expect(IN_MEMORY);
                 assert_eq!(
-                    (self.plain.apply_entry(&entry), self.server.apply_entry(&entry)),
-                    (Ok(None), Ok(None))
+                    (self.plain.apply_entry(&entry), self.server.apply_payload(Payload::Noop)),
+                    (Ok(None), None)
                 );
             }
             Step::Sweep(budget, age) => {
@@ -113,7 +123,7 @@ impl Run {
                     let mut restored: Machine = Machine::default();
                     restored.restore(snapshot_of(&self.plain)).expect(IN_MEMORY);
                     assert_eq!(
-                        self.server.engine().usage(),
+                        self.server.machine.engine().usage(),
                         restored.engine().usage(),
                         "the sweep is complete"
                     );
@@ -129,23 +139,28 @@ impl Run {
                 let mut pieces = bytes.chunks(piece_bytes);
                 let more =
                     |buffer: &mut Vec<u8>| Ok(pieces.next().map(|piece| buffer.extend(piece)).is_some());
-                self.server
-                    .restore(Snapshot::read::<DecodeError>(more).expect("it is valid"))
-                    .expect(IN_MEMORY);
+                self.server.restore(Snapshot::read::<DecodeError>(more).expect("it is valid"));
             }
+            Step::Reopen => {
+                for (view, snapshot) in self.pinned.drain(..) {
+                    assert_eq!(content(&view), Ok(snapshot));
+                }
+                self.server.reopen();
+            }
+            Step::Pin => self.pinned.push((self.server.view(), self.plain.snapshot().expect(IN_MEMORY))),
             Step::Report => self.report(),
             Step::Audit(keys) => {
                 let ranges = [keys];
                 assert_eq!(audit(&self.plain, &self.reference, &ranges), Ok(()));
-                assert_eq!(audit(&self.server, &self.reference, &ranges), Ok(()));
+                assert_eq!(audit(&self.server.machine, &self.reference, &ranges), Ok(()));
             }
         }
-        assert_eq!(self.server.snapshot(), self.plain.snapshot());
-        assert_eq!(self.server.engine().usage().live_bytes, self.plain.engine().usage().live_bytes);
+        assert_eq!(self.server.machine.snapshot(), self.plain.snapshot());
+        assert_eq!(self.server.machine.engine().usage().live_bytes, self.plain.engine().usage().live_bytes);
     }
 
     fn report(&mut self) {
-        let Some(report) = self.server.take_report().expect(IN_MEMORY) else {
+        let Some(report) = self.server.machine.take_report().expect(IN_MEMORY) else {
             return assert_eq!(self.reference.level, Level::FIRST);
         };
         if report.lists_all_leases {
@@ -193,19 +208,24 @@ fn raised_simple(op: SimpleOp) -> Op {
     }
 }
 
-proptest! {
-    #![proptest_config(config(200))]
-
-    #[test]
-    fn any_log_gives_what_the_reference_gives(starts_raised in any::<bool>(), steps in vec(step(), 0..150)) {
-        let mut run = Run::new();
+#[test]
+fn any_log_gives_what_the_reference_gives() {
+    on_every_engine(&(any::<bool>(), vec(step(), 0..150)), |server, (starts_raised, steps)| {
+        let mut run = Run::new(server);
         if starts_raised {
             run.apply(&raise());
         }
-        steps.into_iter().chain([Step::Audit(KeyRange::all()), Step::Report]).for_each(|step| run.perform(step));
+        steps
+            .into_iter()
+            .chain([Step::Reopen, Step::Audit(KeyRange::all()), Step::Report])
+            .for_each(|step| run.perform(step));
         run.empty();
-        prop_assert_eq!(run.server.engine().usage(), Usage::default());
-    }
+        assert_eq!(run.server.machine.engine().usage(), Usage::default());
+    });
+}
+
+proptest! {
+    #![proptest_config(config(200))]
 
     #[test]
     fn both_levels_accept_the_same_transactions(txns in vec(level_1_txn(), 20)) {
@@ -221,16 +241,13 @@ proptest! {
 
 #[test]
 fn a_retry_gets_the_revision_of_its_first_attempt() {
-    let mut run = Run::new();
+    let mut run = Run::new(Stored::new(EngineKind::Memory, 0));
     run.apply(&raise());
     run.apply(&kv::Command::new(kv::Op::OpenSession).into());
     let client = kv::ClientId(run.plain.applied().index.0);
     let tagged = kv::Command::tagged(client, 1, kv::Op::Put(Put::new("a", ""))).into();
     [&tagged, &put("b"), &tagged].into_iter().for_each(|command| run.apply(command));
-    assert_eq!(
-        (apply(&mut run.server, &tagged).revision, run.reference.revision()),
-        (Revision(2), Revision(3))
-    );
+    assert_eq!((run.server.apply(&tagged).revision, run.reference.revision()), (Revision(2), Revision(3)));
 }
 
 #[test]

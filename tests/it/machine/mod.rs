@@ -1,5 +1,5 @@
 //! Compares the state machine and its watchers with the naive reference of the models, on long random inputs. The
-//! models exhaust short ones.
+//! models exhaust short ones. The random inputs run on each storage engine.
 
 #[path = "../../../models/src/machine/audit.rs"]
 mod audit;
@@ -15,16 +15,31 @@ mod watch;
 use dkv::codec::to_bytes;
 use dkv::kv::{self, Put, SESSION_TTL_ENTRIES};
 use dkv::machine::{Command, Level, Machine, Response, Snapshot, TableEngine, members_digest};
-use dkv::node::SharedEngine;
+use dkv::node::{EngineKind, SharedEngine};
 use dkv::raft::{EntryId, Term};
+use proptest::strategy::Strategy;
+use proptest::test_runner::TestRunner;
 
 use self::reference::IN_MEMORY;
+use crate::cases::config;
+use crate::engines::{SMALL_CACHE_BYTES, Stored};
 
-const TERM: Term = Term(2);
+pub(crate) const TERM: Term = Term(2);
 
 /// The state machine of a server, at level 1.
 fn server() -> Machine<SharedEngine> {
     Machine::open(SharedEngine::new(SESSION_TTL_ENTRIES))
+}
+
+/// Checks a property with a new engine for each input. The engines on disk are slower, so they get fewer inputs.
+fn on_every_engine<S: Strategy>(inputs: &S, check: impl Fn(Stored, S::Value)) {
+    for (kind, cases) in [(EngineKind::Memory, 200), (EngineKind::Redb, 40), (EngineKind::Fjall, 10)] {
+        let outcome = TestRunner::new(config(cases)).run(inputs, |input| {
+            check(Stored::new(kind, SMALL_CACHE_BYTES), input);
+            Ok(())
+        });
+        outcome.unwrap_or_else(|error| panic!("{kind}: {error}"));
+    }
 }
 
 pub(crate) fn raise() -> Command {

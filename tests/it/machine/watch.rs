@@ -16,8 +16,8 @@ use proptest::prelude::*;
 use super::commands::{aim, command, keys};
 use super::reference::{IN_MEMORY, Reference};
 use super::subscriber::{Phase, Subscriber};
-use super::{TERM, apply, put, raise, server, snapshot_of};
-use crate::cases::config;
+use super::{TERM, apply, on_every_engine, put, raise, server, snapshot_of};
+use crate::engines::Stored;
 
 /// More streams than one `advance` serves.
 const STREAMS: usize = 6;
@@ -36,6 +36,7 @@ enum Step {
     Apply(Command),
     Sweep,
     Restore,
+    Reopen,
     Advance,
     ProgressTimeout,
     /// A client starts a watch. Its start is a distance from the third revision to come.
@@ -64,6 +65,7 @@ fn step() -> impl Strategy<Value = Step> {
         20 => command().prop_map(Step::Apply),
         2 => Just(Step::Sweep),
         1 => Just(Step::Restore),
+        1 => Just(Step::Reopen),
         12 => Just(Step::Advance),
         1 => Just(Step::ProgressTimeout),
         10 => (0..STREAMS, create).prop_map(|(client, create)| Step::Create(client, create)),
@@ -84,7 +86,7 @@ struct Client {
 
 struct Run {
     reference: Reference,
-    machine: Machine<SharedEngine>,
+    server: Stored,
     watchers: Watchers<ShortPasses>,
     clients: [Client; STREAMS],
 }
@@ -92,16 +94,18 @@ struct Run {
 impl Run {
     /// Returns whether the watchers have more to do.
     fn perform(&mut self, step: Step) -> bool {
-        let Run { reference, machine, watchers, clients } = self;
+        let Run { reference, server, watchers, clients } = self;
+        let machine = &mut server.machine;
         let (now, mut out, mut is_busy) = (reference.revision(), Vec::new(), true);
         match step {
             Step::Apply(command) => {
                 let command = aim(command, reference);
                 reference.apply(EntryId::new(TERM, machine.applied().index.next()), &command);
-                apply(machine, &command);
+                server.apply(&command);
             }
             Step::Sweep => _ = machine.sweep(reference.compacted.unwrap_or(Revision(0)), 3).expect(IN_MEMORY),
-            Step::Restore => machine.restore(snapshot_of(machine)).expect(IN_MEMORY),
+            Step::Restore => server.restore(snapshot_of(&server.machine)),
+            Step::Reopen => server.reopen(),
             Step::Advance => is_busy = watchers.advance(machine.engine(), &mut out).expect(IN_MEMORY),
             Step::ProgressTimeout => watchers.notify_progress(&mut out),
             Step::Create(client, mut create) => {
@@ -143,7 +147,7 @@ impl Run {
                 }
             }
         }
-        let meta = Meta::of(machine.engine()).expect(IN_MEMORY);
+        let meta = Meta::of(server.machine.engine()).expect(IN_MEMORY);
         for message in out {
             let client = clients.iter_mut().find(|client| client.stream == message.stream);
             client.expect("a closed stream gets no message").in_flight.push_back((message, meta));
@@ -167,13 +171,11 @@ fn credit(client: usize) -> usize {
     1 << (4 * client)
 }
 
-proptest! {
-    #![proptest_config(config(200))]
-
-    #[test]
-    fn every_watcher_gets_the_events_of_the_reference(steps in vec(step(), 0..300)) {
+#[test]
+fn every_watcher_gets_the_events_of_the_reference() {
+    on_every_engine(&vec(step(), 0..300), |server, steps| {
         let (reference, watchers, clients) = (Reference::new(), Watchers::default(), Default::default());
-        let mut run = Run { reference, machine: server(), watchers, clients };
+        let mut run = Run { reference, server, watchers, clients };
         for (number, client) in run.clients.iter_mut().enumerate() {
             client.stream = number as StreamId;
             run.watchers.open(client.stream, credit(number));
@@ -182,13 +184,13 @@ proptest! {
         run.settle();
         let watches = || run.clients.iter().flat_map(|client| client.watches.values());
         for watch in watches() {
-            prop_assert_eq!(watch.check_complete(&run.reference, run.reference.revision()), Ok(()));
+            assert_eq!(watch.check_complete(&run.reference, run.reference.revision()), Ok(()));
         }
         let active = watches().filter(|watch| watch.phase == Phase::Active).count();
-        prop_assert_eq!((run.watchers.count(), run.watchers.count_behind()), (active, 0));
+        assert_eq!((run.watchers.count(), run.watchers.count_behind()), (active, 0));
         run.clients.iter().for_each(|client| run.watchers.close(client.stream));
-        prop_assert_eq!(run.watchers.count(), 0);
-    }
+        assert_eq!(run.watchers.count(), 0);
+    });
 }
 
 /// A server at level 2, and its watchers with one stream that never lacks credit.

@@ -51,7 +51,9 @@ impl StoredEngine {
         for (name, kind) in
             candidates(&stores)?.into_iter().filter(|(_, kind)| *kind == options.kind && options.is_on_disk())
         {
-            if let Some((found, _)) = StoredEngine::of_store(&stores, &name, kind)? {
+            let named =
+                |error: io::Error| io::Error::new(error.kind(), format!("cannot open {name}: {error}"));
+            if let Some((found, _)) = StoredEngine::of_store(&stores, &name, kind).map_err(named)? {
                 return Ok(found);
             }
         }

@@ -1,0 +1,240 @@
+//! Servers on each engine, alone and in mixed clusters.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use dkv::handoff::block_on;
+use dkv::kv::{self, Put, SimpleOp, TxnOp, View};
+use dkv::node::EngineKind::{self, Fjall, Memory, Redb};
+use dkv::node::disk::Directory;
+use dkv::node::disk::simulated::SimulatedDisk;
+use dkv::node::server::Extras;
+use dkv::node::transport::Faults;
+use dkv::node::{Timeouts, backup};
+use dkv::raft::NodeId;
+
+use super::conformance::assert_same_backups;
+use super::running::{Running, Site, alone, assert_has, eventually, extras, settings};
+use super::{WORKS, names, scratch};
+use crate::directory::Scratch;
+use crate::server::free_port;
+
+/// From each kind to each other kind.
+pub(super) const CONVERSIONS: [EngineKind; 7] = [Memory, Redb, Fjall, Memory, Fjall, Redb, Memory];
+
+const SNAPSHOT_ENTRIES: u64 = 20;
+
+/// The directories and addresses of a cluster.
+struct Cluster {
+    addresses: Vec<String>,
+    faults: Faults,
+    scratch: Scratch,
+}
+
+impl Cluster {
+    fn new(members: usize) -> Cluster {
+        Cluster {
+            addresses: (0..members).map(|_| format!("127.0.0.1:{}", free_port())).collect(),
+            faults: Faults::default(),
+            scratch: scratch(),
+        }
+    }
+
+    fn start(&self, id: usize, extras: &Extras) -> Running {
+        let directory = self.scratch.0.join(id.to_string());
+        let mut settings = settings(id as u64, &self.addresses, directory, SNAPSHOT_ENTRIES);
+        // A busy machine must not change the leader.
+        let pace = Timeouts::new(Duration::from_millis(50), Duration::from_secs(2));
+        settings.pace = Timeouts { patience: settings.pace.patience, ..pace };
+        Running::start_at(Site::Real(self.faults.clone()), settings, extras.clone())
+            .expect("the member starts")
+    }
+
+    fn names(&self, id: usize, prefix: &str) -> Vec<String> {
+        names(&Directory::look_at(&self.scratch.0.join(id.to_string())).expect(WORKS), prefix)
+    }
+}
+
+fn make_leader(members: &[Option<Running>], id: usize) {
+    let (wanted, running) = (NodeId(id as u64), || members.iter().flatten());
+    eventually("leadership is transferred", || {
+        for member in
+            running().filter(|member| member.client.standing().leader == Some(member.client.standing().id))
+        {
+            _ = block_on(member.client.move_leader(wanted));
+        }
+        running().all(|member| member.client.standing().leader == Some(wanted))
+    });
+}
+
+/// For each leader and follower in turn: the follower misses entries that the leader purges, catches up while writes go
+/// on, restarts and leads.
+fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
+    let cluster = Cluster::new(3);
+    let start = |id: usize| Some(cluster.start(id, &extras(kinds[id]).cache_bytes(256 << 10)));
+    let (mut members, mut count) = ([0, 1, 2].map(start), 0);
+    fn member(members: &[Option<Running>], id: usize) -> &Running {
+        members[id].as_ref().expect("it runs")
+    }
+    member(&members, 0).await_level_2();
+    for &(leader, follower) in pairs {
+        let mut put = |at: &Running, more: usize| {
+            at.put_all(count..count + more);
+            count += more;
+            count
+        };
+        make_leader(&members, leader);
+        members[follower].take().expect("it runs").stop();
+        // Otherwise the entries would wait in the queue of the connection.
+        cluster.faults.cut(NodeId(leader as u64), NodeId(follower as u64));
+        let (old_store, missed) =
+            (cluster.names(follower, "store-"), member(&members, leader).client.standing().last);
+        eventually("the leader purges what the follower lacks", || {
+            put(member(&members, leader), 30);
+            member(&members, leader).snapshot().0 > missed.0 + 2 * SNAPSHOT_ENTRIES
+        });
+
+        cluster.faults.heal();
+        members[follower] = start(follower);
+        let goal = member(&members, leader).client.standing().last;
+        eventually("the follower catches up", || {
+            put(member(&members, leader), 2);
+            thread::sleep(Duration::from_millis(20));
+            assert!(
+                !member(&members, follower).has_ended(),
+                "{:?}",
+                members[follower].take().and_then(Running::end)
+            );
+            member(&members, follower).client.view().position().applied.index > goal
+        });
+        member(&members, follower).read();
+        eventually("the old store is removed", || {
+            let stores = cluster.names(follower, "store-");
+            stores.len() == old_store.len() && stores.iter().all(|store| !old_store.contains(store))
+        });
+
+        members[follower].take().expect("it runs").stop();
+        members[follower] = start(follower);
+        make_leader(&members, follower);
+        let count = put(member(&members, follower), 5);
+        let mut views = Vec::new();
+        eventually("all members are at one entry", || {
+            views = members.iter().flatten().map(Running::read).collect();
+            views.iter().all(|view| view.position() == views[0].position())
+        });
+        assert_has(&views[follower], count);
+        assert_same_backups(&views);
+    }
+    members.into_iter().flatten().for_each(Running::stop);
+}
+
+#[test]
+fn a_follower_catches_up_with_a_leader_of_any_other_engine() {
+    followers_catch_up([Memory, Redb, Fjall], &[(0, 1), (1, 2), (2, 0), (0, 2), (2, 1), (1, 0)]);
+}
+
+#[test]
+fn a_follower_on_redb_catches_up_with_a_leader_on_redb() {
+    followers_catch_up([Redb, Redb, Memory], &[(0, 1)]);
+}
+
+#[test]
+fn a_follower_on_fjall_catches_up_with_a_leader_on_fjall() {
+    followers_catch_up([Fjall, Fjall, Memory], &[(0, 1)]);
+}
+
+fn restarts_convert_the_store(level: u8) {
+    let (cluster, mut count, mut hash) = (Cluster::new(1), 0, None);
+    for kind in CONVERSIONS {
+        // The second start finds what the first has converted.
+        for more in [0, 50] {
+            let server = cluster.start(0, &extras(kind).cache_bytes(256 << 10).max_level(level));
+            let found = backup::hash(&server.read());
+            assert_eq!(hash.get_or_insert(found.clone()), &found, "{kind}");
+            let stores = cluster.names(0, "store-");
+            assert_eq!(stores.len(), usize::from(kind != Memory), "{kind}: {stores:?}");
+            assert!(stores.iter().all(|store| store.ends_with(&kind.to_string())), "{kind}: {stores:?}");
+            if more > 0 {
+                let before = server.client.standing().last;
+                server.put_all(count..count + more);
+                count += more;
+                let has_files = kind == Memory || level == 1;
+                eventually("the directory has only what this engine needs", || {
+                    server.try_put(0).is_ok()
+                        && server.snapshot() > before
+                        && cluster.names(0, "snapshot-").is_empty() != has_files
+                        && cluster.names(0, "image-").is_empty()
+                });
+            }
+            assert_has(&server.read(), count);
+            hash = Some(backup::hash(&server.read()));
+            server.stop();
+        }
+    }
+}
+
+#[test]
+fn a_restart_converts_between_all_engines() {
+    restarts_convert_the_store(2);
+}
+
+#[test]
+fn a_restart_converts_between_all_engines_at_level_1() {
+    restarts_convert_the_store(1);
+}
+
+/// Each transaction sets two keys to one value.
+#[test]
+fn readers_see_whole_transactions_while_writers_cause_flushes() {
+    for kind in [Redb, Fjall] {
+        let cluster = Cluster::new(1);
+        let (server, is_done) =
+            (cluster.start(0, &extras(kind).cache_bytes(128 << 10)), AtomicBool::new(false));
+        server.await_level_2();
+        let write = |writer: u8| {
+            for number in 0..30 {
+                let put = |key| TxnOp::Simple(SimpleOp::Put(Put::new(key, [writer, number].repeat(200))));
+                let txn =
+                    kv::Txn { compares: Vec::new(), then: vec![put("a"), put("z")], otherwise: Vec::new() };
+                block_on(server.client.propose(&kv::Command::new(kv::Op::Txn(txn)))).expect("it leads");
+            }
+        };
+        let read = || {
+            while !is_done.load(Ordering::Relaxed) {
+                let view = server.client.view();
+                let first = view.get(b"a").expect(WORKS).map(|kv| kv.record);
+                thread::sleep(Duration::from_millis(2));
+                assert_eq!(view.get(b"z").expect(WORKS).map(|kv| kv.record), first, "{kind}");
+            }
+        };
+        thread::scope(|scope| {
+            (0..2).for_each(|_| _ = scope.spawn(read));
+            let writers = [0, 1, 2, 3].map(|writer| scope.spawn(move || write(writer)));
+            let outcomes = writers.map(|writer| writer.join().is_ok());
+            is_done.store(true, Ordering::Relaxed);
+            assert_eq!(outcomes, [true; 4]);
+        });
+        assert_eq!(server.read().get(b"a").expect(WORKS).map(|kv| kv.record.version), Some(120));
+        server.stop();
+    }
+}
+
+#[test]
+fn many_puts_share_their_syncs_and_a_checkpoint_writes_no_file() {
+    const PUTS: usize = 2000;
+    let (disk, mut settings) = (SimulatedDisk::new(), alone(500));
+    settings.segment_bytes = 2 << 20;
+    let server = Running::start(&disk, &settings, &extras(Redb).cache_bytes(4 << 20)).expect(WORKS);
+    server.await_level_2();
+    let before = disk.operations();
+    server.put_all(0..PUTS);
+    eventually("there is a checkpoint", || server.snapshot().0 >= 500);
+    let (_, log_syncs) = server.client.metrics().log_syncs.counts().last().expect("it has buckets");
+    assert!(log_syncs < PUTS as u64 / 10, "{log_syncs} syncs of the log");
+    let operations = disk.operations() - before;
+    assert!(operations < PUTS as u64 / 2, "{operations} writes and syncs of the log and the store");
+    assert_eq!(names(&disk, "snapshot-"), [""; 0]);
+    assert_has(&server.read(), PUTS);
+    server.stop();
+}
