@@ -9,7 +9,6 @@ use dkv::machine::{Command, Machine};
 use dkv::node::EngineKind::{self, Memory, Redb};
 use dkv::node::StoredEngine;
 use dkv::node::disk::simulated::{Fault, SimulatedDisk};
-use dkv::node::disk::{Disk, DiskFile};
 use dkv::raft::{EntryId, Index, Refusal};
 use dkv::replica::Failure;
 
@@ -164,24 +163,20 @@ fn a_store_behind_the_checkpoint_is_refused() {
 /// The log has space throughout, so only the store meets the full disk.
 #[test]
 fn a_full_disk_refuses_writes_serves_reads_and_loses_nothing() {
-    let disk = disk_with_keys(&extras(Redb), 100);
-    let mut settings = alone(0);
-    settings.segment_bytes = 8 << 20;
+    let (disk, mut settings) = (SimulatedDisk::new(), alone(0));
+    settings.segment_bytes = 4 << 20;
+    let server = Running::start(&disk, &settings, &extras(Redb)).expect(WORKS);
+    server.await_level_2();
+    server.put_all(0..100);
+    server.stop();
+
     // A flush begins at 1 MiB of changes, and entries wait for it at 4 MiB.
     let start = || Running::start(&disk, &settings, &extras(Redb).cache_bytes(16 << 20)).expect(WORKS);
     let server = start();
-    let propose =
-        |number: u8, length| block_on(server.client.propose(&put(vec![number], vec![number; length])));
-    let has_large_segments = || {
-        let is_large = |name: &String| {
-            disk.open(name).and_then(|file| file.length_bytes()).is_ok_and(|length| length >= 8 << 20)
-        };
-        names(&disk, "log-").iter().any(is_large) && is_large(&"spare".to_owned())
-    };
-    eventually("the log has space", || has_large_segments() || (propose(0, 2000), false).1);
-
+    server.read();
+    eventually("the log has a spare segment", || names(&disk, "spare") == ["spare"]);
     disk.fail_at(disk.operations() + 1, Fault::Full);
-    propose(1, 2 << 20).expect("the log takes it");
+    block_on(server.client.propose(&put("large", vec![1; 2 << 20]))).expect("the log takes it");
     eventually("the flush finds the disk full", || !server.client.has_room());
     assert_eq!(server.try_put(100), Err(Failure::Refused(Refusal::NoRoom)));
     assert_has(&server.read(), 100);
