@@ -78,10 +78,6 @@ impl Engines {
             for stored in &mut self.all {
                 if is_reopened {
                     stored.reopen();
-                    // An engine in memory replays all entries, and the log has no sweeps.
-                    if stored.options.kind == EngineKind::Memory {
-                        assert_eq!(stored.machine.sweep(now, usize::MAX), Ok(true));
-                    }
                     // An engine in memory replays the log, which does not hold the sweeps.
                     if stored.options.kind == EngineKind::Memory {
                         assert_eq!(stored.machine.sweep(now, usize::MAX), Ok(true));
