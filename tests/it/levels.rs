@@ -204,6 +204,8 @@ fn formats_change_and_history_begins_at_the_raise() {
             let before = latest();
             eventually("a snapshot is taken", || {
                 dkv.retry(&member, "put key old");
+                // A snapshot waits until the log is as large as the previous one. This grows only the log.
+                dkv.retry(&member, &format!("del {}", "x".repeat(4000)));
                 (latest() > before).then_some(())
             });
         }
