@@ -21,7 +21,7 @@ use crate::raft::EntryId;
 pub struct FlushId {
     /// A random number, drawn whenever a store is opened or created.
     pub lineage: u64,
-    /// The number of flushes since then.
+    /// The number of flushes in this lineage.
     pub number: u64,
 }
 

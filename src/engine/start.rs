@@ -19,7 +19,7 @@ pub enum Fitness {
     LogIsShort,
 }
 
-/// Judges a store at entry `applied`. `was_live` says whether the member has applied entries of its own log to it.
+/// Classifies a store at entry `applied`. `was_live` says whether the member has applied entries of its own log to it.
 #[must_use]
 pub fn fitness<R: Rules, C: Clone>(applied: EntryId, was_live: bool, log: &Durable<C>) -> Fitness {
     if applied.index < log.snapshot.last.index {

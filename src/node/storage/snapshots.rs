@@ -217,7 +217,7 @@ impl<D: Disk> Snapshots<D> {
         }
     }
 
-    /// Removes the snapshots and images before this one, which nobody needs once the log has marked it.
+    /// Removes the snapshots and images before this one. The durable log must already name it.
     ///
     /// # Errors
     /// The disk failed.

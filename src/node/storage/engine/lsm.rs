@@ -143,7 +143,7 @@ impl Lsm {
         Ok(Lsm { keyspace, database, path, role })
     }
 
-    /// Fails unless the disk has room for a batch of this size and for the compaction that it may start.
+    /// Fails unless the disk has free space for a batch of this size and for the compaction that it may start.
     fn check_space(&self, batch_bytes: u64) -> io::Result<()> {
         let system = nix::sys::statvfs::statvfs(&self.path)?;
         let free_bytes = u128::from(system.blocks_available()) * u128::from(system.fragment_size());
