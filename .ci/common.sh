@@ -64,14 +64,6 @@ trap on_exit EXIT
 
 step_install() { .ci/install; }
 
-# conform_simulation SHORT LONG MEMBERS: checks simulated runs against the proved protocol. The arguments are
-# the numbers of short runs, long runs and runs with membership changes.
-conform_simulation() {
-    conform sim --seed "$seed" --seeds "$1"
-    conform sim --seed "$seed" --seeds "$2" --steps 1000000
-    conform sim --members --seed "$seed" --seeds "$3"
-}
-
 # record_torture MINUTES: injects faults into real processes, one for each engine, which record their steps.
 record_torture() {
     rm -rf "$out/torture"

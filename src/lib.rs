@@ -58,6 +58,8 @@ mod random;
 pub mod recording;
 pub mod replica;
 #[doc(hidden)]
+pub mod shard;
+#[doc(hidden)]
 pub mod sim;
 #[cfg(feature = "std")]
 pub mod tls;

@@ -8,6 +8,7 @@
 //! | [`bug_search`] | searches for every injected bug |
 //! | [`explorer`] | stateright's Explorer, and traces as text |
 //! | [`suite`] | runs configurations and auxiliary models in parallel |
+//! | [`shard`] | the model of transactions across groups, and of moves of slots |
 //! | [`engine`] | the model of the disk engines |
 //! | [`machine`] | models of history, leases and watches in the state machine |
 //! | [`host`] | the model of the host |
@@ -95,6 +96,7 @@ pub mod machine;
 pub mod properties;
 pub mod refinement;
 pub mod search;
+pub mod shard;
 pub mod store;
 pub mod suite;
 pub mod support;

@@ -19,10 +19,12 @@ use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::engine::bugs::EngineBug;
 use dkv_models::host::bugs::HostBug;
 use dkv_models::machine::bugs::MachineBug;
+use dkv_models::shard::bugs::ShardBug;
 use dkv_models::suite::auxiliary;
 
 use crate::cli::check::{self, Budgets, Selection};
 use crate::cli::explore::explore;
+use crate::cli::names::ExplorableBug;
 use crate::cli::process::{cores, refuse, say};
 use crate::cli::replay::{self, Window};
 use crate::cli::sharding::Sharding;
@@ -122,13 +124,13 @@ enum Command {
     },
     /// Serves stateright's Explorer and prints links to saved counterexamples.
     Explore {
-        /// The configuration to show. The default is the actor model `actors-conflict-wide`. With --bug it is
-        /// the configuration of the bug's saved trace, and with --budget it is `replication`.
+        /// The configuration, or the scenario of `shard`, to show. The default is the actor model
+        /// `actors-conflict-wide`. With --bug it is one that shows the bug, and with --budget it is `replication`.
         #[arg(value_name = "CONFIG", value_parser = names::explorable)]
         configuration: Option<&'static str>,
         /// Inject this bug.
-        #[arg(long, value_name = "NAME", value_parser = names::bug)]
-        bug: Option<Bug>,
+        #[arg(long, value_name = "NAME", value_parser = names::explorable_bug)]
+        bug: Option<ExplorableBug>,
         /// Show the actor model with this property alone, and so with refinement off.
         #[arg(long, value_name = "NAME", value_parser = names::property)]
         property: Option<&'static str>,
@@ -170,6 +172,11 @@ enum Command {
     /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
     /// interrupted.
     Engine(cli::scenarios::Arguments<EngineBug>),
+    /// Checks the model of sharding: transactions across groups, their recovery, and moves of slots.
+    ///
+    /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
+    /// interrupted.
+    Shard(cli::scenarios::Arguments<ShardBug>),
     /// Lists the configurations.
     List {
         /// List the injected bugs instead.
@@ -215,6 +222,7 @@ fn main() -> ExitCode {
         Command::Host(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Machine(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Engine(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
+        Command::Shard(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Bugs { bugs, json, save, threads, sharding } => {
             let threads = threads.unwrap_or_else(cores);
             ExitCode::from(cli::bugs::search(bugs, &sharding, json, save.as_deref(), threads))

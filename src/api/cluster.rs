@@ -70,6 +70,7 @@ impl Api {
     }
 
     pub(super) async fn member_remove(&self, request: MemberRequest) -> Result<MemberListResponse, Status> {
+        self.check_holds_no_replica(NodeId(request.id)).await?;
         self.client.remove_member(NodeId(request.id)).await.map_err(errors::denied)?;
         Ok(self.list())
     }

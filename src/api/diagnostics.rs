@@ -11,8 +11,10 @@ use prost::{Enumeration, Message};
 use super::Api;
 use super::messages::StatusResponse;
 use crate::machine::Level;
+use crate::node::client::Client;
 use crate::node::quota::Filling;
-use crate::node::{OTHER_CLUSTER, PeerRefusal};
+use crate::node::{Liveness, OTHER_CLUSTER, PeerRefusal};
+use crate::shard::GroupId;
 
 /// The gRPC method. Its request is empty.
 pub(crate) const METHOD: &str = "/dkv.Diagnostics/Problems";
@@ -45,6 +47,33 @@ pub(crate) struct Problems {
     /// The name of the engine. Without it, the member is in memory.
     #[prost(string, optional, tag = "12")]
     pub(crate) engine: Option<String>,
+    /// Whether the cluster is sharded. The other fields then describe the meta group.
+    #[prost(bool, tag = "13")]
+    pub(crate) is_sharded: bool,
+    /// All current members, by id.
+    #[prost(btree_map = "uint64, message", tag = "14")]
+    pub(crate) members: BTreeMap<u64, MemberState>,
+    /// The cluster's settings of these names, as far as the member has applied them.
+    #[prost(bool, tag = "15")]
+    pub(crate) auto_replace: bool,
+    #[prost(bool, tag = "16")]
+    pub(crate) open_join: bool,
+}
+
+/// What one member knows of another, beyond etcd's member list.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct MemberState {
+    /// `alive`, `suspect`, `dead` or `unknown`, by gossip.
+    #[prost(string, tag = "1")]
+    pub(crate) liveness: String,
+    #[prost(bool, tag = "2")]
+    pub(crate) is_spare: bool,
+}
+
+impl MemberState {
+    pub(crate) fn is_alive(&self) -> bool {
+        self.liveness == Liveness::Alive.to_string()
+    }
 }
 
 /// The feature levels that one member knows.
@@ -124,6 +153,16 @@ pub fn read_refusal(error: &str) -> Option<(u64, &str)> {
 }
 
 impl Api {
+    /// The Raft groups that run on this member. In a sharded cluster they have numbers, and the meta group is first.
+    pub(super) fn local_groups(&self) -> Vec<(Option<GroupId>, Client)> {
+        let own = (self.shards.as_ref().map(|_| GroupId::META), self.client.clone());
+        let replicas = self.shards.iter().flat_map(|shards| shards.replicas());
+        [own]
+            .into_iter()
+            .chain(replicas.map(|(group, client)| (Some(group), Client::clone(&client))))
+            .collect()
+    }
+
     pub(super) fn problems(&self) -> Problems {
         let refused_peers = self.client.refusals().into_iter().map(|(member, refusal)| {
             let kind = match refusal {
@@ -139,8 +178,16 @@ impl Api {
             highest: number(self.client.max_level()),
             advertised: advertised.map(|(member, level)| (member.0, number(level))).collect(),
         };
+        let members = self.client.liveness().into_iter().map(|(id, liveness)| {
+            (id.0, MemberState { liveness: liveness.to_string(), is_spare: self.client.is_spare(id) })
+        });
+        let settings = self.client.settings();
         Problems {
+            members: members.collect(),
+            auto_replace: settings.auto_replace,
+            open_join: settings.open_join,
             levels: Some(levels),
+            is_sharded: self.shards.is_some(),
             engine: Some(self.client.engine().kind.to_string()),
             is_disk_full: !self.client.has_room(),
             stalls: self.client.stalls().iter().map(ToString::to_string).collect(),

@@ -11,19 +11,25 @@
 //! As in etcd 3.6, `/livez` and `/readyz` run named checks and list those that fail. `?verbose` lists all
 //! checks, `?exclude=NAME` skips one, and `/readyz/NAME` runs only one. `/health?exclude=NOSPACE` ignores a
 //! full disk or quota. `/health?serializable=true` reads locally and needs no leader.
+//!
+//! In a sharded cluster a check covers the meta group and the replicas on this member. A group that is down elsewhere
+//! does not fail it, because clients could then reach no group at all.
 
 use std::time::Duration;
 
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use serde::Serialize;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::body::Body;
 
 use super::{Api, ETCD_VERSION, errors};
 use crate::kv::{EngineError, KeyRange, View};
+use crate::node::client::Client;
 use crate::node::monitor::stalls::Stall;
 use crate::replica::Failure;
+use crate::shard::GroupId;
 
 /// A member that cannot read so fast is not ready. Programs that ask give up about then.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,6 +89,12 @@ enum CheckError {
     Stalled(Stall),
     #[error("{0}")]
     Snapshot(String),
+    #[error("the cluster has no shard map yet")]
+    NoMap,
+    #[error("the replica does not run")]
+    Stopped,
+    #[error("group {0}: {1}")]
+    Group(GroupId, Box<CheckError>),
 }
 
 /// The body of `/health`. As in etcd, `health` is a string.
@@ -145,7 +157,7 @@ impl Api {
         let read = if is_serializable { Check::SerializableRead } else { Check::LinearizableRead };
         let reason = if self.lacks_space() && !excludes(query, "NOSPACE") {
             "ALARM NOSPACE".to_owned()
-        } else if !self.client.stalls().is_empty() {
+        } else if self.check_one(Check::Progress).await.is_err() {
             "THREAD STALLED".to_owned()
         } else if !is_serializable && self.has_snapshot_alarm(query) {
             "ALARM SNAPSHOT".to_owned()
@@ -153,6 +165,9 @@ impl Api {
             match self.check_one(read).await {
                 Ok(()) => return json(StatusCode::OK, &Health { health: "true", reason: String::new() }),
                 Err(CheckError::NoLeader) => "RAFT NO LEADER".to_owned(),
+                Err(CheckError::Group(_, error)) if matches!(*error, CheckError::NoLeader) => {
+                    "RAFT NO LEADER".to_owned()
+                }
                 Err(error) => format!("RANGE ERROR:{error}"),
             }
         };
@@ -162,8 +177,9 @@ impl Api {
     /// A liveness probe never sees this alarm, because a member cannot restart from a damaged snapshot. A full disk has
     /// an alarm of its own.
     fn has_snapshot_alarm(&self, query: &str) -> bool {
-        let is_excluded = excludes(query, "SNAPSHOT") || !self.client.has_room();
-        !is_excluded && !self.client.metrics().snapshot_faults.current().is_empty()
+        let is_failing =
+            |client: &Client| client.has_room() && !client.metrics().snapshot_faults.current().is_empty();
+        !excludes(query, "SNAPSHOT") && self.local_groups().iter().any(|(_, client)| is_failing(client))
     }
 
     /// Makes the checks that the query does not exclude.
@@ -190,31 +206,60 @@ impl Api {
     }
 
     async fn check_one(&self, check: Check) -> Result<(), CheckError> {
-        let standing = self.client.standing();
-        match check {
+        let Some(shards) = &self.shards else { return check.run(&self.client).await };
+        // A learner of the meta group serves like any other member.
+        if check == Check::NonLearner {
+            return Ok(());
+        }
+        check.run(&self.client).await?;
+        let mut replicas = shards.replicas();
+        if check == Check::LinearizableRead {
+            let (map, own) = (shards.map().ok_or(CheckError::NoMap)?, self.client.standing().id);
+            // A group that is new, or whose replicas are moving, must not make a working member unready.
+            let is_needed = |group: &GroupId| {
+                map.groups
+                    .get(group)
+                    .is_some_and(|found| found.unsettled.is_none() && !found.slots.is_empty())
+            };
+            if let Some(group) =
+                map.groups_at(own).find(|group| is_needed(group) && !replicas.contains_key(group))
+            {
+                return Err(CheckError::Group(group, Box::new(CheckError::Stopped)));
+            }
+            replicas.retain(|group, _| is_needed(group) && map.groups[group].replicas.contains(&own));
+        }
+        let checks = replicas
+            .into_iter()
+            .map(|(group, client)| async move { Some((group, check.run(&client).await.err()?)) });
+        let failures = checks.collect::<JoinSet<_>>().join_all().await.into_iter().flatten();
+        failures
+            .min_by_key(|(group, _)| *group)
+            .map_or(Ok(()), |(group, error)| Err(CheckError::Group(group, error.into())))
+    }
+}
+
+impl Check {
+    /// Checks one Raft group.
+    async fn run(self, client: &Client) -> Result<(), CheckError> {
+        let standing = client.standing();
+        match self {
             // etcd keeps running with a corruption alarm. A member of dkv that finds corruption stops instead.
             Check::DataCorruption => Ok(()),
             Check::SerializableRead => {
-                let first = self.client.view().range(&KeyRange::all()).next();
+                let first = client.view().range(&KeyRange::all()).next();
                 first.transpose().map(drop).map_err(CheckError::Engine)
             }
             Check::LinearizableRead if standing.leader.is_none() => Err(CheckError::NoLeader),
-            Check::LinearizableRead => match timeout(READ_TIMEOUT, self.client.read()).await {
+            Check::LinearizableRead => match timeout(READ_TIMEOUT, client.read()).await {
                 Ok(read) => read.map(drop).map_err(CheckError::Read),
                 Err(_) => Err(CheckError::Timeout),
             },
             Check::NonLearner if standing.configuration.is_voter(standing.id) => Ok(()),
             Check::NonLearner => Err(CheckError::Learner),
-            Check::Progress => {
-                self.client.stalls().pop().map_or(Ok(()), |stall| Err(CheckError::Stalled(stall)))
+            Check::Progress => client.stalls().pop().map_or(Ok(()), |stall| Err(CheckError::Stalled(stall))),
+            Check::SnapshotTransfer => {
+                client.metrics().snapshot_faults.of_transfer().map(CheckError::Snapshot).map_or(Ok(()), Err)
             }
-            Check::SnapshotTransfer => self
-                .client
-                .metrics()
-                .snapshot_faults
-                .of_transfer()
-                .map(CheckError::Snapshot)
-                .map_or(Ok(()), Err),
         }
     }
 }

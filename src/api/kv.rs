@@ -135,7 +135,7 @@ impl Shape {
     }
 
     /// The reply, from what the store found.
-    fn answer(self, found: RangeOutcome, header: ResponseHeader) -> Reply {
+    pub(super) fn answer(self, found: RangeOutcome, header: ResponseHeader) -> Reply {
         let RangeOutcome { mut kvs, mut more, count } = found;
         kvs.retain(|kv| self.filter.passes(kv));
         more |= kvs.len() > self.limit;
@@ -289,7 +289,7 @@ impl Shapes {
     /// The reply to a transaction. `header` has the revision after it.
     pub(super) fn answer(&self, outcome: TxnOutcome, header: ResponseHeader) -> Reply {
         let after = header.revision;
-        let mut current = after - i64::from(outcome.outcomes.iter().any(changes));
+        let mut current = (after - i64::from(outcome.outcomes.iter().any(changes))).max(0);
         self.respond(outcome, header, &mut current, after)
     }
 

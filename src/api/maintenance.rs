@@ -27,8 +27,8 @@ use super::walk::Walk;
 use super::{Api, ETCD_VERSION, errors, kv, reads};
 use crate::kv::{KeyRange, View};
 use crate::machine::{Meta, range_at};
-use crate::node::backup;
 use crate::node::quota::Filling;
+use crate::node::{SharedEngine, backup};
 use crate::tls::HandshakeError;
 
 /// A backup that has had nothing to send for this long sends an empty message.
@@ -68,18 +68,23 @@ pub(super) struct HashResponse {
 impl Api {
     /// The hash of the latest revision.
     pub(super) async fn hash(&self, share: Arc<Share>) -> Result<Reply, Status> {
-        let HashKvResponse { header, hash, .. } = self.hash_at(0, &share).await?;
+        let HashKvResponse { header, hash, .. } = self.hash_at(self.client.view(), 0, &share).await?;
         Ok(Reply::of(&HashResponse { header, hash }))
     }
 
     pub(super) async fn hash_kv(&self, request: HashKvRequest, share: Arc<Share>) -> Result<Reply, Status> {
-        Ok(Reply::of(&self.hash_at(request.revision, &share).await?))
+        Ok(Reply::of(&self.hash_at(self.client.view(), request.revision, &share).await?))
     }
 
     /// A hash of the keys at one revision. Unlike etcd's, it leaves out the history, so a compaction does not change it
     /// and release 0.1.0 computes the same one.
-    async fn hash_at(&self, revision: i64, share: &Share) -> Result<HashKvResponse, Status> {
-        let (named, view) = (kv::revision(revision), self.client.view());
+    pub(super) async fn hash_at(
+        &self,
+        view: SharedEngine,
+        revision: i64,
+        share: &Share,
+    ) -> Result<HashKvResponse, Status> {
+        let named = kv::revision(revision);
         let (revision, header) = (reads::readable(&view, named)?, self.header(view.position().revision));
         let compact_revision = Meta::of(&view)?.compacted.map_or(-1, |compacted| compacted.0.cast_signed());
         let hash = move |view: &Walk<'_>| Ok(backup::hash_of(range_at(view, &KeyRange::all(), revision))?);
@@ -92,9 +97,9 @@ impl Api {
         })
     }
 
-    /// Whether the disk or the store of this member is full: it does not lead then, or refuses puts.
+    /// Whether the disk or a store of this member is full: it does not lead then, or refuses puts.
     pub(super) fn lacks_space(&self) -> bool {
-        !self.client.has_room() || self.client.filling() == Filling::Full
+        self.local_groups().iter().any(|(_, client)| !client.has_room() || client.filling() == Filling::Full)
     }
 
     /// The alarms of all members. A running member that cannot be asked may have one, so the list is then an error.
@@ -107,6 +112,14 @@ impl Api {
         });
         let mut answers = queries.collect::<JoinSet<_>>().join_all().await;
         answers.sort();
+        if let Some(shards) = &self.shards {
+            for (member, states) in shards.states_of_members().await {
+                let answer = answers.iter_mut().find(|(id, ..)| *id == member.0);
+                if let Some((.., answer)) = answer.filter(|_| states.iter().any(|state| state.lacks_space)) {
+                    *answer = Ok(true);
+                }
+            }
+        }
         if answers.iter().all(|(_, _, answer)| answer.is_ok()) {
             let full = answers.into_iter().filter(|(_, _, answer)| *answer == Ok(true));
             let alarm = AlarmType::Nospace.into();
@@ -155,7 +168,14 @@ impl Api {
     pub(super) fn status_errors(&self) -> Vec<String> {
         let status = self.client.standing();
         let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
-        no_leader.into_iter().chain(self.problems().status_errors(status.id.0)).collect()
+        let mut problems = self.problems();
+        for state in self.shards.iter().flat_map(|shards| shards.local_states()) {
+            problems.is_store_full |= state.lacks_space;
+            problems
+                .stalls
+                .extend(state.problems.iter().map(|problem| format!("group {}: {problem}", state.group)));
+        }
+        no_leader.into_iter().chain(problems.status_errors(status.id.0)).collect()
     }
 
     /// Sends a backup of this member's store.

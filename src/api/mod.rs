@@ -13,11 +13,12 @@
 //! | `kv`, `reads`, `range_stream`, `writes` | key-value requests, read consistency and compaction |
 //! | `txn`, `txn_level_1` | transactions, and their form at feature level 1 |
 //! | `repeated`, `visits`, `deletes` | refuse requests that cost too much to decode or to apply |
+//! | `sharded` | the same calls on a sharded cluster, and dkv's service for its groups |
 //! | `walk` | move long reads off the API thread, and stop them |
 //! | `cluster`, `maintenance`, `health` | membership, operator calls and health checks |
 //! | `reply`, `sender`, `budget`, `estimate` | encode and send replies within a memory budget |
 //! | `http`, `metrics`, `log`, [`page`] | probes, Prometheus, the request log and the status page |
-//! | `diagnostics` | dkv's own service, which reports problems to `dkv doctor` |
+//! | `diagnostics`, `settings` | dkv's own services, for `dkv doctor` and `dkv config` |
 //!
 //! Left out: authentication and the JSON gateway.
 
@@ -48,6 +49,8 @@ mod reads;
 mod repeated;
 mod reply;
 mod sender;
+pub(crate) mod settings;
+pub(crate) mod sharded;
 mod stream;
 mod txn;
 mod txn_level_1;
@@ -60,6 +63,7 @@ use std::sync::Arc;
 
 use ::http::{Request, Response, header};
 use hyper::body::Incoming;
+use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -74,6 +78,7 @@ pub use self::reads::LEAST_REVISION;
 use crate::kv::{Revision, View};
 use crate::node::client::Client;
 use crate::node::links::Links;
+use crate::node::shards::Shards;
 use crate::tls::Credentials;
 
 /// The version of etcd whose API this is, as clients ask for it before they use what came later.
@@ -97,6 +102,10 @@ pub struct Api {
     credentials: Option<Arc<Credentials>>,
     /// Connects to the peer ports of other members.
     links: Option<Links>,
+    /// The data groups, if the cluster is sharded.
+    shards: Option<Arc<Shards>>,
+    /// Has a permit for each watcher that a sharded cluster can still take.
+    sharded_watchers: Arc<Semaphore>,
 }
 
 impl Api {
@@ -119,6 +128,8 @@ impl Api {
             renewals: lease::Renewals::default(),
             credentials: None,
             links: None,
+            shards: None,
+            sharded_watchers: Arc::new(Semaphore::new(watch::WATCHERS_MAX)),
         }
     }
 
@@ -153,6 +164,7 @@ impl Api {
             _ if health::requires_leader(request.headers()) && self.client.standing().leader.is_none() => {
                 health::refuse(request.into_body()).await
             }
+            _ if let Some(shards) = &self.shards => Box::pin(self.call_sharded(shards, request)).await,
             "/etcdserverpb.KV/Range" => {
                 let least = reads::least_revision(request.headers());
                 intake.reply(request, |request, share| self.range(request, least, share)).await
@@ -243,6 +255,10 @@ impl Api {
             "/etcdserverpb.Auth/Authenticate" => {
                 intake.unary(request, |()| async { Err::<(), _>(errors::auth_not_enabled()) }).await
             }
+            sharded::admin::LIST => intake.unary(request, |()| self.list_shards()).await,
+            sharded::admin::CHANGE => intake.unary(request, |request| self.change_shards(request)).await,
+            settings::LIST => intake.unary(request, |()| self.list_settings()).await,
+            settings::SET => intake.unary(request, |request| self.set_setting(request)).await,
             diagnostics::METHOD => intake.unary(request, |()| async { Ok(self.problems()) }).await,
             path => Status::unimplemented(format!("dkv does not implement {path}")).into_http(),
         }

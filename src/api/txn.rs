@@ -66,7 +66,7 @@ fn operations(txn: &Txn) -> impl Iterator<Item = &Op> {
 
 /// Whether all steps are serializable reads. Unlike in etcd, compares without any step are linearizable: their client has
 /// not asked for less.
-fn is_serializable(request: &TxnRequest) -> bool {
+pub(super) fn is_serializable(request: &TxnRequest) -> bool {
     let is_local = |op: &RequestOp| matches!(&op.request, Some(Request::Range(range)) if range.serializable);
     let mut steps = request.success.iter().chain(&request.failure).peekable();
     steps.peek().is_some() && steps.all(is_local)

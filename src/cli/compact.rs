@@ -3,10 +3,12 @@
 use std::process::ExitCode;
 
 use serde::Serialize;
+use tonic::Request;
 
-use super::request::{RequestOptions, revision, run};
+use super::request::{RequestOptions, ShardOption, revision, run};
 use crate::api::proto::{CompactionRequest, CompactionResponse};
 use crate::client::{ClientError, submit};
+use crate::tools::shards::pinned;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Compact {
@@ -17,20 +19,25 @@ pub(super) struct Compact {
     #[arg(long)]
     physical: bool,
     #[command(flatten)]
+    shard: ShardOption,
+    #[command(flatten)]
     options: RequestOptions,
 }
 
 #[derive(Serialize)]
 struct CompactJson {
     compacted: i64,
-    revision: i64,
+    revision: Option<i64>,
 }
 
-pub(super) fn compact(&Compact { revision: compacted, physical, ref options }: &Compact) -> ExitCode {
+pub(super) fn compact(
+    &Compact { revision: compacted, physical, ref shard, ref options }: &Compact,
+) -> ExitCode {
     run(async {
-        let request = CompactionRequest { revision: compacted, physical };
+        let request =
+            pinned(Request::new(CompactionRequest { revision: compacted, physical }), shard.group());
         let response: CompactionResponse =
-            submit(&options.endpoints, "/etcdserverpb.KV/Compact", request).await?;
+            submit::<CompactionRequest, _>(&options.endpoints, "/etcdserverpb.KV/Compact", request).await?;
         let object = CompactJson { compacted, revision: revision(response.header.as_ref()) };
         Ok::<_, ClientError>(options.output(&object, format!("compacted revision {compacted}\n")))
     })

@@ -11,7 +11,7 @@ use crate::client::{ClientError, submit};
 #[derive(Serialize)]
 struct DeleteJson {
     deleted: i64,
-    revision: i64,
+    revision: Option<i64>,
 }
 
 pub(super) fn del(arguments: &Keys) -> ExitCode {

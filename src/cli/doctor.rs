@@ -35,10 +35,14 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 }
 
 fn to_text(diagnosis: &Diagnosis) -> String {
-    let Diagnosis { findings, directories, furthest, levels, engines } = diagnosis;
+    let Diagnosis { findings, directories, furthest, levels, engines, shards } = diagnosis;
     let mut text = String::new();
     for Finding { place, problem, reason, remedy } in findings {
-        let harmless = if problem.is_harmless() { " (harmless)" } else { "" };
+        let harmless = match problem {
+            _ if problem.is_warning() => " (warning)",
+            _ if problem.is_harmless() => " (harmless)",
+            _ => "",
+        };
         writeln!(text, "{place}: {problem}{harmless}\n  {reason}\n  What to do: {remedy}")
             .expect("writing to a string cannot fail");
     }
@@ -51,8 +55,9 @@ fn to_text(diagnosis: &Diagnosis) -> String {
         writeln!(text, "{place}: {advice}").expect("writing to a string cannot fail");
     }
     text.extend(engines.iter().map(|engine| format!("{engine}\n")));
+    text.extend(shards.as_ref().map(ToString::to_string));
     text.extend(levels.as_ref().map(ToString::to_string));
-    if diagnosis.is_healthy() {
+    if diagnosis.is_healthy() && !findings.iter().any(|finding| finding.problem.is_warning()) {
         text.push_str("No action is needed.\n");
     }
     text

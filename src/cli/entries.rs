@@ -3,8 +3,9 @@
 use super::request::HexLease;
 use crate::codec::from_bytes;
 use crate::kv::{KeyRange, LeaseId, Op, Put, Txn};
-use crate::machine::Command;
+use crate::machine::{self, Command};
 use crate::raft::{Bytes, Payload};
+use crate::shard::{self, Change};
 
 /// The most leases that are named for one entry.
 const NAMED_LEASES_MAX: usize = 8;
@@ -13,10 +14,70 @@ pub(super) fn describe(payload: &Payload<Bytes>) -> String {
     match payload {
         Payload::Noop => "no-op".to_owned(),
         Payload::Configuration(members) => format!("members {members}"),
-        Payload::Command(bytes) => match from_bytes(bytes) {
-            Ok(decoded) => command(&decoded),
-            Err(error) => format!("invalid command of {} bytes: {error}", bytes.len()),
+        Payload::Command(bytes) => {
+            let described = if shard::is_command(bytes) {
+                shard::Command::of_entry(bytes).map(|decoded| shard_command(&decoded))
+            } else {
+                from_bytes(bytes).map(|decoded| command(&decoded))
+            };
+            described.unwrap_or_else(|error| format!("invalid command of {} bytes: {error}", bytes.len()))
+        }
+    }
+}
+
+fn shard_command(command: &shard::Command) -> String {
+    use shard::Command;
+    match command {
+        Command::Map(change) => map_change(change),
+        Command::Found(slots) => format!("found the group with slots {slots}"),
+        Command::Run { txn, .. } => match (&txn.compares[..], &txn.then[..]) {
+            ([], [machine::Op::Put(plain)]) => put(plain),
+            ([], [machine::Op::Delete(keys)]) => delete(&keys.keys),
+            _ => transaction(txn),
         },
+        Command::Prepare { txn, part, .. } => {
+            format!("prepare {txn:?}: {} conditions, {} operations", part.compares.len(), part.ops.len())
+        }
+        Command::Decide { txn, record } => format!("commit {txn:?} in {} groups", record.len()),
+        Command::Finish { txn, .. } => format!("finish {txn:?}"),
+        Command::Abort(txn) => format!("abort {txn:?} unless it has committed"),
+        Command::Forget(txn) => format!("delete the record of {txn:?}"),
+        Command::Receive { epoch, slots } => format!("move {epoch}: receive slots {slots}"),
+        Command::Import { epoch, page } => {
+            let last = if page.is_last { ", and serve the slots" } else { "" };
+            format!(
+                "move {epoch}: import {} keys and {} deletions{last}",
+                page.puts.len(),
+                page.deletes.len()
+            )
+        }
+        Command::Freeze { epoch, slots } => format!("move {epoch}: freeze slots {slots}"),
+        Command::Release(epoch) => format!("move {epoch}: give up the slots"),
+        Command::Purge => "delete keys of other slots".to_owned(),
+        Command::Compact(revision) => format!("compact at revision {}", revision.0),
+    }
+}
+
+fn map_change(change: &Change) -> String {
+    match change {
+        Change::Found { groups, members } => format!("found {groups} groups on {} members", members.len()),
+        Change::AddGroup { group, .. } => format!("add group {group}"),
+        Change::RemoveGroup(group) => format!("begin to remove group {group}"),
+        Change::MoveSlots { slots, to } => format!("move slots {slots} to group {to}"),
+        Change::MoveReplica { group, from, to } => {
+            format!("move group {group} from member {from:x} to {to:x}")
+        }
+        Change::Rebalance { members } => format!("rebalance over {} members", members.len()),
+        Change::Switch(epoch) => format!("move {epoch}: switch to the target"),
+        Change::EndMove(epoch) => format!("move {epoch}: end"),
+        Change::Settle { group, version } => {
+            format!("group {group} has the replicas of map version {version}")
+        }
+        Change::Retire(group) => format!("remove group {group}"),
+        Change::Start { group, member } => {
+            format!("member {member:x} has started its replica of group {group}")
+        }
+        Change::Lose { group, replica } => format!("replica {replica:x} of group {group} is lost"),
     }
 }
 
@@ -35,6 +96,7 @@ fn command(command: &Command) -> String {
             format!("expire {}, decided in term {term}", lease_list(leases.iter().map(|(id, _)| id)))
         }
         Command::Tick(count) => format!("advance the lease clock from {count}"),
+        Command::Configure(setting) => format!("change a setting: {setting:?}"),
     }
 }
 
@@ -42,11 +104,7 @@ fn store_op(op: &Op) -> String {
     match op {
         Op::NoOp => "empty command".to_owned(),
         Op::Put(plain) => put(plain),
-        Op::Del(delete) => match &delete.keys {
-            KeyRange::One(key) => format!("delete {key:?}"),
-            KeyRange::Between(from, until) => format!("delete {from:?} to {until:?}"),
-            KeyRange::From(from) => format!("delete {from:?} and all later keys"),
-        },
+        Op::Del(plain) => delete(&plain.keys),
         Op::Txn(txn) => transaction(txn),
         Op::OpenSession => "open a session".to_owned(),
         Op::CloseSession { client } => format!("close session {}", client.0),
@@ -56,6 +114,14 @@ fn store_op(op: &Op) -> String {
 
 fn put(put: &Put) -> String {
     format!("put {:?}, {} bytes", put.key, put.value.len())
+}
+
+fn delete(keys: &KeyRange) -> String {
+    match keys {
+        KeyRange::One(key) => format!("delete {key:?}"),
+        KeyRange::Between(from, until) => format!("delete {from:?} to {until:?}"),
+        KeyRange::From(from) => format!("delete {from:?} and all later keys"),
+    }
 }
 
 fn transaction<O>(txn: &Txn<O>) -> String {

@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use serde::Serialize;
 use tonic::Request;
 
-use super::request::{KeyValueJson, Keys, revision, run};
+use super::request::{KeyValueJson, Keys, ShardOption, revision, run};
 use crate::api::LEAST_REVISION;
 use crate::api::messages::{RangeRequest, RangeResponse};
 use crate::client::{ClientError, submit};
+use crate::tools::shards::pinned;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Get {
@@ -23,15 +24,17 @@ pub(super) struct Get {
     /// Read the keys as they were at this revision [default: the latest one]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(0..))]
     rev: Option<i64>,
+    #[command(flatten)]
+    shard: ShardOption,
 }
 
 #[derive(Serialize)]
 struct GetJson<'a> {
     kvs: Vec<KeyValueJson<'a>>,
-    revision: i64,
+    revision: Option<i64>,
 }
 
-pub(super) fn get(Get { keys, serializable, at_least, rev }: &Get) -> ExitCode {
+pub(super) fn get(Get { keys, serializable, at_least, rev, shard }: &Get) -> ExitCode {
     run(async {
         let (key, range_end) = keys.range();
         let serializable = *serializable || at_least.is_some();
@@ -45,7 +48,7 @@ pub(super) fn get(Get { keys, serializable, at_least, rev }: &Get) -> ExitCode {
         if let Some(revision) = at_least {
             request.metadata_mut().insert(LEAST_REVISION, (*revision).into());
         }
-        let members = &keys.options.endpoints;
+        let (members, request) = (&keys.options.endpoints, pinned(request, shard.group()));
         let found = submit::<RangeRequest, RangeResponse>(members, "/etcdserverpb.KV/Range", request).await?;
         let lines = found.kvs.iter().flat_map(|kv| [&kv.key[..], b"\n", &kv.value, b"\n"]);
         let kvs = found.kvs.iter().map(KeyValueJson::from).collect();

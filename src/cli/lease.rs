@@ -74,7 +74,7 @@ struct TtlJson {
 #[derive(Serialize)]
 struct RevokeJson {
     id: HexLease,
-    revision: i64,
+    revision: Option<i64>,
 }
 
 #[derive(Serialize)]

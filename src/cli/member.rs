@@ -13,12 +13,13 @@ use tokio::time::timeout;
 
 use super::initial_cluster::{self, InitialClusterError};
 use super::request::{leader_id, run};
+use crate::api::diagnostics::{self, Problems};
 use crate::api::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
     MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 use crate::client::{ClientError, Endpoints, submit};
-use crate::node::Address;
+use crate::node::{Address, Liveness};
 use crate::tools::json;
 
 const LIST: &str = "/etcdserverpb.Cluster/MemberList";
@@ -35,7 +36,7 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// List the members with their roles and addresses, and mark those that do not answer
+    /// List the members with their roles, addresses and liveness, and mark those that do not answer
     List(Cluster),
     /// Add a member and print the command that starts it; it becomes a voter once it has caught up
     Add(Add),
@@ -150,6 +151,9 @@ struct ListedJson<'a> {
     member: MemberJson<'a>,
     /// Whether it answered this command.
     answers: bool,
+    /// What the asked member knows from gossip.
+    liveness: &'a str,
+    spare: bool,
 }
 
 /// The peer URL for `address`. Without a scheme of its own it gets the one that `members` use.
@@ -244,20 +248,33 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     };
     let header = header.unwrap_or_default();
     let seen_by = (!is_confirmed).then_some(header.member_id);
-    let answering = cluster.answering(header.cluster_id, &members).await;
+    let (answering, problems) = tokio::join!(
+        cluster.answering(header.cluster_id, &members),
+        submit::<_, Problems>(&cluster.endpoints, diagnostics::METHOD, ())
+    );
+    // etcd and release 0.1.0 lack the method.
+    let (states, unknown) = (problems.unwrap_or_default().members, Liveness::Unknown.to_string());
+    let liveness =
+        |member: &Member| states.get(&member.id).map_or(&unknown, |state| &state.liveness).as_str();
+    let is_spare =
+        |member: &Member| member.is_learner && states.get(&member.id).is_some_and(|state| state.is_spare);
     let answers = |member: &Member| member.id == header.member_id || answering.contains(&member.id);
     let role = |member: &Member| match member {
         member if member.id == leader => "leader",
+        member if is_spare(member) => "spare",
         member if member.is_learner => "learner",
         _ => "voter",
     };
-    let mut table = format!("{:<16} {:<10} {:<8} {:<24} clients\n", "id", "name", "role", "peers");
+    let mut table =
+        format!("{:<16} {:<10} {:<8} {:<24} {:<24} liveness\n", "id", "name", "role", "peers", "clients");
     for member in &members {
         let unstarted = if member.name.is_empty() { "unstarted" } else { &member.name };
-        let (id, role) = (hex_id(member), role(member));
+        let (id, role, liveness) = (hex_id(member), role(member), liveness(member));
         let (peers, clients) = (member.peer_urls.join(","), member.client_urls.join(","));
         let remark = if answers(member) { "" } else { "  (does not answer)" };
-        table.push_str(&format!("{id:<16} {unstarted:<10} {role:<8} {peers:<24} {clients}{remark}\n"));
+        table.push_str(&format!(
+            "{id:<16} {unstarted:<10} {role:<8} {peers:<24} {clients:<24} {liveness}{remark}\n"
+        ));
     }
     if let Some(member) = seen_by {
         table.push_str(&format!(
@@ -266,7 +283,12 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     }
     let objects: Vec<_> = members
         .iter()
-        .map(|member| ListedJson { member: describe(member), answers: answers(member) })
+        .map(|member| ListedJson {
+            member: describe(member),
+            answers: answers(member),
+            liveness: liveness(member),
+            spare: is_spare(member),
+        })
         .collect();
     let object = OutputJson::List { leader: leader_id(leader), members: objects, confirmed: is_confirmed };
     Ok(cluster.output(&object, table.trim_end()))

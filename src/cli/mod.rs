@@ -6,6 +6,7 @@
 mod bench;
 mod cert;
 mod compact;
+mod config;
 mod credentials;
 mod del;
 mod demo;
@@ -30,6 +31,7 @@ mod scenario;
 mod serve;
 mod service;
 mod settings;
+mod shard;
 mod sim;
 mod snapshot;
 mod status;
@@ -92,6 +94,10 @@ enum Command {
     Status(request::RequestOptions),
     /// List, add, promote, remove or update members
     Member(member::Arguments),
+    /// Print or change the settings that all members share
+    Config(config::Arguments),
+    /// List, add, remove or move the groups of a sharded cluster
+    Shard(shard::Arguments),
     /// Transfer leadership to another member
     MoveLeader(member::MoveLeader),
     /// Measure the throughput and latency of a dkv or etcd cluster
@@ -125,11 +131,13 @@ pub fn run() -> ExitCode {
         Command::Get(arguments) => get::get(&arguments),
         Command::Del(arguments) => del::del(&arguments),
         Command::Txn(arguments) => txn::txn(&arguments),
-        Command::Watch(arguments) => watch::watch(&arguments),
+        Command::Watch(arguments) => watch::watch(arguments),
         Command::Lease(arguments) => lease::lease(&arguments),
         Command::Compact(arguments) => compact::compact(&arguments),
         Command::Status(arguments) => status::status(&arguments),
         Command::Member(arguments) => member::member(&arguments),
+        Command::Config(arguments) => config::config(&arguments),
+        Command::Shard(arguments) => shard::shard(&arguments),
         Command::MoveLeader(arguments) => member::move_leader(&arguments),
         Command::Bench(arguments) => bench::run(&arguments),
         Command::Torture(arguments) => torture::run(&arguments),

@@ -25,7 +25,7 @@ pub(super) struct Put {
 
 #[derive(Serialize)]
 struct PutJson {
-    revision: i64,
+    revision: Option<i64>,
 }
 
 /// The most that is read from standard input. Servers reject far smaller requests, so a truncated value is

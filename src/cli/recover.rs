@@ -55,6 +55,11 @@ enum RecoverError {
     NoDirectory(io::Error),
     #[error("not a dkv data directory: it contains {0}")]
     ForeignFile(String),
+    #[error(
+        "the directory belongs to a sharded cluster, whose groups cannot be recovered from one member without \
+         breaking transactions. Nothing was changed. Restore a backup with `dkv snapshot restore --shards N`"
+    )]
+    Sharded,
     #[error("the new cluster would have the id of the old one: choose another --initial-cluster-token")]
     SameClusterId,
     #[error("not confirmed; nothing was changed")]
@@ -75,6 +80,7 @@ impl RecoverError {
             | Self::Bump(_)
             | Self::NoDirectory(_)
             | Self::ForeignFile(_)
+            | Self::Sharded
             | Self::SameClusterId => USAGE,
             Self::Output(_) | Self::Declined | Self::Archive { .. } | Self::Corrupt(_) | Self::Io(_) => {
                 FAILED
@@ -96,6 +102,9 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     let found = Directory::look_at(path).map_err(RecoverError::NoDirectory)?;
     if let Some(name) = stranger(&found)? {
         return Err(RecoverError::ForeignFile(name));
+    }
+    if inspect::group_of(path).is_some() {
+        return Err(RecoverError::Sharded);
     }
     let disk = Directory::take(path)?;
     finish(&disk)?;

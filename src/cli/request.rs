@@ -40,6 +40,19 @@ impl Keys {
     }
 }
 
+#[derive(clap::Args, Debug)]
+pub(super) struct ShardOption {
+    /// In a sharded cluster, use only this group; each group has its own revisions
+    #[arg(long, value_name = "GROUP", value_parser = clap::value_parser!(u16).range(1..))]
+    shard: Option<u16>,
+}
+
+impl ShardOption {
+    pub(super) fn group(&self) -> Option<u32> {
+        self.shard.map(u32::from)
+    }
+}
+
 /// A key with its value and metadata, for `--json`.
 #[derive(Serialize)]
 pub(super) struct KeyValueJson<'a> {
@@ -105,9 +118,9 @@ impl Serialize for HexLease {
     }
 }
 
-/// The store revision of a response.
-pub(super) fn revision(header: Option<&ResponseHeader>) -> i64 {
-    header.map_or(0, |header| header.revision)
+/// The store revision of a response. A response that spans several groups has none.
+pub(super) fn revision(header: Option<&ResponseHeader>) -> Option<i64> {
+    header.map(|header| header.revision).filter(|revision| *revision != 0)
 }
 
 impl RequestOptions {

@@ -23,9 +23,11 @@ use crate::node::backup::{self, Frame, Summary};
 use crate::node::disk::{Directory, create_for_owner, missing_directories, sync_parent};
 use crate::node::founding::{NewMember, draw, finish, found_with};
 use crate::node::member::Identity;
-use crate::node::storage::layout::{self, Contents, LOCK};
+use crate::node::storage::layout::{self, Contents, GROUPS, LOCK};
+use crate::node::storage::restore::Layout;
 use crate::node::storage::snapshots::Put;
 use crate::node::wal::SEGMENT_BYTES;
+use crate::shard::{ChangeError, GROUPS_MAX};
 use crate::tools::json;
 
 /// How long a member may say nothing while it sends a backup.
@@ -83,6 +85,9 @@ struct Restore {
     /// The data directory, which must be empty or not exist [default: NAME.dkv]
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
+    /// Create a sharded cluster with this many data groups; pass the same number for every member
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=i64::from(GROUPS_MAX)))]
+    shards: Option<u16>,
     #[command(flatten)]
     bump: RevisionBump,
 }
@@ -99,6 +104,13 @@ enum SnapshotError {
     InitialCluster(#[from] InitialClusterError),
     #[error(transparent)]
     Bump(#[from] BumpError),
+    #[error("--shards is too large for these members: {0}")]
+    Shards(#[from] ChangeError),
+    #[error(
+        "the backup has {0} leases, which a sharded cluster does not offer: restore it without --shards, or revoke \
+         the leases and save another backup"
+    )]
+    HasLeases(usize),
     #[error("{} exists and is not a regular file", .0.display())]
     NotAFile(PathBuf),
     #[error("the member sent nothing for {} seconds", SILENCE_MAX.as_secs())]
@@ -150,6 +162,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             Err(
                 error @ (SnapshotError::InitialCluster(_)
                 | SnapshotError::SameClusterId
+                | SnapshotError::Shards(_)
                 | SnapshotError::Bump(_)),
             ) => fail(USAGE, &error),
             Err(error) => fail(FAILED, &error),
@@ -281,22 +294,26 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
     print(&text).err().unwrap_or(ExitCode::SUCCESS)
 }
 
-/// Mixes the store into the cluster id. Members with the same names and token, but with different stores, must not
-/// accept each other.
-fn beginning_with(identity: Identity, store: &Summary) -> Identity {
+/// Mixes the store and the number of shards into the cluster id. Members with the same names and token, but with
+/// different stores, must not accept each other.
+fn beginning_with(identity: Identity, store: &Summary, shards: Option<u16>) -> Identity {
     let position = store.head.position();
     let words = [identity.cluster, position.applied.index.0, position.revision.0, store.hash.into()];
-    let digest = Sha256::digest(words.map(u64::to_be_bytes).concat());
+    let words = words.into_iter().chain(shards.map(u64::from));
+    let digest = Sha256::digest(Vec::from_iter(words.flat_map(u64::to_be_bytes)));
     Identity { cluster: u64::from_be_bytes(std::array::from_fn(|at| digest[at])).max(1), ..identity }
 }
 
 fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
-    let Restore { file, name, initial_cluster, initial_cluster_token: token, data_dir, bump } = arguments;
+    let Restore { file, name, initial_cluster, initial_cluster_token: token, data_dir, shards, bump } =
+        arguments;
     let alone = initial_cluster::alone(name, None);
     let initial_cluster = if initial_cluster.is_empty() { &alone } else { initial_cluster };
     let speak_tls = initial_cluster.iter().any(|member| member.contains("=https://"));
     let members = initial_cluster::members(initial_cluster, speak_tls, true)?;
     let identity = initial_cluster::identity(name, &members, token)?;
+    let ids = initial_cluster::ids(&members);
+    let layout = shards.map(|groups| Layout::new(groups, &ids)).transpose()?;
     let directory = data_dir.clone().unwrap_or_else(|| format!("{name}.dkv").into());
     // Before the verification, which may take minutes.
     if missing_directories(&directory).is_empty() {
@@ -305,23 +322,28 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let (opened, frame, mut store) = open(file)?;
     if identity.cluster == frame.cluster {
         return Err(SnapshotError::SameClusterId);
+    } else if layout.is_some() && store.leases > 0 {
+        return Err(SnapshotError::HasLeases(store.leases));
     }
     store.head = bump.apply(&store.head)?.without_members();
-    let identity = beginning_with(identity, &store);
+    let identity = beginning_with(identity, &store, *shards);
     let place = directory.display();
     let founding = NewMember {
         identity,
-        members: initial_cluster::ids(&members),
-        state: &store.head,
+        members: ids,
+        state: layout.as_ref().map_or(&store.head, |layout| &layout.meta),
         drawn: draw().map_err(io_error(&directory))?,
         segment_bytes: SEGMENT_BYTES,
     };
-    create_member(&directory, &founding, |put| {
-        frame.rewrite(&opened, &store, &mut progress("restoring"), put)
+    let (revision, report) = (store.head.position().revision, &mut progress("restoring"));
+    create_member(&directory, &founding, |put| match &layout {
+        Some(layout) => layout.write((&directory, &founding), (&opened, &frame, revision), report, put),
+        None => frame.rewrite(&opened, &store, report, put),
     })?;
-    let revision = store.head.position().revision.0;
+    let (revision, groups) =
+        (revision.0, shards.map(|count| format!(" with {count} shards")).unwrap_or_default());
     Ok(format!(
-        "Restored member {name} of a new cluster into {place}, at revision {revision}.\nRestore the other \
+        "Restored member {name} of a new cluster{groups} into {place}, at revision {revision}.\nRestore the other \
          members, if any. Then start this one, adding your --listen-client-urls and TLS flags:\n  dkv serve --name {name} --data-dir {place} \
          --initial-cluster {} --initial-cluster-token {token}\n",
         initial_cluster.join(",")
@@ -330,6 +352,7 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
 
 fn require_empty(disk: &Directory, path: &Path) -> Result<(), SnapshotError> {
     let found = match layout::contents(disk).map_err(io_error(path))? {
+        Contents::Empty if path.join(GROUPS).exists() => format!("{GROUPS:?}"),
         Contents::Empty => return Ok(()),
         Contents::Member => "a member's data".to_owned(),
         Contents::Foreign(name) => format!("{name:?}"),
@@ -349,7 +372,11 @@ fn create_member(
         // Another process may have used the directory before this one locked it.
         require_empty(&disk, path)?;
         finish(&disk).and_then(|()| found_with(&disk, member, content)).map_err(|error| {
-            drop(layout::remove_member_files(&disk));
+            // The `member` file keeps a member from starting while some groups are left.
+            match fs::remove_dir_all(path.join(GROUPS)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {}
+                _ => drop(layout::remove_member_files(&disk)),
+            }
             if is_lock_new {
                 drop(fs::remove_file(&lock));
             }

@@ -1,4 +1,6 @@
 //! `dkv status`: prints the leader, term and progress that each member reports.
+//!
+//! In a sharded cluster these describe the meta group, and the data groups follow.
 
 use std::process::ExitCode;
 
@@ -9,6 +11,8 @@ use super::FAILED;
 use super::request::{RequestOptions, leader_id, run};
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::client::submit;
+use crate::node::shards::report::{ClusterReport, ReplicaState};
+use crate::tools::shards::list;
 
 /// One element of the `--json` output.
 #[derive(Serialize)]
@@ -22,11 +26,19 @@ enum StatusJson<'a> {
         applied: u64,
         revision: i64,
         cluster: String,
+        /// The member's replicas, in a sharded cluster.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        groups: Option<Vec<&'a ReplicaState>>,
     },
     Failed {
         endpoint: &'a str,
         error: String,
     },
+}
+
+fn replicas_of(report: &ClusterReport, member: u64) -> Vec<&ReplicaState> {
+    let running = report.groups.iter().flat_map(|group| group.running());
+    running.filter(|(replica, _)| replica.member_id == member).map(|(_, state)| state).collect()
 }
 
 /// Queries all endpoints concurrently. The command fails if any of them does not answer.
@@ -36,15 +48,26 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
     let printed = run(async {
         let mut lines =
             String::from("endpoint               member   leader   term   applied  revision cluster\n");
-        let mut objects = Vec::new();
         let tasks = members.endpoints.iter().map(|address| {
             let member = members.only(address);
             tokio::spawn(async move {
                 submit(&member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await
             })
         });
+        let mut answers = Vec::new();
         for (address, task) in members.endpoints.iter().zip(tasks.collect::<Vec<_>>()) {
-            match task.await? {
+            answers.push((address, task.await?));
+        }
+        // The member that has applied the most has the latest map.
+        let answered = answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
+        let latest = answered.max_by_key(|(_, status): &(_, &StatusResponse)| status.raft_applied_index);
+        let listed = match latest {
+            Some((address, _)) => list(&members.only(address)).await,
+            None => Ok(None),
+        };
+        let (report, mut objects) = (listed.as_ref().ok().and_then(Option::as_ref), Vec::new());
+        for (address, answer) in answers {
+            match answer {
                 Ok(StatusResponse {
                     header, leader, raft_term: term, raft_applied_index: applied, ..
                 }) => {
@@ -63,6 +86,7 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
                         applied,
                         revision,
                         cluster,
+                        groups: report.map(|report| replicas_of(report, header.member_id)),
                     });
                 }
                 Err(error) => {
@@ -71,6 +95,12 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
                     objects.push(StatusJson::Failed { endpoint: address, error: error.to_string() });
                 }
             }
+        }
+        if let Some(report) = report {
+            lines = format!("Meta group:\n{lines}\nData groups:\n{report}");
+        } else if let Err(error) = &listed {
+            has_failed = true;
+            eprintln!("dkv: cannot list the data groups: {error}");
         }
         Ok::<_, JoinError>(options.output(&objects, lines))
     });

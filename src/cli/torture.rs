@@ -10,10 +10,16 @@ use super::{FAILED, USAGE, engine_flags, fail, print};
 use crate::node::EngineKind;
 use crate::tools::json;
 use crate::tools::supervisor::Engines;
-use crate::tools::torture::{self, INTERRUPTED, Kind, Options, Summary};
+use crate::tools::torture::{self, INTERRUPTED, Kind, Options, Spares, Summary};
 
 /// The exit status of a harness failure.
 const HARNESS: u8 = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum PeerTransport {
+    Tcp,
+    Quic,
+}
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -26,6 +32,23 @@ pub(super) struct Arguments {
     /// Number of members
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: u8,
+    /// Test a sharded cluster that begins with this many data groups, with transactions across them while slots move
+    #[arg(long, value_name = "GROUPS", value_parser = clap::value_parser!(u16).range(1..=16),
+        conflicts_with_all = ["record", "upgrade_from"])]
+    shards: Option<u16>,
+    /// Run this many spares and turn auto-replace on; dead voters must be replaced, and no other member
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=4), conflicts_with = "upgrade_from")]
+    spares: Option<u8>,
+    /// The cluster's dead-after setting, with --spares
+    #[arg(long, value_name = "SECONDS", default_value_t = 6, value_parser = clap::value_parser!(u64).range(3..=60),
+        requires = "spares")]
+    dead_after: u64,
+    /// Transport between the members; with quic they cannot fall back to TCP
+    #[arg(long, value_name = "TRANSPORT", default_value = "tcp")]
+    peer_transport: PeerTransport,
+    /// Drop this share of all datagrams for the whole run; needs --peer-transport quic
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(0..=20))]
+    loss: Option<u64>,
     /// Number of clients
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..=256))]
     clients: u16,
@@ -60,10 +83,36 @@ fn minutes(text: &str) -> Result<f64, &'static str> {
     minutes.ok_or("must be a number from 0.01 to 10000")
 }
 
+impl Arguments {
+    /// Explains why the flags cannot be used together.
+    fn conflict(&self) -> Option<String> {
+        let (is_quic, has_spares) = (self.peer_transport == PeerTransport::Quic, self.spares.is_some());
+        if let Some(kind) = self.faults.iter().find(|kind| self.shards.is_some() && kind.needs_one_group()) {
+            Some(format!("the fault {kind} cannot be used with --shards"))
+        } else if let Some(kind) = self.faults.iter().find(|kind| !kind.suits(has_spares)) {
+            Some(format!(
+                "the fault {kind} {} --spares",
+                if has_spares { "cannot be used with" } else { "needs" }
+            ))
+        } else if has_spares && self.nodes < 3 {
+            Some("--spares needs at least 3 --nodes, because a quorum must survive a death".to_owned())
+        } else if self.loss.is_some() && !is_quic {
+            Some("--loss needs --peer-transport quic".to_owned())
+        } else if self.upgrade_from.is_some() && is_quic {
+            Some("--upgrade-from needs --peer-transport tcp, because release 0.1.0 has no QUIC".to_owned())
+        } else {
+            None
+        }
+    }
+}
+
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let engines = Engines { kinds: arguments.engine.clone(), cache_bytes: Some(torture::CACHE_BYTES) };
     if let Err(error) = engines.check(arguments.nodes.into()) {
         return fail(USAGE, &error);
+    }
+    if let Some(conflict) = arguments.conflict() {
+        return fail(USAGE, &conflict);
     }
     let seed = match arguments.seed.map_or_else(getrandom::u64, Ok) {
         Ok(seed) => seed,
@@ -79,6 +128,13 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         seed,
         duration: Duration::from_secs_f64(arguments.minutes * 60.0),
         nodes: usize::from(arguments.nodes),
+        shards: arguments.shards,
+        spares: arguments.spares.map(|count| Spares {
+            count: count.into(),
+            dead_after: Duration::from_secs(arguments.dead_after),
+        }),
+        quic_loss: (arguments.peer_transport == PeerTransport::Quic)
+            .then(|| 10 * arguments.loss.unwrap_or(0)),
         clients: arguments.clients,
         faults: arguments.faults.clone(),
         engines,
@@ -112,11 +168,14 @@ fn text(summary: &Summary) -> String {
         latency_ms.p50,
         latency_ms.p99,
         latency_ms.max,
-        summary.checked,
+        summary.checked(),
         if faults.is_empty() { "none".to_owned() } else { faults.join(", ") },
     );
     if let Some(stores) = &summary.stores {
         text += &format!("engines  {}: {stores}\n", summary.engines.join(", "));
+    }
+    if let Some(datagrams) = &summary.datagrams {
+        text += &format!("QUIC     {datagrams}\n");
     }
     for finding in findings {
         text += &format!("\nFOUND: {}\n{}\n", finding.what, finding.detail);

@@ -266,7 +266,7 @@ fn text(answer: &TxnResponse) -> Vec<u8> {
 #[derive(Serialize)]
 struct TxnJson<'a> {
     succeeded: bool,
-    revision: i64,
+    revision: Option<i64>,
     /// `None` stands for a nested transaction, which this command never sends.
     responses: Vec<Option<ResponseJson<'a>>>,
 }

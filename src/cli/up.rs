@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use super::{FAILED, USAGE, engine_flags, fail, print};
 use crate::node::EngineKind;
+use crate::shard::GROUPS_MAX;
 use crate::tools::certificates;
 use crate::tools::supervisor::Engines;
 use crate::tools::up::{self, Change, Error, NODES_MAX, Notice, Options, Ready};
@@ -14,6 +15,15 @@ pub(super) struct Arguments {
     /// Number of members of a new cluster [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
+    /// Divide the keys of a new cluster among this many Raft groups [default: an unsharded cluster]
+    #[arg(long, value_name = "COUNT", conflicts_with = "demo", value_parser = clap::value_parser!(u16).range(1..=i64::from(GROUPS_MAX)))]
+    shards: Option<u16>,
+    /// Add spares until the cluster has this many, and let them replace members that are dead for 5 seconds
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(NODES_MAX)))]
+    spares: Option<u8>,
+    /// Transport between the members in this and later runs; quic creates peer certificates [default: tcp, then as in the previous run]
+    #[arg(long, value_name = "TRANSPORT", value_parser = ["tcp", "quic"], conflicts_with = "demo")]
+    peer_transport: Option<String>,
     /// Directory for the members' data directories [default: dkv in the user's data directory]
     #[arg(long, value_name = "DIRECTORY")]
     data: Option<PathBuf>,
@@ -45,6 +55,9 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let options = Options {
         nodes: arguments.nodes,
+        shards: arguments.shards,
+        spares: arguments.spares.unwrap_or(0),
+        quic: arguments.peer_transport.as_ref().map(|transport| transport == "quic"),
         data: arguments.data.clone(),
         first_port: arguments.ports,
         engines: Engines { kinds: arguments.engine.clone(), cache_bytes: arguments.cache_bytes },
@@ -54,7 +67,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     };
     match up::run(&options, &show) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error @ Error::Engines(_)) => fail(USAGE, &error),
+        Err(error @ (Error::Engines(_) | Error::Shards(_))) => fail(USAGE, &error),
         Err(error) => fail(FAILED, &error),
     }
 }
@@ -70,6 +83,12 @@ fn show(notice: Notice<'_>) {
                 eprintln!(
                     "dkv: {name} exited ({status}) and will not be restarted: it keeps failing during startup"
                 );
+            }
+            Change::Added => {}
+            Change::NotAdded(reason) => eprintln!("dkv: cannot add the spare {name} yet: {reason}"),
+            Change::Removed => {
+                print(&format!("{name} was removed from the cluster and will not be restarted\n"))
+                    .unwrap_or(());
             }
             Change::Failed(error) => eprintln!("dkv: {error}"),
         },
@@ -88,17 +107,25 @@ fn show(notice: Notice<'_>) {
                 "dkv: {name} uses port {port} for this run, because a port from {usual} to {last} is in use"
             );
         }
-        Notice::NotSaved(error) => eprintln!("dkv: cannot record that all members have started: {error}"),
+        Notice::NotSaved(error) => eprintln!("dkv: cannot record the state of the members: {error}"),
     }
 }
 
 /// How to use the cluster.
-fn instructions(Ready { data, nodes, endpoints, page, certificates }: &Ready<'_>) -> String {
+fn instructions(
+    Ready { data, nodes, spares, is_sharded, endpoints, page, certificates }: &Ready<'_>,
+) -> String {
     let members = match (endpoints.len(), *nodes) {
         (1, 1) => "1 member".to_owned(),
         (serving, _) if serving == *nodes => format!("{nodes} members"),
         (serving, _) => format!("{serving} of {nodes} members"),
     };
+    let members = match spares {
+        0 => members,
+        1 => members + " including 1 spare",
+        _ => format!("{members} including {spares} spares"),
+    };
+    let members = if *is_sharded { members + ", sharded" } else { members };
     let credentials = certificates.map(|directory| format!(" {}", certificates::of_clients(directory)));
     let flags = format!("--endpoints {}{}", endpoints.join(","), credentials.unwrap_or_default());
     format!(

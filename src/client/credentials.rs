@@ -25,6 +25,11 @@ fn read(path: &Path) -> Result<Vec<u8>, EndpointError> {
 }
 
 impl ClientTls {
+    /// The settings of a client with a certificate.
+    pub(crate) fn new([authority, certificate, key]: [PathBuf; 3]) -> ClientTls {
+        ClientTls { cacert: Some(authority), cert: Some(certificate), client_key: Some(key) }
+    }
+
     /// Whether TLS is used without a client certificate. In TLS 1.3 a server that requires one rejects the
     /// client only after the handshake, so the client may see nothing but a closed connection.
     pub(crate) fn may_need_certificate(&self) -> bool {

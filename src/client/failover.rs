@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use super::{CONNECT_TIMEOUT, ClientError, Endpoints, TIMEOUT, Unreachable};
+use super::{CONNECT_TIMEOUT, ClientError, Endpoints, TIMEOUT, Unreachable, call};
 
 /// How long a connection may be silent before it is tested with a ping. etcd refuses pings more often than every
 /// five seconds.
@@ -36,6 +37,28 @@ impl<'a> Failover<'a> {
     pub(crate) fn new(members: &'a Endpoints) -> Failover<'a> {
         let (unreachable, deadline) = (Some(Vec::new()), Instant::now() + TIMEOUT);
         Failover { members, current: 0, channel: None, failures: 0, unreachable, deadline }
+    }
+
+    /// Another one that starts at the same member and shares its connection. A member must have served this one.
+    pub(crate) fn fork(&self) -> Failover<'a> {
+        Failover { channel: self.channel.clone(), failures: 0, unreachable: None, ..*self }
+    }
+
+    /// Makes one unary call to the current member.
+    pub(crate) async fn call<I, O>(&mut self, method: &'static str, request: I) -> Result<O, ClientError>
+    where
+        I: Message + 'static,
+        O: Message + Default + 'static,
+    {
+        let answer = timeout(TIMEOUT, call::<I, O>(self.channel().await?, method, request)).await;
+        let response = answer.map_err(|_| self.timed_out())?.map_err(|status| self.members.failed(status))?;
+        self.succeeded();
+        Ok(response)
+    }
+
+    /// Uses the next member from now on.
+    pub(crate) fn rotate(&mut self) {
+        (self.current, self.channel) = ((self.current + 1) % self.members.endpoints.len(), None);
     }
 
     /// The address of the current member.
@@ -81,7 +104,8 @@ impl<'a> Failover<'a> {
             return Err(error);
         }
         let count = self.members.endpoints.len();
-        (self.current, self.channel, self.failures) = ((self.current + 1) % count, None, self.failures + 1);
+        self.rotate();
+        self.failures += 1;
         let Some(earlier) = &mut self.unreachable else {
             if self.failures.is_multiple_of(count) {
                 sleep(ROUND_PAUSE).await;

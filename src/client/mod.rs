@@ -122,7 +122,10 @@ impl Endpoints {
 }
 
 /// The read-only methods, which are safe to retry at another member.
-const READS: [&str; 6] = [
+const READS: [&str; 9] = [
+    crate::api::diagnostics::METHOD,
+    crate::api::settings::LIST,
+    crate::api::sharded::admin::LIST,
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Lease/LeaseTimeToLive",
     "/etcdserverpb.Lease/LeaseLeases",

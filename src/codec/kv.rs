@@ -232,7 +232,7 @@ macro_rules! wire_variants {
     )*};
 }
 
-pub(crate) use wire_variants;
+pub(crate) use {wire_fields, wire_variants};
 
 wire_variants! {
     Op, 1, {

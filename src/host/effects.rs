@@ -1,12 +1,13 @@
 //! The inputs and effects of a [`Host`](super::Host).
 
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::metadata::Roster;
 use super::recorded::{self, RecordedStep, recorded_effects};
-use super::{CopyWork, MembershipError, Packet, ReplicaEffects, ReplicaInput, SnapshotFault, Thread};
+use super::{CopyWork, MembershipError, Packet, Repair, ReplicaEffects, ReplicaInput, SnapshotFault, Thread};
 use crate::kv::{LeaseId, Revision};
 use crate::machine::{Level, Report, Response};
 use crate::raft::ready::Stage;
@@ -125,6 +126,10 @@ pub enum Input {
     },
     /// A peer has connected, and agrees to this feature level. This comes before the packets of that connection.
     PeerLevel(NodeId, Level),
+    /// Gossip reports these members as dead. This replaces the previous hints.
+    Hints(BTreeSet<NodeId>),
+    /// These members of a [sharded](super::Config::is_sharded) cluster hold no replica of a data group.
+    Released(BTreeSet<NodeId>),
     /// The disk became full, or has space again.
     DiskFull(bool),
     /// A sample of the [threads](Thread::ALL): which have had work and made no progress since the previous sample.
@@ -167,6 +172,10 @@ pub enum Effect {
     },
     /// Tell the operator that a thread has stalled, or makes progress again.
     Stalled(Thread, bool),
+    /// This leader now takes exactly these members for dead. A sharded cluster moves their replicas away.
+    Dead(BTreeSet<NodeId>),
+    /// Tell the operator that this repair is committed.
+    Repaired(Repair),
     /// Make this generation [durable](super::admission::Admission::reserve), and report
     /// [`Input::GenerationReserved`].
     ReserveGeneration(u64),

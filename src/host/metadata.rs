@@ -1,12 +1,12 @@
 //! The replicated metadata of members: names, URLs, and whether a member was removed. [`Members`] stores the bytes.
 //!
 //! ```text
-//! metadata   version u8 = 1  flags u8 (1 becomes a voter, 2 removed)  name  advertised URL  peer URLs: list  client URLs: list
+//! metadata   version u8 = 1  flags u8 (1 becomes a voter, 2 removed, 4 spare)  name  advertised URL  peer URLs: list  client URLs: list
 //!            level u8, only above level 1
 //! ```
 //!
 //! Each text is preceded by its length. The level is the highest feature level that the member agrees to. Release 0.1.0
-//! skips it, and drops it when it rewrites the metadata.
+//! skips it and the spare flag, and drops both when it rewrites the metadata.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -20,6 +20,8 @@ use crate::machine::Level;
 use crate::raft::{Bytes, Configuration, NodeId};
 
 const VERSION: u8 = 1;
+
+const SPARE: u8 = 4;
 
 /// The metadata of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -53,10 +55,12 @@ impl Metadata {
         bytes.into()
     }
 
-    /// Encodes the metadata with the level that the member advertises.
-    pub(super) fn to_bytes_with(&self, level: Level) -> Bytes {
-        let bytes = self.to_bytes();
-        if level == Level::FIRST { bytes } else { [&bytes, &[level.number()][..]].concat().into() }
+    /// Encodes the metadata with the level that the member advertises, and whether it offers itself as a spare.
+    pub(super) fn to_bytes_with(&self, level: Level, is_spare: bool) -> Bytes {
+        let mut bytes = self.to_bytes().to_vec();
+        bytes[1] |= if is_spare { SPARE } else { 0 };
+        bytes.extend((level > Level::FIRST).then_some(level.number()));
+        bytes.into()
     }
 
     /// This metadata, updated with the settings that the member has started with.
@@ -109,6 +113,11 @@ pub fn advertised_level(bytes: &[u8]) -> Level {
     Metadata::read(&mut reader).and_then(|_| reader.u8()).map_or(Level::FIRST, Level)
 }
 
+/// Whether a member offers itself as a spare, according to its encoded metadata.
+pub(super) fn offers_to_vote(bytes: &[u8]) -> bool {
+    matches!(bytes, [VERSION, flags, ..] if flags & SPARE != 0)
+}
+
 /// The configuration and the metadata of all members, past ones included, after some log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Roster {
@@ -143,6 +152,13 @@ impl Roster {
     #[must_use]
     pub fn note(&self, member: NodeId) -> Option<Metadata> {
         self.members.get(member).and_then(|note| Metadata::of(note).ok())
+    }
+
+    /// Whether a member is a spare: a learner that may take the place of a dead voter.
+    #[must_use]
+    pub fn is_spare(&self, member: NodeId) -> bool {
+        self.configuration.learners.contains(&member)
+            && self.members.get(member).is_some_and(|note| offers_to_vote(note))
     }
 
     /// Whether a member was removed.

@@ -14,6 +14,7 @@
 //! | when a thread counts as stalled, and what follows | `watchdog` |
 //! | whether a leader begins a configuration change | `changes` |
 //! | the steps that add, promote, update or remove a member | `procedures` |
+//! | when a dead member is replaced or evicted | `steward` |
 //! | when a snapshot file may be removed | `snapshots` |
 //! | when a snapshot is taken to free space or to replace a damaged one | `compaction` |
 //! | when a failed transfer is repeated, and how long the log waits for a follower | `transfers` |
@@ -23,8 +24,9 @@
 //! | when history is compacted and swept | `retention` |
 //! | how a leader proposes entries for those three | `chores` |
 //! | whether a peer's data directory is stale, or of another cluster | [`admission`] |
+//! | with which members a cluster starts, given only their addresses | [`seeds`] |
 //!
-//! [`admission`] is a value of its own, because it decides before the replica starts. [`Rules`] holds the decisions
+//! [`admission`] and [`seeds`] are values of their own, because they decide before the replica starts. [`Rules`] holds the decisions
 //! that a checker replaces to inject a bug.
 //!
 //! # Guarantees
@@ -54,7 +56,9 @@ mod recorded;
 mod requests;
 mod retention;
 mod rules;
+pub mod seeds;
 mod snapshots;
+mod steward;
 mod transfers;
 mod watchdog;
 
@@ -85,6 +89,8 @@ use self::retention::History;
 pub use self::retention::{Keep, Retention};
 pub use self::rules::{Rules, Shipped};
 use self::snapshots::SnapshotFiles;
+pub use self::steward::Repair;
+use self::steward::Steward;
 pub use self::transfers::SnapshotFault;
 use self::transfers::Transfers;
 pub use self::watchdog::Thread;
@@ -150,6 +156,10 @@ pub struct Config {
     pub retention: Retention,
     /// Whether the engine is on disk. From feature level 2 on, its snapshots are then checkpoints.
     pub is_on_disk: bool,
+    /// Whether this member offers to take the place of a dead voter, for as long as it is a learner.
+    pub is_spare: bool,
+    /// Whether the cluster is sharded. A dead member is then removed only after [`Input::Released`] has named it.
+    pub is_sharded: bool,
 }
 
 impl Config {
@@ -168,6 +178,8 @@ impl Config {
             max_level,
             retention,
             is_on_disk: false,
+            is_spare: false,
+            is_sharded: false,
         }
     }
 }
@@ -207,6 +219,7 @@ pub struct Host<R = Raft, H = Shipped> {
     lease_timers: LeaseTimers,
     history: History,
     chores: Chores,
+    steward: Steward,
     rules: PhantomData<H>,
 }
 
@@ -231,6 +244,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             lease_timers: LeaseTimers::default(),
             history: History::default(),
             chores: Chores::default(),
+            steward: Steward::default(),
             replica,
             ids: RequestIds::new::<H>(&config),
             config: Arc::new(config),
@@ -301,9 +315,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let elapsed = now.saturating_sub(self.now);
         self.now += elapsed;
         self.run_lease_timers(elapsed);
+        self.note_pause(elapsed);
         match input {
             Input::Packet(packet) => {
                 self.heard.insert(packet.from(), self.now);
+                self.steward.hear::<H>(packet.from());
                 if !self.is_early_chunk(&packet) && self.screen_packet(&packet, out) {
                     self.step_replica(ReplicaInput::Packet(packet), out);
                 }
@@ -326,6 +342,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::Machine(report) => self.take_machine_report(&report),
             Input::Swept { is_complete } => self.history.take_swept(is_complete, self.now),
             Input::PeerLevel(peer, level) => _ = self.levels.of_peers.insert(peer, level),
+            Input::Hints(dead) => self.steward.hinted = dead,
+            Input::Released(members) => self.steward.released = members,
             Input::DiskFull(is_full) => self.full_disk.is_full = is_full,
             Input::Stuck(threads) => self.watch_threads(threads, out),
             Input::GenerationReserved => self.ids.reserved(),
@@ -346,6 +364,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if core::mem::replace(&mut self.levels.current, report.meta.level) != report.meta.level {
             self.requests.unpark();
         }
+        self.steward.settings.clone_from(&report.settings);
         self.lease_timers.follow(report);
         self.history.follow(report);
     }
@@ -366,6 +385,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         loop {
             self.follow_leadership();
             self.repeat_read_under_new_leader(out);
+            self.follow_suspects(out);
             self.advance_procedures(out);
             self.follow_transfers(out);
             self.advance_compaction(out);

@@ -1,10 +1,11 @@
-//! Operations that take several requests: membership changes, a member's announcement, and resignation.
+//! Operations that take several requests: membership changes, repairs, a member's announcement, and resignation.
 //!
 //! ```text
 //! add       record its URLs ──► add a learner ──► it starts, catches up and asks for its own promotion
 //! promote   learner ──► voter, if the leader finds it in sync
 //! remove    mark it as removed ──► remove it from the configuration ──► it notices and exits
 //! update    record its URLs
+//! repair    mark the dead member as removed ──► remove it, and promote a spare in the same change
 //! ```
 //!
 //! A member does not vote before it has caught up, so adding one does not put the quorum at risk. Each step is a log
@@ -21,9 +22,9 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 use super::address::Address;
-use super::metadata::{Metadata, Roster, advertised_level};
+use super::metadata::{Metadata, Roster, advertised_level, offers_to_vote};
 use super::requests::{Caller, Operation};
-use super::{Effect, Host, MembershipError, Outcome, Output, Reply, Request, Rules, Ticket};
+use super::{Effect, Host, MembershipError, Outcome, Output, Repair, Reply, Request, Rules, Ticket};
 use crate::codec::to_bytes;
 use crate::kv::{Command, MemberNote, Op};
 use crate::machine::Level;
@@ -68,6 +69,8 @@ enum Purpose {
     Announce,
     /// Resigns because the disk is full or a thread has stalled.
     Resign,
+    /// Replaces or evicts a dead member.
+    Repair,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -84,6 +87,7 @@ enum Step {
     Edit(NodeId, Edit),
     Change(MemberChange),
     PromoteSelf,
+    Repair(Repair),
     /// Transfers leadership. Success ends the procedure, and failure leads to the next step.
     Transfer(NodeId),
     /// Waits for a condition, but no longer than until the given time.
@@ -259,11 +263,27 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.procedures.begin(Purpose::Resign, self.transfers());
             self.advance_procedure(number, out);
         }
+        let is_repairing = |procedure: &Procedure| procedure.purpose == Purpose::Repair;
+        if let Some(repair) =
+            self.due_repair().filter(|_| !self.procedures.running.values().any(is_repairing))
+        {
+            let number = self.procedures.next_number;
+            let steps = vec![Step::Edit(repair.dead, Edit::MarkRemoved), Step::Repair(repair)];
+            self.procedures.begin(Purpose::Repair, steps);
+            self.advance_procedure(number, out);
+        }
     }
 
     fn advance_procedure(&mut self, number: u64, out: &mut Output) {
         let mut procedure = self.procedures.running.remove(&number).expect("it is running");
         if let Some(outcome) = procedure.received.take() {
+            match (procedure.steps.front(), &outcome) {
+                (Some(Step::Repair(repair)), Ok(Reply::Changed(_))) => {
+                    out.effects.push(Effect::Repaired(*repair))
+                }
+                (Some(Step::Repair(_)), _) => self.steward.require_of_spares(self.node().commit_index()),
+                _ => {}
+            }
             self.take_step_outcome(&mut procedure, outcome);
         }
         while !procedure.steps.is_empty() {
@@ -293,6 +313,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         match steps.front_mut().expect("there is a current step") {
             Step::Read => return Next::Request(Operation::Read),
             Step::Transfer(to) => return Next::Request(Operation::Transfer(*to)),
+            Step::Repair(repair) => return Next::Request(Operation::Repair(*repair)),
             Step::Change(change) => {
                 return Next::Request(Operation::Change { changes: vec![*change], is_forwarded: false });
             }
@@ -316,11 +337,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             }
             Step::Edit(id, edit) => {
                 let known = roster.members.get(*id);
-                let level = match edit {
-                    Edit::Announce => self.config.max_level,
-                    _ => known.map_or(Level::FIRST, |known| advertised_level(known)),
+                let (level, is_spare) = match (&*edit, known) {
+                    (Edit::Announce, _) => (self.config.max_level, self.config.is_spare),
+                    (_, Some(known)) => (advertised_level(known), offers_to_vote(known)),
+                    (_, None) => (Level::FIRST, false),
                 };
-                let edited = self.edited(*id, edit).to_bytes_with(level);
+                let edited = self.edited(*id, edit).to_bytes_with(level, is_spare);
                 if known != Some(&edited) {
                     return swap_metadata(*id, known.cloned(), edited);
                 }
@@ -371,7 +393,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             (step, failed @ (Ok(Reply::Rejected(_)) | Err(_))) => {
                 let had_no_effect = failed != Err(Failure::Unknown);
                 self.abort(procedure, failed);
-                if let (Step::Change(MemberChange::Remove(id)), true) = (step, had_no_effect) {
+                if let Step::Change(MemberChange::Remove(id)) | Step::Repair(Repair { dead: id, .. }) = step
+                    && had_no_effect
+                {
                     procedure.steps.push_back(Step::Edit(id, Edit::UnmarkRemoved));
                 }
             }
@@ -387,6 +411,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 procedure.steps.push_back(Step::Wait(Condition::Never, self.now + ANNOUNCE_PAUSE));
                 procedure.steps.extend(self.announcement());
             }
+        } else if procedure.purpose == Purpose::Repair {
+            // The next attempt would follow at once, and most likely fail for the same reason.
+            procedure.steps.push_back(Step::Wait(Condition::Never, self.now + self.config.timeouts.election));
         } else if matches!(procedure.outcome, Ok(Reply::Done | Reply::Added(_))) {
             procedure.outcome = failed;
         }

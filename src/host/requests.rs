@@ -20,7 +20,7 @@ use core::mem::take;
 use core::time::Duration;
 
 use super::chores::Chore;
-use super::{Effect, Host, Leadership, Outcome, Output, ReplicaInput, Rules, Ticket};
+use super::{Effect, Host, Leadership, Outcome, Output, Repair, ReplicaInput, Rules, Ticket};
 use crate::raft::{Bytes, MemberChange, NodeId, Refusal, RequestId, Term};
 use crate::replica::{self, Failure};
 
@@ -47,6 +47,8 @@ pub(super) enum Operation {
         is_forwarded: bool,
     },
     Transfer(NodeId),
+    /// A change that the steward decided on. It is attempted only while it is due.
+    Repair(Repair),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -187,6 +189,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 Operation::Propose(command) => proposals.push((self.begin_attempt(key), command)),
                 Operation::Read => self.reads.join::<H>(key),
                 Operation::Change { changes, is_forwarded } => self.change(key, changes, is_forwarded, out),
+                Operation::Repair(repair) if self.due_repair() == Some(repair) || !H::rechecks_repair() => {
+                    self.change(key, repair.changes::<H>(), true, out);
+                }
+                Operation::Repair(_) => self.finish(key, Err(Failure::Lost), out),
                 Operation::Transfer(to) => {
                     let request = replica::Request::TransferLeadership(self.begin_attempt(key), to);
                     self.step_replica(ReplicaInput::Request(request), out);
@@ -224,7 +230,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let Some(pending) = self.requests.pending.get(&key) else { return };
         let is_single_attempt = matches!(
             pending.operation,
-            Operation::Transfer(_) | Operation::Change { is_forwarded: true, .. }
+            Operation::Transfer(_) | Operation::Repair(_) | Operation::Change { is_forwarded: true, .. }
         );
         if H::may_retry(failure) && !is_single_attempt {
             self.park(key, failure);

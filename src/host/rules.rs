@@ -140,6 +140,71 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         elapsed.min(election)
     }
 
+    /// Whether the change that removes a dead voter also promotes the spare.
+    fn promotes_while_removing() -> bool {
+        true
+    }
+
+    /// Whether a spare must have the entries that were committed before the dead voter became a suspect.
+    fn spare_must_catch_up() -> bool {
+        true
+    }
+
+    /// Whether a packet from a suspect restarts its wait. Otherwise gossip alone is believed.
+    fn packet_clears_suspicion() -> bool {
+        true
+    }
+
+    /// Whether gossip must report a suspect as dead. The leader's silence may be only a cut link.
+    fn suspicion_needs_hint() -> bool {
+        true
+    }
+
+    /// Whether a member stops being a suspect when gossip takes its hint back, as after a restart.
+    fn hint_can_be_withdrawn() -> bool {
+        true
+    }
+
+    /// Whether only the current term as leader counts. A follower hears nothing from other followers.
+    fn suspects_only_while_leading() -> bool {
+        true
+    }
+
+    /// Whether all waits start over after this member was paused.
+    fn own_pause_clears_suspicion() -> bool {
+        true
+    }
+
+    /// Whether all waits start over when the voters change, so that replacements come one at a time.
+    fn cools_down_after_change() -> bool {
+        true
+    }
+
+    /// Whether a repair is dropped unless it is still due when it is appended.
+    fn rechecks_repair() -> bool {
+        true
+    }
+
+    /// Whether a member of a sharded cluster stays until its replicas have moved. A data group may need it for a quorum.
+    fn removal_waits_for_replicas() -> bool {
+        true
+    }
+
+    /// Whether a bootstrap waits until all seeds have recorded the same member list.
+    fn bootstrap_needs_agreement(agreed: usize, seeds: usize) -> bool {
+        agreed == seeds
+    }
+
+    /// Whether a process keeps the member list that it has recorded, whatever the seeds answer later.
+    fn keeps_agreed_list() -> bool {
+        true
+    }
+
+    /// Whether a process starts as an initial member of a running cluster only if it has agreed to that very cluster.
+    fn checks_running_cluster() -> bool {
+        true
+    }
+
     /// Whether a new incarnation comes from a copy made before the latest known one started.
     fn is_older_generation(generation: u64, known: u64) -> bool {
         generation <= known

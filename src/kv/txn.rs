@@ -238,7 +238,8 @@ impl Compare {
         Ok(!is_empty || self.holds_for(None))
     }
 
-    fn holds_for(&self, record: Option<&Record>) -> bool {
+    /// Whether the condition holds for one key. `None` stands for a missing key.
+    pub(crate) fn holds_for(&self, record: Option<&Record>) -> bool {
         // Revisions and versions are unsigned and operands signed; both fit into i128.
         let number =
             |of: fn(&Record) -> u64, operand: i64| i128::from(record.map_or(0, of)).cmp(&i128::from(operand));

@@ -3,9 +3,10 @@
 //! ```text
 //! command   version:1=2  0 raise level:1 digest:4 | 1 put | 2 txn | 3 compact revision:8 | 4 grant id:8 ttl:8
 //!           | 5 revoke id:8 | 6 renew list(id:8) | 7 expire term:8 list(id:8 renewed:8) | 8 tick count:8
+//!           | 9 configure setting
 //! txn       compares:list  then:list(op)  otherwise:list(op)
 //! op        0 range revision:option(8) | 1 put | 2 delete | 3 txn
-//! response  version:1=2  revision:8  0 txn succeeded:flag list(result) | 1 renewed list(ttl:8) | 2 refusal
+//! response  version:1=2  revision:8  0 txn succeeded:flag list(result) | 1 renewed list(ttl:8) | 2 refusal | 3 shard:bytes
 //! result    0 range | 1 put | 2 deleted | 3 succeeded:flag list(result)
 //! refusal   0 refusal of version 1 | 1 level | 2 compacted | 3 future | 4 no lease | 5 lease exists | 6 invalid ttl
 //! ```
@@ -57,6 +58,7 @@ impl Wire for Command {
             Command::Renew(ids) => variant!(out, 6, ids),
             Command::Expire { term, leases } => variant!(out, 7, term, leases),
             Command::Tick(count) => variant!(out, 8, count),
+            Command::Configure(setting) => variant!(out, 9, setting),
         }
     }
 
@@ -64,7 +66,7 @@ impl Wire for Command {
         if !take_version(reader) {
             return kv::Command::decode(reader).map(Command::Store);
         }
-        Ok(match reader.tag(9)? {
+        Ok(match reader.tag(10)? {
             0 => {
                 let unknown = reader.error("the cluster has a feature level that needs a later release");
                 Command::Raise { level: Level::new(reader.u8()?).ok_or(unknown)?, digest: reader.u32()? }
@@ -76,7 +78,8 @@ impl Wire for Command {
             5 => Command::Revoke(Wire::decode(reader)?),
             6 => Command::Renew(Wire::decode(reader)?),
             7 => Command::Expire { term: Wire::decode(reader)?, leases: Wire::decode(reader)? },
-            _ => Command::Tick(reader.u64()?),
+            8 => Command::Tick(reader.u64()?),
+            _ => Command::Configure(Wire::decode(reader)?),
         })
     }
 }
@@ -172,6 +175,7 @@ impl Wire for Response {
             Outcome::Txn(txn) => variant!(out, 0, txn),
             Outcome::Renewed(ttls) => variant!(out, 1, ttls),
             Outcome::Refused(refusal) => variant!(out, 2, refusal),
+            Outcome::Shard(reply) => variant!(out, 3, reply),
         }
     }
 
@@ -180,10 +184,11 @@ impl Wire for Response {
             return kv::Response::decode(reader).map(Response::from);
         }
         let revision = Wire::decode(reader)?;
-        let outcome = match reader.tag(3)? {
+        let outcome = match reader.tag(4)? {
             0 => Outcome::Txn(Wire::decode(reader)?),
             1 => Outcome::Renewed(Wire::decode(reader)?),
-            _ => Outcome::Refused(Wire::decode(reader)?),
+            2 => Outcome::Refused(Wire::decode(reader)?),
+            _ => Outcome::Shard(Wire::decode(reader)?),
         };
         Ok(Response { revision, outcome })
     }

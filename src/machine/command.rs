@@ -3,10 +3,11 @@
 use alloc::vec::Vec;
 
 use super::meta::Level;
+use super::settings::Setting;
 use crate::kv::{
     self, Delete, DeleteOutcome, KeyValue, LeaseId, Put, PutOutcome, Range, RangeOutcome, Revision,
 };
-use crate::raft::{Index, Term};
+use crate::raft::{Bytes, Index, Term};
 
 /// The content of a log entry. All commands but `Store` and `Raise` need [`Level::HISTORY`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -47,6 +48,8 @@ pub enum Command {
     },
     /// Advances the lease clock by one [tick](super::TICK), if it still shows this number.
     Tick(u64),
+    /// Changes a replicated setting.
+    Configure(Setting),
 }
 
 impl Command {
@@ -119,6 +122,8 @@ pub enum Outcome {
     Txn(TxnOutcome),
     /// The time to live of each renewed lease in seconds, or 0 if the lease does not exist.
     Renewed(Vec<u64>),
+    /// The encoded [reply](crate::shard::Reply) to a command of a sharded cluster.
+    Shard(Bytes),
     /// The command was not executed.
     Refused(Refusal),
 }
@@ -180,12 +185,14 @@ impl Response {
         match &self.outcome {
             Outcome::Store(outcome) => outcome.size_bytes(),
             Outcome::Txn(outcome) => txn_bytes(outcome),
+            Outcome::Shard(reply) => reply.len() as u64,
             Outcome::Renewed(_) | Outcome::Refused(_) => 0,
         }
     }
 }
 
-fn txn_bytes(txn: &TxnOutcome) -> u64 {
+/// The total size of the keys and values in the outcome of a transaction.
+pub(crate) fn txn_bytes(txn: &TxnOutcome) -> u64 {
     let of = |kvs: &[KeyValue]| kvs.iter().map(|kv| (kv.key.len() + kv.record.value.len()) as u64).sum();
     let sizes = txn.outcomes.iter().map(|outcome| match outcome {
         OpOutcome::Range(range) => of(&range.kvs),

@@ -56,15 +56,23 @@ pub fn evaluate_txn(view: &impl Tables, txn: &Txn) -> Result<TxnOutcome, Halt> {
 }
 
 /// What a command changes.
-pub(super) struct Effects {
-    pub(super) changes: Changes,
-    pub(super) rows: Vec<RowChange>,
+pub(crate) struct Effects {
+    pub(crate) changes: Changes,
+    pub(crate) rows: Vec<RowChange>,
     pub(super) leases: Vec<LeaseChange>,
-    pub(super) revision: Revision,
+    pub(crate) revision: Revision,
+}
+
+impl Effects {
+    /// Changes these rows of `view` and no key.
+    pub(crate) fn of_rows(view: &impl View, rows: impl IntoIterator<Item = RowChange>) -> Effects {
+        let (changes, revision) = (Changes(BTreeMap::new()), view.position().revision);
+        Effects { changes, rows: Vec::from_iter(rows), leases: Vec::new(), revision }
+    }
 }
 
 /// A command in the middle of its evaluation.
-pub(super) struct Evaluation<'a, V, R> {
+pub(crate) struct Evaluation<'a, V, R> {
     overlay: Overlay<'a, V>,
     meta: Meta,
     journal: Journal,
@@ -73,13 +81,13 @@ pub(super) struct Evaluation<'a, V, R> {
 }
 
 impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
-    pub(super) fn new(base: &'a V, meta: Meta) -> Self {
+    pub(crate) fn new(base: &'a V, meta: Meta) -> Self {
         let (overlay, journal) =
             (Overlay { base, changes: BTreeMap::new() }, Journal::new(base.position().revision.next()));
         Evaluation { overlay, meta, journal, leases: Vec::new(), rules: PhantomData }
     }
 
-    pub(super) fn finish(mut self) -> Effects {
+    pub(crate) fn finish(mut self) -> Effects {
         self.end_revision();
         let Evaluation { overlay, journal: Journal { mut rows, next }, leases, .. } = self;
         rows.extend(leases.iter().map(|change| change.to_change()));
@@ -87,7 +95,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     }
 
     /// Evaluates the command of entry `id`.
-    pub(super) fn command(&mut self, id: EntryId, command: &Command) -> Result<Outcome, Halt> {
+    pub(crate) fn command(&mut self, id: EntryId, command: &Command) -> Result<Outcome, Halt> {
         let (base, meta) = (self.overlay.base, self.meta);
         let latest = base.position().revision;
         let renewed = |id_of_lease, ttl_seconds| {
@@ -157,6 +165,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
                     self.set_meta(Meta { ticks: meta.ticks + 1, ..meta });
                 }
             }
+            Command::Configure(setting) => self.journal.rows.push(setting.to_change(base)?),
         }
         Ok(Outcome::Store(kv::Outcome::NoOp))
     }
@@ -188,7 +197,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
 
     /// As in etcd, all compares are decided first. Then the puts and the reads of the chosen branches are checked, in
     /// this order, and then the operations run.
-    fn txn(&mut self, txn: &Txn) -> Result<TxnOutcome, Halt> {
+    pub(crate) fn txn(&mut self, txn: &Txn) -> Result<TxnOutcome, Halt> {
         check_txn(txn)?;
         let (mut branches, mut taken) = (Vec::new(), Vec::new());
         self.choose(txn, &mut branches, &mut taken)?;
@@ -234,13 +243,24 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         let mut outcomes = Vec::new();
         for op in if succeeded { &txn.then } else { &txn.otherwise } {
             outcomes.push(match op {
-                Op::Range(range, revision) => OpOutcome::Range(self.read(range, *revision)?),
-                Op::Put(put) => OpOutcome::Put(self.put(put)?),
-                Op::Delete(delete) => OpOutcome::Deleted(self.delete(delete)?),
                 Op::Txn(nested) => OpOutcome::Txn(self.run(nested, branches)?),
+                _ => self.operation(op)?,
             });
         }
         Ok(TxnOutcome { succeeded, outcomes })
+    }
+
+    /// Runs one operation of a transaction whose compares are decided.
+    pub(crate) fn operation(&mut self, op: &Op) -> Result<OpOutcome, Halt> {
+        Ok(match op {
+            Op::Range(range, revision) => {
+                revision.map_or(Ok(()), |revision| self.check_read(revision))?;
+                OpOutcome::Range(self.read(range, *revision)?)
+            }
+            Op::Put(put) => OpOutcome::Put(self.put(put)?),
+            Op::Delete(delete) => OpOutcome::Deleted(self.delete(delete)?),
+            Op::Txn(nested) => OpOutcome::Txn(self.txn(nested)?),
+        })
     }
 
     fn check_lease(&self, put: &Put) -> Result<(), Halt> {

@@ -25,15 +25,15 @@ const STEPS_MAX: usize = 8;
 
 /// Identifies a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct ChangeId {
-    pub(super) revision: Revision,
-    pub(super) sequence: u32,
+pub(crate) struct ChangeId {
+    pub(crate) revision: Revision,
+    pub(crate) sequence: u32,
 }
 
 impl ChangeId {
     pub(super) const BYTES: usize = 12;
 
-    pub(super) fn first_of(revision: Revision) -> ChangeId {
+    pub(crate) fn first_of(revision: Revision) -> ChangeId {
         ChangeId { revision, sequence: 0 }
     }
 
@@ -94,10 +94,10 @@ pub(super) enum Kind {
 }
 
 /// A row of the `Events` table.
-pub(super) struct Logged {
-    pub(super) id: ChangeId,
+pub(crate) struct Logged {
+    pub(crate) id: ChangeId,
     pub(super) kind: Kind,
-    pub(super) key: Bytes,
+    pub(crate) key: Bytes,
 }
 
 /// Adds the rows of a change that replaces `old`.
@@ -117,7 +117,7 @@ pub(super) fn log(rows: &mut Vec<RowChange>, id: ChangeId, key: &[u8], old: Opti
 }
 
 /// The changes from `from` on, in order, as far as they have not been swept.
-pub(super) fn changes(
+pub(crate) fn changes(
     view: &impl Tables,
     from: ChangeId,
 ) -> impl Iterator<Item = Result<Logged, EngineError>> {
@@ -156,7 +156,7 @@ pub struct Event {
 
 impl Logged {
     /// Looks up the records before and after the change.
-    pub(super) fn event(&self, view: &impl Tables) -> Result<Event, EngineError> {
+    pub(crate) fn event(&self, view: &impl Tables) -> Result<Event, EngineError> {
         let (escaped, revision) = (escape(&self.key), self.id.revision);
         let (mut previous, mut record) = (None, None);
         for found in view.rows(Table::Past, past_key(escaped.clone(), ChangeId::first_of(revision))) {

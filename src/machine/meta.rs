@@ -45,6 +45,8 @@ pub fn members_digest(members: &Members) -> u32 {
     members.iter().fold(Crc32c::new(), add).finish()
 }
 
+/// The first key of the `Meta` table. All others have it as a prefix. They hold the settings, or belong to
+/// [`shard`](crate::shard).
 pub(super) const KEY: &[u8] = b"state";
 
 /// The replicated state that exists once.
@@ -80,7 +82,7 @@ impl Meta {
         Meta { level, compacted: compacted.map(Revision), first_event: Revision(first_event), ticks }
     }
 
-    pub(super) fn to_change(self) -> RowChange {
+    pub(crate) fn to_change(self) -> RowChange {
         let compacted = self.compacted.map_or(0, |revision| revision.0 + 1);
         let words = [u64::from(self.level.0), compacted, self.first_event.0, self.ticks];
         RowChange { table: Table::Meta, key: KEY.into(), row: Some(Row { words, ..Row::default() }) }

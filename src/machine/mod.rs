@@ -11,7 +11,7 @@
 //! | `command`, `codec`, `snapshot` | commands, responses and their encodings |
 //! | `tables`, `reference`, `counts` | the storage interface, its plainest engine, and fast counts of ranges |
 //! | `check`, `evaluate`, `journal` | validate a command, evaluate it, and derive the rows of its changes |
-//! | `meta`, `history`, `leases` | the content of the tables |
+//! | `meta`, `settings`, `history`, `leases` | the content of the tables |
 //! | [`watch`] | delivers events to watchers; it reads views and is not replicated |
 //! | `rules` | the decisions that a checker overrides one at a time |
 //!
@@ -33,6 +33,7 @@ mod leases;
 mod meta;
 mod reference;
 mod rules;
+mod settings;
 mod snapshot;
 mod tables;
 pub mod watch;
@@ -41,11 +42,13 @@ use alloc::vec::Vec;
 use core::marker::PhantomData;
 
 pub use self::check::check_txn;
+#[cfg(feature = "std")]
+pub(crate) use self::command::txn_bytes;
 pub use self::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome, for_each_op};
 pub use self::counts::Counts;
-use self::evaluate::{Effects, Evaluation};
+pub(crate) use self::evaluate::{Effects, Evaluation};
 pub use self::evaluate::{Halt, evaluate_txn};
-use self::history::ChangeId;
+pub(crate) use self::history::{ChangeId, changes};
 pub use self::history::{Event, count_at, range_at, read_at};
 #[cfg(feature = "std")]
 pub(crate) use self::history::{Visit, visits_at};
@@ -54,8 +57,12 @@ pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
 pub use self::meta::{Level, Meta, members_digest};
 pub use self::reference::ReferenceEngine;
 pub use self::rules::{Rules, Shipped};
+pub use self::settings::{Setting, Settings};
 #[cfg(feature = "std")]
-pub(crate) use self::snapshot::{Item, read_items, rewrite::rewrite_snapshot};
+pub(crate) use self::snapshot::{
+    Item, read_items,
+    rewrite::{extract_snapshot, rewrite_snapshot},
+};
 pub use self::snapshot::{Snapshot, write_snapshot};
 use self::tables::commit_rows;
 pub use self::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
@@ -81,6 +88,8 @@ pub struct Machine<E = ReferenceEngine, R = Shipped> {
 pub struct Report {
     /// The level, the bounds of the history and the lease clock.
     pub meta: Meta,
+    /// The replicated settings.
+    pub settings: Settings,
     /// The store's revision.
     pub revision: Revision,
     /// The store's memory.
@@ -153,7 +162,6 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
     }
 
     fn execute(&mut self, id: EntryId, meta: Meta, command: &Command) -> Result<Response, EngineError> {
-        let sessions = self.store(false, Vec::new()).expirations(id);
         let mut evaluation = Evaluation::<E, R>::new(&self.engine, meta);
         let outcome = match evaluation.command(id, command) {
             Ok(outcome) => outcome,
@@ -163,13 +171,21 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
             }
             Err(Halt::Engine(error)) => return Err(error),
         };
-        let Effects { changes, rows, leases, revision } = evaluation.finish();
+        let effects = evaluation.finish();
+        let revision = effects.revision;
+        self.commit(id, effects).map(|()| Response { revision, outcome })
+    }
+
+    /// Makes `effects` the result of entry `id`.
+    pub(crate) fn commit(&mut self, id: EntryId, effects: Effects) -> Result<(), EngineError> {
+        let sessions = self.store(false, Vec::new()).expirations(id);
+        let Effects { changes, rows, leases, revision } = effects;
         let position = Position { applied: id, revision };
         self.engine.commit_all(Batch { changes, sessions, note: None, position }, rows)?;
         if let Some(unreported) = &mut self.lease_changes {
             unreported.extend(leases);
         }
-        Ok(Response { revision, outcome })
+        Ok(())
     }
 
     /// Removes the rows of up to `budget` changes that a compaction at `compacted` has made obsolete. Returns whether none
@@ -203,7 +219,8 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
                 .collect::<Result<_, _>>()?,
         };
         let (revision, usage) = (self.engine.position().revision, self.engine.usage());
-        Ok(Some(Report { meta, revision, usage, leases, lists_all_leases }))
+        let settings = Settings::of(&self.engine)?;
+        Ok(Some(Report { meta, settings, revision, usage, leases, lists_all_leases }))
     }
 
     /// Encodes a snapshot in memory. Servers stream theirs with [`write_snapshot`].

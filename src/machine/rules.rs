@@ -29,6 +29,11 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
         true
     }
 
+    /// Whether a snapshot holds a row of a table.
+    fn snapshot_has_row(_table: Table, _key: &[u8]) -> bool {
+        true
+    }
+
     /// The revision after a restore. The newest key does not tell it, because the last change may be a delete (17780).
     fn restored_revision(stored: Revision, _newest_key: impl FnOnce() -> Revision) -> Revision {
         stored

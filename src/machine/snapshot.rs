@@ -61,7 +61,7 @@ pub fn write_snapshot<R: Rules, E: From<EngineError>>(
     for table in Table::ALL.into_iter().filter(|table| R::snapshot_has(*table)) {
         for found in view.rows(table, "".into()) {
             let (key, row) = found?;
-            if !is_obsolete::<R>(&meta, table, &key, &row) {
+            if !is_obsolete::<R>(&meta, table, &key, &row) && R::snapshot_has_row(table, &key) {
                 piece.extend([ROW, table as u8]);
                 key.encode(&mut piece);
                 row.words.iter().for_each(|word| piece.put_u64(*word));
@@ -190,12 +190,15 @@ impl Order {
                     (Table::ALL[usize::from(reader.tag(Table::ALL.len() as u8)?)], Key::decode(reader)?);
                 let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
                 let row = Row { words, bytes: Wire::decode(reader)? };
-                if table == Table::Meta {
+                let is_meta = table == Table::Meta && *key == *meta::KEY;
+                if is_meta {
                     check_meta(&Meta::of_row(&row), self.revision).map_err(|why| reader.error(why))?;
+                } else if table == Table::Meta && *key == *super::settings::KEY {
+                    super::settings::decode(&row).map_err(|_| reader.error("the settings are malformed"))?;
                 }
                 let ascends = match &self.last_row {
                     Some((last_table, last_key)) => (*last_table, last_key) < (table, &key),
-                    None => table == Table::Meta,
+                    None => is_meta,
                 };
                 let is_valid = ascends && is_row_key(table, &key);
                 is_valid.then_some(Some(Item::Row(RowChange { table, key, row: Some(row) }))).ok_or(invalid)
@@ -219,7 +222,7 @@ fn check_meta(meta: &Meta, revision: Revision) -> Result<(), &'static str> {
 /// Whether a key has the form that the readers of its table rely on.
 fn is_row_key(table: Table, key: &[u8]) -> bool {
     match table {
-        Table::Meta => key == meta::KEY,
+        Table::Meta => key.starts_with(meta::KEY),
         Table::Events => key.len() == ChangeId::BYTES,
         Table::Past => key.len() > ChangeId::BYTES && ChangeId::split(key).0.ends_with(&[0, 0]),
         Table::Leases => key.len() == ID_BYTES,

@@ -1,4 +1,4 @@
-//! Tables of byte rows, which an engine stores beside the live keys. Only this module's siblings interpret them.
+//! Tables of byte rows, which an engine stores beside the live keys. No engine interprets them.
 
 use alloc::vec::Vec;
 
@@ -9,7 +9,7 @@ use crate::raft::Bytes;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Table {
-    /// The feature level and other state that exists once.
+    /// The feature level and the state of sharding. Every engine keeps this table in memory.
     Meta = 0,
     /// The key of each change, in the order of the changes.
     Events = 1,

@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::group::donations::Donations;
 use super::group::driver::Call;
 use super::membership::admission::Refusals;
+use super::membership::liveness::SharedVerdicts;
 use super::monitor::metrics::Metrics;
 use super::monitor::quota::Filling;
 use super::monitor::stalls::Stall;
@@ -29,6 +30,9 @@ pub(crate) const MEMBERS_MAX: usize = PEERS_MAX + 1;
 
 /// How often a put that waits for a compaction looks at the store.
 const QUOTA_POLL: Duration = Duration::from_millis(10);
+
+/// How much less often the groups of a sharded member poll. It may have 64, and each poll wakes a thread.
+const SHARDED_POLL_FACTOR: u32 = 5;
 
 /// The outcome of a proposal: the id of its log entry and the store's response, or the failure.
 pub type Proposed = Result<(EntryId, Response), Failure>;
@@ -52,6 +56,14 @@ pub struct RaftStatus {
 
 pub use self::RaftStatus as Standing;
 
+/// What a member is in its group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Role {
+    pub(crate) is_leader: bool,
+    pub(crate) is_voter: bool,
+    pub(crate) knows_leader: bool,
+}
+
 /// A handle for sending requests to a running [`Server`](super::server::Server). Clones refer to the same
 /// server.
 #[derive(Clone)]
@@ -62,6 +74,7 @@ pub struct Client {
     pub(super) timeouts: Timeouts,
     pub(super) max_level: Level,
     pub(super) retention: Retention,
+    pub(super) is_sharded: bool,
     pub(super) engine: Options,
     pub(super) monitor: Arc<Monitor>,
     pub(super) donations: Donations,
@@ -74,6 +87,7 @@ pub struct Client {
     pub(super) stalls: Watch<u64, Vec<Stall>>,
     pub(super) quota_bytes: u64,
     pub(super) refusals: Watch<u64, Refusals>,
+    pub(super) verdicts: SharedVerdicts,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -95,7 +109,8 @@ impl Client {
         self.propose_bytes(to_bytes(command), command.may_grow()).await.map(|(_, response)| response)
     }
 
-    async fn propose_bytes(
+    /// Proposes an encoded command. The quota applies if it `may_grow` the store.
+    pub(super) async fn propose_bytes(
         &self,
         command: Vec<u8>,
         may_grow: bool,
@@ -144,6 +159,11 @@ impl Client {
     /// The cluster's feature level, as far as this member has applied it.
     pub(crate) fn level(&self) -> Level {
         meta(&self.view()).level
+    }
+
+    /// The replicated settings, as far as this member has applied them.
+    pub(crate) fn settings(&self) -> machine::Settings {
+        machine::Settings::of(&self.view()).expect("the Meta table is in memory")
     }
 
     /// The highest feature level that this member agrees to.
@@ -293,6 +313,27 @@ impl Client {
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
+    }
+
+    /// The time between two polls of a monitor that would otherwise wait for `interval`.
+    pub(crate) fn poll_interval(&self, interval: Duration) -> Duration {
+        if self.is_sharded { interval * SHARDED_POLL_FACTOR } else { interval }
+    }
+
+    /// Completes when the server has stopped.
+    pub(crate) fn stopped(&self) -> impl Future<Output = ()> + use<> {
+        let status = self.status.clone();
+        async move { drop(status.reached(u64::MAX).await) }
+    }
+
+    /// What this member is in its group.
+    pub(crate) fn role(&self) -> Role {
+        let RaftStatus { id, leader, configuration, .. } = self.standing();
+        Role {
+            is_leader: leader == Some(id),
+            is_voter: configuration.is_voter(id),
+            knows_leader: leader.is_some(),
+        }
     }
 
     /// A summary of this member's Raft state.

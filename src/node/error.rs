@@ -6,7 +6,7 @@ use crate::codec::kv::ApplyError;
 use crate::raft::{EntryId, NodeId};
 
 const REJOIN: &str = "This data directory can no longer be used. To rejoin, run `dkv member add` and start the new member \
-     with an empty data directory";
+     with an empty data directory, or start it there with --join";
 
 /// The reason why a server failed to start or stopped by itself.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,8 @@ pub enum ServerError {
     #[error(
         "cannot bootstrap a cluster: a member of another cluster is running at {0}. To join that cluster, \
          run `dkv member add` and start with --initial-cluster-state existing. To bootstrap a separate \
-         cluster, use other addresses or first stop all members of the running one"
+         cluster, use other addresses or first stop all members of the running one. Initial members must \
+         agree on --initial-cluster, --initial-cluster-token and --shards"
     )]
     ClusterExists(String),
     /// A [`Transport`](super::transport::Transport) from outside this crate did not connect.

@@ -13,10 +13,13 @@ const HISTORY_SHARE: u64 = 4;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Extras {
-    pub(super) max_level: Level,
+    pub(crate) max_level: Level,
     compacts_by_size: bool,
     keep: Option<Keep>,
     pub(crate) engine: Options,
+    /// Whether the server is one group of a sharded cluster.
+    pub(crate) is_sharded: bool,
+    pub(crate) is_spare: bool,
 }
 
 impl Default for Extras {
@@ -27,6 +30,8 @@ impl Default for Extras {
             compacts_by_size: true,
             keep: None,
             engine: Options::new(EngineKind::Memory),
+            is_sharded: false,
+            is_spare: false,
         }
     }
 }
@@ -69,6 +74,12 @@ impl Extras {
     #[must_use]
     pub fn direct_io(self, direct_io: bool) -> Extras {
         Extras { engine: Options { direct_io, ..self.engine }, ..self }
+    }
+
+    /// Sets whether this member, while it is a learner, offers to take the place of a dead voter.
+    #[must_use]
+    pub fn spare(self, is_spare: bool) -> Extras {
+        Extras { is_spare, ..self }
     }
 
     pub(super) fn retention(&self, quota_bytes: u64) -> Retention {

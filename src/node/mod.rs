@@ -4,8 +4,9 @@
 //! |---|---|
 //! | [`server`], [`client`] | start and stop a server; send requests to it |
 //! | `group` | one Raft group: its event loop and worker threads |
+//! | `shards` | the replicas and the routed requests of a sharded cluster |
 //! | `storage` | the write-ahead log, the engines, snapshots and other files of a data directory |
-//! | [`transport`] | packets and RPCs between members |
+//! | [`transport`] | packets, RPCs and gossip between members |
 //! | [`membership`] | membership calls and the admission of peers |
 //! | `monitor` | metrics, status, log events and the quota |
 //!
@@ -31,6 +32,7 @@ pub mod membership;
 pub(crate) mod monitor;
 mod process;
 pub mod server;
+pub(crate) mod shards;
 pub(crate) mod storage;
 pub mod transport;
 
@@ -41,6 +43,7 @@ pub mod notes {
 
 pub use self::group::recorder;
 pub(crate) use self::membership::admission::PeerRefusal;
+pub(crate) use self::membership::liveness::Liveness;
 pub use self::membership::member_file as member;
 pub use self::monitor::{metrics, quota, status};
 pub use self::storage::engine::{EngineKind, SharedEngine};

@@ -22,7 +22,7 @@ use super::monitor::{event_log, quota, stalls};
 use super::process::{Event, Process};
 use super::storage::bootstrap;
 use super::storage::disk::{Directory, Disk};
-use super::storage::guard::Guard;
+use super::storage::guard::{CHECK_INTERVAL, Guard};
 use super::transport::{Context, Transport};
 use crate::codec::kv::note;
 use crate::handoff::{Receiver, Responder, Sender, answer, queue, watch};
@@ -175,6 +175,7 @@ impl<R: Rules> Server<R> {
         config.initial_members = BTreeMap::clone(&client.initial_members);
         (config.max_level, config.retention) = (client.max_level, client.retention);
         config.is_on_disk = extras.engine.is_on_disk();
+        (config.is_spare, config.is_sharded) = (extras.is_spare, extras.is_sharded);
         let group = standby.start(config, &process);
         Ok(Server { client, group, events, admission, guard, withdrawals, linger: settings.pace.election })
     }
@@ -211,7 +212,7 @@ impl<R: Rules> Server<R> {
             never = quota::watch(&client, &log) => never,
             never = stalls::watch(&client, &log) => never,
             never = event_log::watch(&client, &log) => never,
-            never = guard.run() => never,
+            never = guard.run(client.poll_interval(CHECK_INTERVAL)) => never,
             never = follow_level(&client, &admission, &log) => never,
             never = save_positions(&admission) => never,
             () = wait_for_removal(&client.roster, client.standing().id) => {
@@ -261,7 +262,7 @@ async fn handle_events(
     ServerError::WorkerEnded
 }
 
-/// Marks the data directory and logs when the cluster rises above level 1.
+/// Marks the data directory when the cluster rises above level 1, and logs it. A sharded cluster begins there.
 async fn follow_level<N>(client: &Client, admission: &Sender<Command>, log: &impl Fn(Level, &str)) -> N {
     let at_start = client.level();
     if let Some(level) = client.reached_level(FeatureLevel::HISTORY).await {
@@ -271,7 +272,7 @@ async fn follow_level<N>(client: &Client, admission: &Sender<Command>, log: &imp
                 Level::WARN,
                 &format!("--max-level has no effect: the cluster is already at feature level {level}"),
             );
-        } else if level > at_start {
+        } else if level > at_start && !client.is_sharded {
             log(
                 Level::INFO,
                 &format!("the cluster is at feature level {level}: history, watches and leases are on"),
@@ -293,7 +294,7 @@ async fn log_disk_space<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
     let mut has_space = true;
     loop {
         while client.has_room() == has_space {
-            sleep(DISK_POLL_INTERVAL).await;
+            sleep(client.poll_interval(DISK_POLL_INTERVAL)).await;
         }
         has_space = !has_space;
         let line = if has_space {

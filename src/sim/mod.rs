@@ -38,6 +38,8 @@ mod agenda;
 mod client;
 pub mod coverage;
 pub mod history;
+#[doc(hidden)]
+pub mod isolation;
 pub mod linearizable;
 mod nemesis;
 mod oracle;
@@ -51,6 +53,8 @@ pub mod script;
 pub mod servers;
 mod shapes;
 pub mod shard;
+#[doc(hidden)]
+pub mod shards;
 pub mod shrink;
 pub mod world;
 

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -71,9 +72,13 @@ pub struct Files {
 
 /// What both ends of connections need.
 #[derive(Clone)]
-struct Configs {
-    server: Arc<ServerConfig>,
-    client: Arc<ClientConfig>,
+pub(crate) struct Configs {
+    pub(crate) server: Arc<ServerConfig>,
+    pub(crate) client: Arc<ClientConfig>,
+    /// A hash of the private key: a secret that survives a restart.
+    pub(crate) secret: [u8; 32],
+    /// Whether incoming connections must present a certificate.
+    pub(crate) verifies_clients: bool,
 }
 
 /// A certificate with its key, and the trusted CAs. The files are reloaded every minute. If a reload fails,
@@ -132,7 +137,7 @@ impl Credentials {
     }
 
     /// The last valid content of the files.
-    fn configs(&self) -> Configs {
+    pub(crate) fn configs(&self) -> Configs {
         let mut loaded = self.loaded.lock().expect("the lock is not poisoned");
         if loaded.1.elapsed() > 2 * RELOAD_INTERVAL {
             loaded.1 = Instant::now();
@@ -175,7 +180,7 @@ impl Credentials {
 }
 
 /// The host of an address with a port, as certificates name it.
-fn host(address: &str) -> Option<ServerName<'static>> {
+pub(crate) fn host(address: &str) -> Option<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host.to_owned()).ok()
@@ -238,11 +243,13 @@ impl Files {
         let mut server = server.with_single_cert(chain.clone(), key.clone_key()).map_err(invalid_pair)?;
         server.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
 
+        let secret = Sha256::new_with_prefix("dkv secret").chain_update(key.secret_der()).finalize().into();
         let client = ClientConfig::builder_with_provider(provider);
         let client = client.with_safe_default_protocol_versions().map_err(invalid_pair)?;
         let client =
             client.with_root_certificates(roots).with_client_auth_cert(chain, key).map_err(invalid_pair)?;
-        Ok(Configs { server: Arc::new(server), client: Arc::new(client) })
+        let verifies_clients = self.authorities.is_some();
+        Ok(Configs { server: Arc::new(server), client: Arc::new(client), secret, verifies_clients })
     }
 }
 

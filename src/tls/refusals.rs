@@ -23,9 +23,12 @@ pub(crate) struct Ends {
 impl Ends {
     /// Returns `None` if the connection has already ended.
     pub(crate) fn of(stream: &TcpStream) -> Option<Ends> {
-        let remote = stream.peer_addr().ok()?;
-        let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
-        Some(Ends { remote, port: stream.local_addr().ok()?.port() })
+        Some(Ends::new(stream.peer_addr().ok()?, stream.local_addr().ok()?.port()))
+    }
+
+    /// The ends of a connection from `remote` to a local port.
+    pub(crate) fn new(remote: SocketAddr, port: u16) -> Ends {
+        Ends { remote: SocketAddr::new(remote.ip().to_canonical(), remote.port()), port }
     }
 }
 

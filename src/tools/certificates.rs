@@ -57,19 +57,30 @@ pub(crate) fn file(directory: &Path, name: &str, kind: &str) -> PathBuf {
 
 /// The `dkv serve` flags that use a member's certificate on both ports.
 pub(crate) fn settings(directory: &Path, name: &str) -> Vec<String> {
+    [port_flags("", directory, name), peer_settings(directory, name)].concat()
+}
+
+/// The `dkv serve` flags that use a member's certificate on its peer port.
+pub(crate) fn peer_settings(directory: &Path, name: &str) -> Vec<String> {
+    port_flags("peer-", directory, name)
+}
+
+fn port_flags(port: &str, directory: &Path, name: &str) -> Vec<String> {
     let files =
         [(name, "crt", "cert-file"), (name, "key", "key-file"), (AUTHORITY, "crt", "trusted-ca-file")];
-    let flag = |port, (name, kind, setting): (_, _, _)| {
-        format!("--{port}{setting}={}", file(directory, name, kind).display())
-    };
-    ["", "peer-"].into_iter().flat_map(|port| files.map(|file| flag(port, file))).collect()
+    let flag = |(name, kind, setting)| format!("--{port}{setting}={}", file(directory, name, kind).display());
+    files.map(flag).into()
 }
 
 /// The flags with which `dkv` and `etcdctl` use the client certificate.
 pub(crate) fn of_clients(directory: &Path) -> String {
-    let [authority, certificate, key] = [(AUTHORITY, "crt"), (CLIENTS, "crt"), (CLIENTS, "key")]
-        .map(|(name, kind)| file(directory, name, kind).display().to_string());
+    let [authority, certificate, key] = client_files(directory).map(|file| file.display().to_string());
     format!("--cacert {authority} --cert {certificate} --key {key}")
+}
+
+/// The CA, the clients' certificate and its key.
+pub(crate) fn client_files(directory: &Path) -> [PathBuf; 3] {
+    [(AUTHORITY, "crt"), (CLIENTS, "crt"), (CLIENTS, "key")].map(|(name, kind)| file(directory, name, kind))
 }
 
 /// Whether the certificate or the key with this name exists.

@@ -2,9 +2,9 @@
 //!
 //! The exception is a fjall store, because fjall has no read-only mode. So a store is opened only under the directory's lock.
 
-use std::fs::{File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -17,7 +17,7 @@ use crate::node::disk::{Directory, Disk};
 use crate::node::member::Record;
 use crate::node::snapshots::Snapshots;
 use crate::node::storage::engine::start;
-use crate::node::storage::layout::{LOCK, image_end, store_of};
+use crate::node::storage::layout::{GROUPS, LOCK, MEMBER, image_end, store_of};
 use crate::node::wal::{self, OpenError, Summary};
 use crate::node::{EngineKind, committed};
 use crate::raft::{Bytes, Durable, EntryId, Index};
@@ -52,6 +52,28 @@ pub(crate) fn retry_until_stable<T>(mut read: impl FnMut() -> Result<T, OpenErro
             outcome => return outcome,
         }
     }
+}
+
+/// The group whose files a directory of a sharded cluster holds. The meta group, 0, has the top of the data directory.
+pub(crate) fn group_of(path: &Path) -> Option<u16> {
+    if path.join(GROUPS).is_dir() {
+        return Some(0);
+    }
+    let path = path.canonicalize().ok()?;
+    let parent = path.parent().filter(|parent| parent.ends_with(GROUPS))?;
+    path.file_name()?.to_str()?.parse().ok().filter(|_| parent.with_file_name(MEMBER).is_file())
+}
+
+/// The directories of the data groups in a data directory, by ascending number.
+pub(crate) fn group_directories(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let groups = path.join(GROUPS);
+    if !groups.is_dir() {
+        return Ok(Vec::new());
+    }
+    let mut paths = fs::read_dir(groups)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| group_of(path).is_some());
+    paths.sort_by_cached_key(|path| group_of(path));
+    Ok(paths)
 }
 
 /// The engine that wrote a directory. After an interrupted conversion it is the engine of the older store.

@@ -9,6 +9,7 @@ pub(crate) mod doctor;
 pub(crate) mod inspect;
 pub(crate) mod json;
 mod proxy;
+pub(crate) mod shards;
 pub(crate) mod supervisor;
 pub(crate) mod torture;
 pub(crate) mod up;

@@ -6,12 +6,20 @@
 //! network.
 //!
 //! ```text
-//! handshake        magic 8 bytes  versions u16 u16  length u32  cluster u64  from u64  …
-//! client address   length u16  text
+//! handshake        magic 8 bytes  versions u16 u16  length u32  cluster u64  from u64  to u64  5 × u64  lane u64  …
+//! peer address     length u16  text
 //! packet           length u32  checksum u32  content                          repeated
 //! ```
 //!
-//! Left out: corrupt packets, which the checksums catch, and faults in peer RPCs (joins and forwarded membership changes).
+//! In a sharded cluster each group has its own connections and its own ids. The proxy then learns the sender of an id from
+//! the peer address in its first connection, whose handshake passes without faults.
+//!
+//! [`udp`] applies the same link faults to the datagrams of QUIC.
+//!
+//! Left out: corrupt packets, which the checksums catch, and faults in peer RPCs (joins, forwarded membership changes, and
+//! requests for a group that the sender does not hold).
+
+pub(crate) mod udp;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,14 +40,14 @@ const HANDSHAKE_MAGIC: &[u8] = b"DKVPEERS";
 /// The magic, two versions and the length.
 const HANDSHAKE_HEADER_BYTES: usize = 16;
 
-/// The position of the sender's id in a handshake.
-const FROM: std::ops::Range<usize> = 24..32;
+/// The cluster, the sender, the receiver and the lane that a handshake names.
+type Ids = [u64; 4];
 
 /// Upper bounds on the size of a handshake and of a packet.
 const HANDSHAKE_BYTES_MAX: usize = 4096;
 const PACKET_BYTES_MAX: usize = 16 << 20;
 
-/// The capacity of a link's queue. Further packets are dropped.
+/// The capacity of a channel's queue. Further packets are dropped.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// The fault profile of one directed link.
@@ -59,9 +67,23 @@ pub(super) struct LinkFaults {
     pub(super) reset: u64,
 }
 
+impl LinkFaults {
+    /// When a packet that is sent now arrives.
+    fn delivery_time(&self, random: &mut Random) -> Instant {
+        Instant::now() + Duration::from_micros(random.below(self.delay_max.as_micros() as u64 + 1))
+    }
+}
+
 /// A directed link between two members.
 struct Link {
     faults: watch::Sender<LinkFaults>,
+    /// A packet must stay within its group and its lane.
+    channels: Mutex<BTreeMap<Ids, Arc<Channel>>>,
+}
+
+/// The traffic of one group and lane on a link.
+#[derive(Default)]
+struct Channel {
     queue: Mutex<Queue>,
     /// Signalled when a packet is queued.
     queued: Notify,
@@ -76,11 +98,25 @@ struct Queue {
     count: u64,
 }
 
+/// How the proxy finds the slot of a sender.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Senders {
+    /// By its assigned id. Any other sender is rejected.
+    Assigned,
+    /// By its assigned id. Any other sender is forwarded without faults.
+    AssignedOrUnknown,
+    /// By its peer address.
+    Learned,
+}
+
 /// The links between all members. A member is identified by its slot, a number from 0.
 pub(super) struct Proxy {
     members: usize,
-    /// Whether a member without a slot is forwarded without faults, or rejected.
-    forwards_unknown: bool,
+    senders: Senders,
+    /// The slot of each cluster id and sender, for [`Senders::Learned`].
+    learned: Mutex<BTreeMap<[u64; 2], usize>>,
+    /// The slot of each address on which the proxy listens.
+    listeners: Mutex<BTreeMap<String, usize>>,
     /// The slot of each member id.
     slots: Mutex<BTreeMap<u64, usize>>,
     /// The address on which each slot's member listens.
@@ -95,48 +131,89 @@ fn invalid_data() -> io::Error {
     io::ErrorKind::InvalidData.into()
 }
 
-impl Link {
+/// The slot whose member has the address of `slot`, while the addresses of two slots are `crossed`.
+fn swapped(crossed: Option<[usize; 2]>, slot: usize) -> usize {
+    match crossed {
+        Some([one, other] | [other, one]) if one == slot => other,
+        _ => slot,
+    }
+}
+
+impl Channel {
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().expect("no holder of the lock panics")
     }
 
-    fn push(&self, due: Instant, packet: Vec<u8>) {
+    /// Queues a packet if it fits in `bytes_max`, and returns whether it did.
+    fn push(&self, due: Instant, packet: Vec<u8>, bytes_max: usize) -> bool {
         let mut queue = self.queue();
-        if queue.bytes + packet.len() <= QUEUE_BYTES_MAX {
+        let fits = queue.bytes + packet.len() <= bytes_max;
+        if fits {
             queue.bytes += packet.len();
             queue.count += 1;
             let number = queue.count;
             queue.packets.insert((due, number), packet);
             self.queued.notify_one();
         }
+        fits
     }
 
     /// Takes the packets that are due. If there are none, returns the next delivery time.
-    fn take_due(&self) -> Result<Vec<u8>, Option<Instant>> {
+    fn take_due(&self) -> Result<Vec<Vec<u8>>, Option<Instant>> {
         let (mut queue, now, mut all) = (self.queue(), Instant::now(), Vec::new());
         while let Some(first) = queue.packets.first_entry() {
             if first.key().0 > now {
                 break;
             }
-            all.extend(first.remove());
+            all.push(first.remove());
         }
-        queue.bytes -= all.len();
+        queue.bytes -= all.iter().map(Vec::len).sum::<usize>();
         if all.is_empty() { Err(queue.packets.keys().next().map(|(due, _)| *due)) } else { Ok(all) }
+    }
+
+    /// Waits until packets are due and `link` does not hold them, and takes them.
+    async fn next_due(&self, link: &Link) -> Vec<Vec<u8>> {
+        let mut faults = link.faults.subscribe();
+        loop {
+            drop(faults.wait_for(|faults| !faults.is_held).await);
+            match self.take_due() {
+                Ok(packets) => return packets,
+                Err(due) => tokio::select! {
+                    () = self.queued.notified() => {}
+                    () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+                },
+            }
+        }
     }
 }
 
 impl Proxy {
     /// Creates a proxy for this many slots, with no faults yet. `seed` decides which packets later faults hit.
     pub(super) fn new(members: usize, seed: u64, forwards_unknown: bool) -> Arc<Proxy> {
-        let link = |_| Link {
-            faults: watch::Sender::new(LinkFaults::default()),
-            queue: Mutex::default(),
-            queued: Notify::new(),
-        };
+        Proxy::with(
+            members,
+            seed,
+            if forwards_unknown { Senders::AssignedOrUnknown } else { Senders::Assigned },
+        )
+    }
+
+    /// As [`new`](Proxy::new), for members whose ids are not known in advance: in a sharded cluster, or with `--join`.
+    pub(super) fn learning(members: usize, seed: u64) -> Arc<Proxy> {
+        Proxy::with(members, seed, Senders::Learned)
+    }
+
+    fn with(members: usize, seed: u64, senders: Senders) -> Arc<Proxy> {
+        let link = |_| Link { faults: watch::Sender::new(LinkFaults::default()), channels: Mutex::default() };
+        let (learned, listeners) = (Mutex::default(), Mutex::default());
         let links = (0..members * members).map(link).collect();
         let (slots, random) = (Mutex::default(), Mutex::new(Random::new(seed)));
         let (addresses, crossed) = (Mutex::default(), watch::Sender::new(None));
-        Arc::new(Proxy { members, forwards_unknown, slots, addresses, crossed, links, random })
+        Arc::new(Proxy { members, senders, learned, listeners, slots, addresses, crossed, links, random })
+    }
+
+    /// The number of slots.
+    pub(super) fn slots(&self) -> usize {
+        self.members
     }
 
     /// Assigns the member with this id to a slot.
@@ -176,6 +253,8 @@ impl Proxy {
     /// Forwards connections to the member in slot `to`, which listens on `address`.
     pub(super) async fn serve(self: Arc<Proxy>, listener: TcpListener, to: usize, address: String) {
         self.addresses.lock().expect("no holder of the lock panics").insert(to, address);
+        let listening = listener.local_addr().map(|address| (address.to_string(), to));
+        self.listeners.lock().expect("no holder of the lock panics").extend(listening);
         loop {
             if let Ok((stream, _)) = listener.accept().await {
                 // After an error the sender sees a closed connection and reconnects.
@@ -187,10 +266,7 @@ impl Proxy {
     /// Forwards a connection to the member that has the address of slot `to` now, until addresses change.
     async fn route(self: Arc<Proxy>, source: TcpStream, to: usize) -> io::Result<()> {
         let mut crossed = self.crossed.subscribe();
-        let reached = match *crossed.borrow_and_update() {
-            Some([one, other] | [other, one]) if one == to => other,
-            _ => to,
-        };
+        let reached = swapped(*crossed.borrow_and_update(), to);
         let address = self.addresses.lock().expect("no holder of the lock panics").get(&reached).cloned();
         let address = address.ok_or(io::ErrorKind::ConnectionRefused)?;
         tokio::select! {
@@ -212,18 +288,29 @@ impl Proxy {
         }
         handshake.resize(HANDSHAKE_HEADER_BYTES + length, 0);
         source.read_exact(&mut handshake[HANDSHAKE_HEADER_BYTES..]).await?;
-        let from = handshake.get(FROM).and_then(|word| word.try_into().ok()).ok_or_else(invalid_data)?;
-        let from = match self.slot(u64::from_le_bytes(from)) {
-            Some(slot) => slot,
-            None if self.forwards_unknown => return forward_unchanged(source, address, &handshake).await,
-            None => return Err(invalid_data()),
+        let (words, _) = handshake[HANDSHAKE_HEADER_BYTES..].as_chunks();
+        let [cluster, sender, receiver, .., lane] = *words.first_chunk::<9>().ok_or_else(invalid_data)?;
+        let ids: Ids = [cluster, sender, receiver, lane].map(u64::from_le_bytes);
+        let from = match self.senders {
+            Senders::Learned => {
+                self.learned.lock().expect("no holder of the lock panics").get(&ids[..2]).copied()
+            }
+            _ => self.slot(ids[1]),
         };
-        let link = self.link(from, to);
-        let mut faults = link.faults.subscribe();
-        tokio::select! {
-            _ = faults.wait_for(|faults| !faults.is_cut && !faults.is_held) => {}
-            // The sender is silent until its handshake is answered, so it has disconnected.
-            _ = source.read_u8() => return Ok(()),
+        match (from, self.senders) {
+            (Some(from), _) => {
+                let mut faults = self.link(from, to).faults.subscribe();
+                tokio::select! {
+                    _ = faults.wait_for(|faults| !faults.is_cut && !faults.is_held) => {}
+                    // The sender is silent until its handshake is answered, so it has disconnected.
+                    _ = source.read_u8() => return Ok(()),
+                }
+            }
+            (None, Senders::Assigned) => return Err(invalid_data()),
+            (None, Senders::AssignedOrUnknown) => {
+                return forward_unchanged(source, address, &handshake).await;
+            }
+            (None, Senders::Learned) => {}
         }
         let mut target = TcpStream::connect(address).await?;
         target.set_nodelay(true)?;
@@ -232,14 +319,23 @@ impl Proxy {
         tokio::select! {
             // The receiver sends only its answer to the handshake.
             ended = copy(&mut answers, &mut back) => ended.map(drop),
-            ended = self.forward_packets(link, source, target) => ended,
+            ended = self.forward_packets((from, to), ids, source, target) => ended,
         }
     }
 
-    /// Forwards the sender's client address, and then its packets.
+    /// Notes that the sender of a handshake is the member with this peer address, and returns its slot.
+    fn learn(&self, [cluster, sender, ..]: Ids, peer_address: &[u8]) -> Option<usize> {
+        let address = std::str::from_utf8(peer_address).ok()?.rsplit('/').next()?;
+        let slot = *self.listeners.lock().expect("no holder of the lock panics").get(address)?;
+        self.learned.lock().expect("no holder of the lock panics").insert([cluster, sender], slot);
+        Some(slot)
+    }
+
+    /// Forwards the sender's peer address, and then its packets.
     async fn forward_packets(
         &self,
-        link: &Link,
+        (from, to): (Option<usize>, usize),
+        ids: Ids,
         mut source: OwnedReadHalf,
         mut target: OwnedWriteHalf,
     ) -> io::Result<()> {
@@ -248,14 +344,17 @@ impl Proxy {
         address.resize(2 + usize::from(length), 0);
         source.read_exact(&mut address[2..]).await?;
         target.write_all(&address).await?;
+        let link = self.link(from.or_else(|| self.learn(ids, &address[2..])).ok_or_else(invalid_data)?, to);
+        let channel =
+            Arc::clone(link.channels.lock().expect("no holder of the lock panics").entry(ids).or_default());
         tokio::select! {
-            ended = self.enqueue(link, source) => ended,
-            ended = deliver(link, target) => ended,
+            ended = self.enqueue(link, &channel, source) => ended,
+            ended = deliver(link, &channel, target) => ended,
         }
     }
 
     /// Reads the sender's packets, applies the link's faults and queues the packets that remain.
-    async fn enqueue(&self, link: &Link, source: OwnedReadHalf) -> io::Result<()> {
+    async fn enqueue(&self, link: &Link, channel: &Channel, source: OwnedReadHalf) -> io::Result<()> {
         let mut source = tokio::io::BufReader::with_capacity(1 << 16, source);
         loop {
             let mut packet = vec![0; 8];
@@ -274,13 +373,10 @@ impl Proxy {
             if faults.is_cut || random.chance(faults.loss) {
                 continue;
             }
-            let delay_max = faults.delay_max.as_micros() as u64;
-            let mut due = || Instant::now() + Duration::from_micros(random.below(delay_max + 1));
-            let (first, second) = (due(), due());
             if random.chance(faults.duplication) {
-                link.push(second, packet.clone());
+                channel.push(faults.delivery_time(&mut random), packet.clone(), QUEUE_BYTES_MAX);
             }
-            link.push(first, packet);
+            channel.push(faults.delivery_time(&mut random), packet, QUEUE_BYTES_MAX);
         }
     }
 }
@@ -294,18 +390,12 @@ async fn forward_unchanged(mut source: TcpStream, address: &str, read: &[u8]) ->
 }
 
 /// Writes the queued packets to the receiver when they are due.
-async fn deliver(link: &Link, mut target: OwnedWriteHalf) -> io::Result<()> {
-    let mut faults = link.faults.subscribe();
+async fn deliver(link: &Link, channel: &Channel, mut target: OwnedWriteHalf) -> io::Result<()> {
     loop {
-        drop(faults.wait_for(|faults| !faults.is_held).await);
-        match link.take_due() {
-            // A cut also drops the packets in flight.
-            Ok(_) if faults.borrow().is_cut => {}
-            Ok(packets) => target.write_all(&packets).await?,
-            Err(due) => tokio::select! {
-                () = link.queued.notified() => {}
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
-            },
+        let packets = channel.next_due(link).await;
+        // A cut also drops the packets in flight.
+        if !link.faults.borrow().is_cut {
+            target.write_all(&packets.concat()).await?;
         }
     }
 }

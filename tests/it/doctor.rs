@@ -15,6 +15,7 @@ use crate::browser::request;
 use crate::directory::{Scratch, batches, change, copy, write_committed};
 use crate::member::{PATIENT, Serve, SmallDisk};
 use crate::ports::skip;
+use crate::release::program::eventually;
 use crate::server::{free_port, succeed};
 
 /// What the doctor says of these places: each problem with where it is, and whether all is well.
@@ -233,7 +234,7 @@ fn a_member_that_is_behind_or_comes_with_a_copy_is_stale() {
     let directories = [2, 0].map(|member| cluster.directory(member));
     finds(&directories.each_ref().map(|path| text(path)), "stale-member", "its directory is an older copy");
     assert!((0..50).any(|_| a.asked(&["member", "remove", "c"]).0));
-    while !doctor(&[&a.clients]).1 {}
+    eventually("the doctor finds nothing", || doctor(&[&a.clients]).1.then_some(()));
 }
 
 #[test]
@@ -285,20 +286,21 @@ fn one_full_disk_of_three_stops_nobody() {
     symlink(kept, cluster.directory(0)).expect("nothing is there yet");
     let mut members = [0, 1, 2].map(|member| cluster.starts(member, &[0, 1, 2]));
     put(&members[0]);
-    while !members[0].asked(&["move-leader", "a"]).0 {}
+    eventually("a leads", || members[0].asked(&["move-leader", "a"]).0.then_some(()));
     fs::write(&ballast, vec![1; 10 << 20]).expect("there is room for it");
     let value = "v".repeat(100_000);
     let port = members[0].clients.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-    let has_room = || {
-        let (_, status) =
-            request(port.expect("it has one"), "1.1", "GET", "/status", "").expect("it answers");
-        !status.contains(r#""has_room":false"#)
-    };
-    while has_room() {
+    let status = || request(port.expect("it has one"), "1.1", "GET", "/status", "").expect("it answers").1;
+    let fills_disk = |_| {
         members[1].asked(&["put", "key", &value]);
-    }
+        status().contains(r#""has_room":false"#)
+    };
+    assert!((0..2000).any(fills_disk), "the disk never fills");
     members[0].complains_of("the disk is full");
-    members[0].complains_of("following leader");
+    // The member may log its new leader before it logs the full disk.
+    let is_following =
+        |status: String| [2, 3].iter().any(|id| status.contains(&format!(r#""leader":{id},"#)));
+    eventually("a follows another member", || is_following(status()).then_some(()));
     members.iter().for_each(put);
     assert!(!members[1].asked(&["move-leader", "a"]).0, "it could write nothing");
     members.iter().for_each(put);

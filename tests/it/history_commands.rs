@@ -12,14 +12,14 @@ use crate::leases::Cluster;
 use crate::release::program::{Program, eventually, http};
 
 /// A command that runs until it is dropped.
-struct Running {
+pub(crate) struct Running {
     process: Guest,
     lines: Receiver<String>,
 }
 
 impl Running {
     /// Starts a command, and closes its output after `lines_max` lines.
-    fn start(cluster: &Cluster, line: &str, lines_max: usize) -> Running {
+    pub(crate) fn start(cluster: &Cluster, line: &str, lines_max: usize) -> Running {
         let mut command = cluster.dkv.command(&format!("{line} {}", cluster.endpoints()));
         let mut process = Guest(command.stdout(Stdio::piped()).spawn().expect("the binary starts"));
         let output = BufReader::new(process.0.stdout.take().expect("the output is piped"));
@@ -30,11 +30,11 @@ impl Running {
         Running { process, lines }
     }
 
-    fn line(&self) -> String {
+    pub(crate) fn line(&self) -> String {
         self.lines.recv_timeout(PATIENCE).expect("the command prints a line")
     }
 
-    fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.line()).expect("the line is JSON")
     }
 

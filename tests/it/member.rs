@@ -6,11 +6,12 @@ use std::io::{self, BufRead, BufReader, Read, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use dkv::node::disk::Directory;
 use dkv::node::roll::told;
@@ -24,10 +25,14 @@ use crate::server::{free_port, succeed};
 /// For a member that is to be refused: it asks the others before it takes part, and waits for busy ones as long as for an election.
 pub(crate) const PATIENT: [&str; 2] = ["--election-timeout", "30000"];
 
+/// How long a test waits for a log line or for the end of a member.
+const PATIENCE: Duration = Duration::from_secs(180);
+
 /// `dkv serve`, until it is dropped.
 pub(crate) struct Serve {
     program: Child,
-    complains: BufReader<ChildStderr>,
+    /// The lines of its standard error.
+    complains: Mutex<Receiver<String>>,
     pub(crate) clients: String,
 }
 
@@ -51,32 +56,39 @@ impl Serve {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap_or_else(|error| panic!("dkv serve: {error}"));
-        let mut complains = BufReader::new(program.stderr.take().expect("it is piped"));
+        let (lines, received) = channel();
+        let complains = Mutex::new(received);
+        let stderr = BufReader::new(program.stderr.take().expect("it is piped"));
+        thread::spawn(move || {
+            stderr.lines().map_while(Result::ok).try_for_each(|line| lines.send(line + "\n"))
+        });
         let said = program.stdout.as_mut().expect("it is piped");
         if BufReader::new(said).lines().map_while(Result::ok).any(|line| line.contains(" serves clients on "))
         {
             return Ok(Serve { program, complains, clients });
         }
-        let mut line = String::new();
-        complains.read_to_string(&mut line).unwrap_or_else(|error| panic!("{error}"));
-        Err((program.wait().unwrap_or_else(|error| panic!("{error}")), line))
+        Err(Serve { program, complains, clients }.ended())
     }
 
-    /// Waits until it complains of this.
+    /// The next line of its log, or `None` at its end.
+    fn next_line(&self, deadline: Instant) -> Option<String> {
+        let lines = self.complains.lock().expect("no reader has panicked");
+        let line = lines.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+        assert_ne!(line, Err(RecvTimeoutError::Timeout), "timed out reading the log of {}", self.clients);
+        line.ok()
+    }
+
+    /// Waits until it logs this. The lines before it are skipped.
     pub(crate) fn complains_of(&mut self, what: &str) {
-        let mut line = String::new();
-        while !line.contains(what) {
-            line.clear();
-            let count = self.complains.read_line(&mut line).unwrap_or_else(|error| panic!("{error}"));
-            assert!(count > 0, "it has ended");
-        }
+        let deadline = Instant::now() + PATIENCE;
+        while !self.next_line(deadline).expect(what).contains(what) {}
     }
 
-    /// Waits until it has ended by itself. Returns how, and what it complained of.
+    /// Waits until it has ended by itself. Returns its exit status and the rest of its log.
     pub(crate) fn ended(mut self) -> (ExitStatus, String) {
-        let mut said = String::new();
-        self.complains.read_to_string(&mut said).unwrap_or_else(|error| panic!("{error}"));
-        (self.program.wait().unwrap_or_else(|error| panic!("{error}")), said)
+        let deadline = Instant::now() + PATIENCE;
+        let log = std::iter::from_fn(|| self.next_line(deadline)).collect();
+        (self.program.wait().unwrap_or_else(|error| panic!("{error}")), log)
     }
 
     /// Sends its process a signal, by the name that `kill` has for it.

@@ -9,16 +9,13 @@ use std::{env, fs, process};
 
 use dkv::api::messages::{RangeRequest, RangeResponse};
 use dkv::api::{self, Api, Port};
-use dkv::cluster::random::Random;
-use dkv::kv::{Command, KeyRange, Op, Put, View};
+use dkv::kv::{Command, Op, Put, View};
 use dkv::node::Pace;
 use dkv::node::client::Client;
-use dkv::node::links::Links;
 use dkv::node::member::Identity;
 use dkv::node::notes::Note;
 use dkv::node::server::{Server, Settings};
-use dkv::node::tcp::Tcp;
-use dkv::node::transport::{Faults, Faulty, Hub, Transport, Weather};
+use dkv::node::transport::{Faults, Faulty, Hub, Transport};
 use dkv::raft::NodeId;
 use dkv::replica::{Failure, SnapshotPolicy};
 use http::uri::PathAndQuery;
@@ -29,13 +26,10 @@ use tonic::client::Grpc;
 use tonic::transport::Endpoint;
 use tonic_prost::ProstCodec;
 
-const MEMBERS: u64 = 3;
+pub(crate) const MEMBERS: u64 = 3;
 const HEARTBEAT: Duration = Duration::from_millis(20);
 /// Whoever gets no answer soon asks for something else.
-const IMPATIENT: Duration = Duration::from_millis(500);
-const WRITERS: u64 = 8;
-/// By each writer.
-const WRITES: u64 = 30;
+pub(crate) const IMPATIENT: Duration = Duration::from_millis(500);
 
 struct Directory(PathBuf);
 
@@ -88,93 +82,8 @@ async fn start(
     client
 }
 
-fn put(key: &str) -> Command {
+pub(crate) fn put(key: &str) -> Command {
     Command::new(Op::Put(Put::new(key, "here")))
-}
-
-/// Writes one key after the other, each at a member that is drawn, and reads each at another one. Whenever a few are
-/// written, other links are cut. Returns the keys that were acknowledged.
-async fn write(writer: u64, clients: Vec<Client>, faults: Faults) -> Vec<String> {
-    let (mut random, mut written) = (Random::new(writer), Vec::new());
-    for number in 0..WRITES {
-        let key = format!("{writer}-{number}");
-        let at = |random: &mut Random| clients[random.below(MEMBERS) as usize].clone();
-        // Whoever gets no answer does not know, and asks for something else.
-        if at(&mut random).propose(&put(&key)).await.is_ok() {
-            if let Ok(view) = at(&mut random).read().await {
-                assert!(
-                    view.get(key.as_bytes()).expect("memory does not fail").is_some(),
-                    "{key} is not seen"
-                );
-            }
-            written.push(key);
-        }
-        if writer == 0 && number % 5 == 4 {
-            faults.heal();
-            let alone = NodeId(random.below(MEMBERS));
-            for other in (0..MEMBERS).map(NodeId).filter(|other| *other != alone) {
-                faults.cut(alone, other);
-                // Now and then it still hears the others.
-                if random.chance(700) {
-                    faults.cut(other, alone);
-                }
-            }
-        }
-    }
-    written
-}
-
-async fn survives<T: Transport>(name: &str, addresses: Vec<String>, transports: Vec<T>) {
-    let directory = Directory(env::temp_dir().join(format!("dkv-{name}-{}", process::id())));
-    let faults = Faults::default();
-    let mut clients = Vec::new();
-    for (id, transport) in (0..).zip(transports) {
-        let transport = Faulty { transport, faults: faults.clone(), seed: id };
-        clients.push(start(id, IMPATIENT, &directory, &addresses, transport).await);
-    }
-    faults.set(Weather { loss: 10, doubling: 100, delay: 200, delay_max: Duration::from_millis(40) });
-    let writers = (0..WRITERS).map(|writer| tokio::spawn(write(writer, clients.clone(), faults.clone())));
-    let mut written = Vec::new();
-    for writer in writers.collect::<Vec<_>>() {
-        written.extend(writer.await.expect("it does not panic"));
-    }
-    faults.heal();
-    faults.set(Weather::default());
-    assert!(written.len() as u64 > WRITERS * WRITES / 2, "only {} were written", written.len());
-    let everything = KeyRange::all();
-    let mut contents = Vec::new();
-    for client in &clients {
-        let view = client.read().await.expect("a majority is there");
-        for key in &written {
-            assert!(view.get(key.as_bytes()).expect("memory does not fail").is_some(), "{key} is lost");
-        }
-        let keys: Result<Vec<_>, _> = view.range(&everything).collect();
-        contents.push(keys.expect("memory does not fail"));
-    }
-    assert!(contents.iter().all(|content| *content == contents[0]), "the members differ");
-}
-
-#[tokio::test]
-async fn servers_survive_a_network_that_fails_in_memory() {
-    let hub = Hub::default();
-    let nowhere = vec![String::new(); MEMBERS as usize];
-    survives("hub", nowhere, (0..MEMBERS).map(|_| hub.clone()).collect()).await;
-}
-
-#[tokio::test]
-async fn servers_survive_a_network_that_fails_over_tcp() {
-    let mut listeners = Vec::new();
-    for _ in 0..MEMBERS {
-        listeners.push(TcpListener::bind("127.0.0.1:0").await.expect("there is a free port"));
-    }
-    let address = |listener: &TcpListener| listener.local_addr().expect("it has one").to_string();
-    let addresses = listeners.iter().map(address).collect();
-    survives(
-        "tcp",
-        addresses,
-        listeners.into_iter().map(|listener| Tcp::new(listener, Links::default())).collect(),
-    )
-    .await;
 }
 
 /// Three members, all there, whose requests wait so long.

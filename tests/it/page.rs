@@ -25,9 +25,9 @@ fn button(text: &str) -> String {
     format!("//section[@id='stage']//button[.='{text}']")
 }
 
-/// Keeps what the browser shows, if the environment says where.
-fn take_picture(browser: &Browser) {
-    let Some(path) = env::var_os("DKV_SCREENSHOT") else { return };
+/// Keeps what the browser shows, if this environment variable says where.
+pub(crate) fn take_picture(browser: &Browser, variable: &str) {
+    let Some(path) = env::var_os(variable) else { return };
     browser.await_true("document.getAnimations().length === 0");
     let picture = browser.call("GET", "screenshot", &Value::Null);
     let file = fs::File::create(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
@@ -65,7 +65,7 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
             .every((member) => ({COMMITTED})(member) > ({COMMITTED})(document.querySelector('.apart')) + 8)"
     ));
     browser.click(&button("Keep writing"));
-    take_picture(&browser);
+    take_picture(&browser, "DKV_SCREENSHOT");
 
     browser.click(&button("Heal"));
     browser.await_true("document.querySelectorAll('.apart').length === 0");

@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::directory::{Scratch, copy};
 use crate::formats::read;
 use crate::member::Serve;
+use crate::release::program::eventually;
 use crate::server::{Up, free_port};
 
 /// Three machines, simulated by loopback addresses.
@@ -124,7 +125,9 @@ fn a_cluster_is_saved_restored_and_begun_anew_by_the_book() {
     up.dkv(&["get", "key"]);
     machines.clients = up.endpoints[0].rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
     // The member that is backed up may apply the write later than the leader.
-    while !up.dkv(&["get", "key", "--serializable"]).contains("saved") {}
+    eventually("the write is applied", || {
+        up.dkv(&["get", "key", "--serializable"]).contains("saved").then_some(())
+    });
     let (output, said) = machines.run("backup");
     assert!(output.status.success() && said.contains("monday.backup is valid"), "{said}");
     drop(up);

@@ -57,7 +57,12 @@ impl Up {
 
     /// Starts it again once it has stopped, and waits for nobody.
     fn begin(&mut self, port: u16) {
-        (self.program, self.said) = Up::spawn(&self.data, port, &[]);
+        self.begin_with(port, &[]);
+    }
+
+    /// The same with further arguments.
+    pub(crate) fn begin_with(&mut self, port: u16, arguments: &[&str]) {
+        (self.program, self.said) = Up::spawn(&self.data, port, arguments);
     }
 
     fn start_in(data: PathBuf, port: u16, arguments: &[&str]) -> Up {
@@ -76,14 +81,16 @@ impl Up {
 
     /// Waits until every member has started.
     fn all_start(&mut self) {
-        self.members = (0..3).map(|_| self.started()).collect();
+        // A spare may start before the last of them.
+        let started = std::iter::repeat_with(|| self.started()).filter(|member| member.name != "n4");
+        self.members = started.take(3).collect();
         self.members.sort_by(|a, b| a.name.cmp(&b.name));
         let names: Vec<_> = self.members.iter().map(|member| member.name.as_str()).collect();
         assert_eq!(names, ["n1", "n2", "n3"]);
     }
 
     /// Reads on until a line that is looked for.
-    fn line(&mut self, is_it: impl Fn(&str) -> bool) -> String {
+    pub(crate) fn line(&mut self, is_it: impl Fn(&str) -> bool) -> String {
         loop {
             let mut line = String::new();
             let count = self.said.read_line(&mut line).unwrap_or_else(|error| panic!("{error}"));

@@ -1,4 +1,4 @@
-//! What the models of the host, the state machine and the engines share to inject and report a bug.
+//! What the models of the host, the state machine, the engines and sharding share to inject and report a bug.
 
 use crate::checker::report::{Report, Verdict};
 

@@ -1,11 +1,11 @@
 //! `cargo model explore`: serves a model in stateright's Explorer.
 
-use dkv_models::bugs::Bug;
+use dkv_models::shard::Scenario;
 use dkv_models::suite::auxiliary;
 use dkv_models::{configurations, explorer};
 
 use super::check::Budgets;
-use super::names;
+use super::names::{self, ExplorableBug};
 use super::process::say;
 
 /// What the Explorer shows by default.
@@ -14,11 +14,33 @@ const DEFAULT: &str = "actors-conflict-wide";
 /// Serves the Explorer until the process ends.
 pub(crate) fn explore(
     name: Option<&str>,
-    bug: Option<Bug>,
+    bug: Option<ExplorableBug>,
     property: Option<&'static str>,
     budgets: &Budgets,
     address: &str,
 ) -> Result<(), String> {
+    let cannot_serve = |error| format!("cannot serve at {address}: {error}");
+    let (bug, shard_bug) = match bug {
+        Some(ExplorableBug::Consensus(bug)) => (Some(bug), None),
+        Some(ExplorableBug::Shard(bug)) => (None, Some(bug)),
+        None => (None, None),
+    };
+    let name = name.or(shard_bug.map(|bug| bug.scenario()));
+    if let Some(scenario) = name.and_then(Scenario::named) {
+        if bug.is_some() || property.is_some() || !budgets.is_empty() {
+            return Err(format!(
+                "{} is a scenario of the shard model, which takes only its own bugs, and no --property or --budget",
+                scenario.name
+            ));
+        }
+        return explorer::serve_shard(scenario, shard_bug, address, &say).map_err(cannot_serve);
+    } else if let Some(bug) = shard_bug {
+        return Err(format!(
+            "{} is a bug of the shard model; use a scenario such as {}",
+            bug.name(),
+            bug.scenario()
+        ));
+    }
     // Saved counterexamples and budgets belong to the direct model.
     let name = name.or((property.is_some() || bug.is_none() && budgets.is_empty()).then_some(DEFAULT));
     name.filter(|_| property.is_some()).map(names::require_actors).transpose()?;
@@ -31,5 +53,5 @@ pub(crate) fn explore(
             name.and_then(configurations::named).or(saved).or_else(|| configurations::named("replication"));
         explorer::serve(budgets.change(chosen.expect("it is one of them"))?, bug, address, say)
     };
-    served.map_err(|error| format!("cannot serve at {address}: {error}"))
+    served.map_err(cannot_serve)
 }

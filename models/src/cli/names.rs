@@ -7,6 +7,7 @@ use std::num::NonZeroUsize;
 use dkv_models::actors::PROPERTIES;
 use dkv_models::bugs::Bug;
 use dkv_models::configurations::{self, Configuration, Set};
+use dkv_models::shard::{self, bugs::ShardBug};
 use dkv_models::suite::auxiliary;
 
 /// From this likeness on a name may be meant, of 0 for nothing in common to 1 for the same.
@@ -27,13 +28,32 @@ pub(crate) fn direct(wanted: &str) -> Result<&'static str, String> {
     configuration(wanted, &[])
 }
 
-/// The name of a configuration of the direct model, or of the actor model.
+/// The name of a configuration of the direct model or of the actor model, or of a scenario of the shard model.
 pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
     if auxiliary::named(wanted).is_some_and(|layer| !layer.has_replicas()) {
-        return Err("the Explorer shows only the direct model and the actor model; use `check --config` for this model".to_owned());
+        return Err(
+            "the Explorer shows only the direct, actor and shard models; use `check --config` for this model"
+                .to_owned(),
+        );
     }
     let actors = auxiliary::ALL.iter().filter(|layer| layer.has_replicas());
-    configuration(wanted, &actors.map(|layer| layer.name).collect::<Vec<_>>())
+    let scenarios = shard::SCENARIOS.iter().map(|scenario| scenario.name);
+    configuration(wanted, &actors.map(|layer| layer.name).chain(scenarios).collect::<Vec<_>>())
+}
+
+/// A bug that the Explorer can show.
+#[derive(Clone, Copy)]
+pub(crate) enum ExplorableBug {
+    Consensus(Bug),
+    Shard(ShardBug),
+}
+
+/// The bug of a name, among those of consensus and of sharding.
+pub(crate) fn explorable_bug(wanted: &str) -> Result<ExplorableBug, String> {
+    match ShardBug::ALL.iter().find(|bug| bug.name() == wanted) {
+        Some(bug) => Ok(ExplorableBug::Shard(*bug)),
+        None => bug(wanted).map(ExplorableBug::Consensus),
+    }
 }
 
 /// The name of a configuration that can be exhausted, or of a layer.

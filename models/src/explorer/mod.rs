@@ -1,4 +1,4 @@
-//! Serves a configuration or the actor model in stateright's Explorer.
+//! Serves a configuration, the actor model or the shard model in stateright's Explorer.
 //!
 //! The Explorer shows states as text, the verdicts at each state, a sequence diagram of the path, and links
 //! to saved traces. To exhaust a configuration use `cargo model check`, which is a hundred times faster.
@@ -24,6 +24,8 @@ use crate::configurations::Configuration;
 use crate::direct::memo::Stepping;
 use crate::direct::model::Replication;
 use crate::explorer::counterexamples::CounterexampleBrowser;
+use crate::shard::Scenario;
+use crate::shard::bugs::ShardBug;
 use crate::suite::auxiliary::AuxiliaryModel;
 
 /// Where `cargo model bugs --save` keeps what it finds.
@@ -140,6 +142,31 @@ fn serve_actors_dyn(
         ),
     });
     model().checker().serve(address);
+    Ok(())
+}
+
+/// [`serve`] for the shard model. With a bug, a short search first looks for a path to its violation.
+///
+/// # Errors
+/// The address is invalid, or nothing can listen there.
+pub fn serve_shard(
+    scenario: &'static Scenario,
+    bug: Option<ShardBug>,
+    address: &str,
+    say: &dyn Fn(&str),
+) -> io::Result<()> {
+    let found = bug.and_then(|_| nearest_violation(scenario.model(bug), None));
+    let (model, address) = (scenario.model(bug), free(address)?);
+    say(&format!("{} at http://{address}", scenario.name));
+    if let Some(bug) = bug {
+        say(&match found.and_then(|path| Some((path.last_state().broken()?, path.encode(&model)))) {
+            Some((property, choices)) => {
+                format!("{:<36} {property} http://{address}/#/steps/{choices}", bug.name())
+            }
+            None => format!("a short search found no violation here; try the scenario {}", bug.scenario()),
+        });
+    }
+    model.checker().serve(address);
     Ok(())
 }
 

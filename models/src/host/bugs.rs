@@ -171,6 +171,48 @@ bugs! {
     LaggingMemberReports "lagging-member-reports"
         "A member reports progress to a watch that has resumed beyond the member's revision."
         in None, breaks [WatchHistory]
+    RemovedBeforePromotion "removed-before-promotion"
+        "A dead voter is removed before a spare has its vote."
+        in Some("host-replace"), breaks [VotersKept]
+    LaggingSparePromoted "lagging-spare-promoted"
+        "Neither the steward nor the check of every promotion asks whether a spare has the committed entries."
+        in Some("host-replace-lagging"), breaks [SpareCaughtUp]
+    LaggingSpareChosen "lagging-spare-chosen"
+        "The steward keeps choosing a spare that takes no entries, although another one does."
+        in Some("host-replace-hung-spare"), breaks [Progress]
+    GossipAloneBelieved "gossip-alone-believed"
+        "A member counts as dead although the leader gets its packets."
+        in Some("host-evict"), breaks [DeathConfirmed]
+    SilenceAloneBelieved "silence-alone-believed"
+        "A member counts as dead although gossip does not say so."
+        in Some("host-evict"), breaks [DeathConfirmed]
+    WithdrawnHintKept "withdrawn-hint-kept"
+        "A member stays a suspect after gossip has found it alive."
+        in Some("host-evict"), breaks [DeathConfirmed]
+    FollowerSuspects "follower-suspects"
+        "A new leader counts the silence from its time as a follower."
+        in Some("host-evict-new-leader"), breaks [DeathConfirmed]
+    PauseCountedAsSilence "pause-counted-as-silence"
+        "A leader takes its own pause for the silence of others."
+        in Some("host-evict-pause"), breaks [DeathConfirmed]
+    ReplacementsInARow "replacements-in-a-row"
+        "A second voter is replaced right after the first."
+        in Some("host-replace-two"), breaks [OneReplacementAtATime]
+    RepairNotRechecked "repair-not-rechecked"
+        "A repair is appended although its member has come back since the decision."
+        in Some("host-evict"), breaks [DeathConfirmed]
+    RemovedWithReplicas "removed-with-replicas"
+        "A dead member of a sharded cluster is removed while it holds replicas."
+        in Some("host-evict-sharded"), breaks [ReplicasMovedFirst]
+    BootstrapOnMajority "bootstrap-on-majority"
+        "A cluster starts when a majority of the seeds has recorded its list."
+        in Some("host-seeds"), breaks [OneCluster]
+    AgreedListReplaced "agreed-list-replaced"
+        "A seed records a new list when another seed has a new directory."
+        in Some("host-seeds"), breaks [OneCluster]
+    RunningClusterUnchecked "running-cluster-unchecked"
+        "A seed starts with its own list when any cluster runs."
+        in Some("host-seeds"), breaks [OneCluster]
 }
 
 thread_local! {
@@ -239,7 +281,9 @@ impl Rules for Injected {
     }
 
     fn is_reachable(was_heard: bool) -> bool {
-        is(HostBug::DeadMemberCounted) || Shipped::is_reachable(was_heard)
+        is(HostBug::DeadMemberCounted)
+            || is(HostBug::LaggingSparePromoted)
+            || Shipped::is_reachable(was_heard)
     }
 
     fn removal_waits_for_sync() -> bool {
@@ -292,6 +336,61 @@ impl Rules for Injected {
 
     fn lease_time(elapsed: Duration, election: Duration) -> Duration {
         if is(HostBug::PauseCounted) { elapsed } else { Shipped::lease_time(elapsed, election) }
+    }
+
+    fn promotes_while_removing() -> bool {
+        !is(HostBug::RemovedBeforePromotion) && Shipped::promotes_while_removing()
+    }
+
+    fn spare_must_catch_up() -> bool {
+        !is(HostBug::LaggingSparePromoted)
+            && !is(HostBug::LaggingSpareChosen)
+            && Shipped::spare_must_catch_up()
+    }
+
+    fn packet_clears_suspicion() -> bool {
+        !is(HostBug::GossipAloneBelieved) && Shipped::packet_clears_suspicion()
+    }
+
+    fn suspicion_needs_hint() -> bool {
+        !is(HostBug::SilenceAloneBelieved) && Shipped::suspicion_needs_hint()
+    }
+
+    fn hint_can_be_withdrawn() -> bool {
+        !is(HostBug::WithdrawnHintKept) && Shipped::hint_can_be_withdrawn()
+    }
+
+    fn suspects_only_while_leading() -> bool {
+        !is(HostBug::FollowerSuspects) && Shipped::suspects_only_while_leading()
+    }
+
+    fn own_pause_clears_suspicion() -> bool {
+        !is(HostBug::PauseCountedAsSilence) && Shipped::own_pause_clears_suspicion()
+    }
+
+    fn cools_down_after_change() -> bool {
+        !is(HostBug::ReplacementsInARow) && Shipped::cools_down_after_change()
+    }
+
+    fn rechecks_repair() -> bool {
+        !is(HostBug::RepairNotRechecked) && Shipped::rechecks_repair()
+    }
+
+    fn removal_waits_for_replicas() -> bool {
+        !is(HostBug::RemovedWithReplicas) && Shipped::removal_waits_for_replicas()
+    }
+
+    fn bootstrap_needs_agreement(agreed: usize, seeds: usize) -> bool {
+        is(HostBug::BootstrapOnMajority) && 2 * agreed > seeds
+            || Shipped::bootstrap_needs_agreement(agreed, seeds)
+    }
+
+    fn keeps_agreed_list() -> bool {
+        !is(HostBug::AgreedListReplaced) && Shipped::keeps_agreed_list()
+    }
+
+    fn checks_running_cluster() -> bool {
+        !is(HostBug::RunningClusterUnchecked) && Shipped::checks_running_cluster()
     }
 
     fn is_older_generation(generation: u64, known: u64) -> bool {

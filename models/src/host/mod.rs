@@ -2,8 +2,8 @@
 //!
 //! The state is a `Cluster` of simulated servers, the same one that `dkv sim servers` moves at random. A
 //! [`Scenario`] lists a few sequences of actions. The model explores every interleaving of those sequences with the
-//! delivery of messages, and with a budget of lost and duplicated ones. The cluster checks each
-//! [`Property`](dkv::sim::servers::Property) after every step.
+//! delivery of messages, and with a budget of lost and duplicated ones and of arbitrary hints from gossip.
+//! The cluster checks each [`Property`](dkv::sim::servers::Property) after every step.
 //!
 //! Restrictions: links are FIFO, a clock advances only where a scenario says so, and workers finish at once unless the
 //! scenario slows them down. The simulation has none of these restrictions.
@@ -11,6 +11,7 @@
 mod admission;
 pub mod bugs;
 mod scenarios;
+mod seeds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +23,8 @@ use dkv::sim::servers::{self, Action, Situation};
 use stateright::{Model, Property};
 
 use self::bugs::{HostBug, Injected, with_bug};
-use self::scenarios::Step;
 pub use self::scenarios::{SCENARIOS, Scenario};
+use self::scenarios::{Step, Subject};
 use crate::checker::exhaust::{Counters, Explored, watched};
 use crate::checker::report::Report;
 use crate::search::progress::Watch;
@@ -42,6 +43,7 @@ struct State {
     done: Vec<usize>,
     drops_left: u8,
     duplicates_left: u8,
+    hints_left: u8,
     replies: BTreeMap<Ticket, Outcome>,
     seen: BTreeSet<Situation>,
 }
@@ -72,14 +74,19 @@ struct HostModel {
 impl HostModel {
     fn moves(&self, state: &State) -> Vec<Move> {
         let cluster = &state.cluster;
-        let mut actions: Vec<Action> =
-            cluster.busy_workers().map(|(id, worker)| Action::Work(id, worker)).collect();
+        let workers = cluster.busy_workers().filter(|worker| !self.scenario.hung_workers.contains(worker));
+        let mut actions: Vec<Action> = workers.map(|(id, worker)| Action::Work(id, worker)).collect();
         for (link, _) in cluster.busy_links() {
             actions.push(Action::Deliver(link, 0));
             actions.extend((state.drops_left > 0).then_some(Action::Drop(link)));
             actions.extend((state.duplicates_left > 0).then_some(Action::Duplicate(link)));
         }
         let is_idle = actions.is_empty();
+        if self.scenario.is_in_order {
+            actions.truncate(1);
+        }
+        let hints = self.scenario.hints_about.iter().filter(|_| state.hints_left > 0);
+        actions.extend(hints.map(|&(at, id)| Action::Hint(at, id, !cluster.hints(at).contains(&id))));
         let sequences = self.scenario.sequences.iter().zip(&state.done).enumerate();
         let scripted = sequences.filter_map(|(number, (steps, done))| match steps.get(*done)? {
             Step::WhenIdle(_) if !is_idle => None,
@@ -96,9 +103,12 @@ impl HostModel {
             (_, Some(number)) => next.done[number] += 1,
             (Action::Drop(_), None) => next.drops_left -= 1,
             (Action::Duplicate(_), None) => next.duplicates_left -= 1,
+            (Action::Hint(..), None) => next.hints_left -= 1,
             _ => {}
         }
-        let is_fast = |worker: &_| !self.scenario.slow_workers.contains(worker);
+        let is_fast = |worker: &_| {
+            !self.scenario.slow_workers.contains(worker) && !self.scenario.hung_workers.contains(worker)
+        };
         while let Some((id, worker)) = { cluster.busy_workers().find(is_fast) }
             && cluster.perform(Action::Work(id, worker))
         {}
@@ -110,6 +120,11 @@ impl HostModel {
             && self.moves(&next).is_empty()
         {
             next.cluster.fail_progress(format!("request {ticket} ends with {:?}", next.replies.get(ticket)));
+        }
+        if let Some(missed) = self.scenario.must_see.filter(|situation| !next.has_seen(*situation))
+            && self.moves(&next).is_empty()
+        {
+            next.cluster.fail_progress(format!("the scenario ends without {missed:?}"));
         }
         next
     }
@@ -129,7 +144,7 @@ impl Model for HostModel {
     type Action = Move;
 
     fn init_states(&self) -> Vec<State> {
-        let Scenario { sequences, drops, duplicates, .. } = self.scenario;
+        let Scenario { sequences, drops, duplicates, hints, .. } = self.scenario;
         let mut cluster = with_bug(self.bug, || self.scenario.initial_cluster());
         let done = vec![0; sequences.len()];
         vec![State {
@@ -138,6 +153,7 @@ impl Model for HostModel {
             done,
             drops_left: *drops,
             duplicates_left: *duplicates,
+            hints_left: *hints,
             replies: BTreeMap::new(),
         }]
     }
@@ -161,7 +177,8 @@ impl Model for HostModel {
         let mut properties = invariants! {
             StateMachineSafety ExactlyOnce RefusedHasNoEffect Linearizable AnsweredInTime FullDiskRefuses SnapshotFiles
             RetriesBackOff TransferCompletes QuorumReachable StaleDirectoryRefused OwnDirectoryAdmitted StrangerHarmless
-            OldMemberSpared LevelAdvertised LeaseLastsItsTtl PauseSparesLeases ExpiryByLeader Progress
+            OldMemberSpared LevelAdvertised LeaseLastsItsTtl PauseSparesLeases ExpiryByLeader DeathConfirmed
+            VotersKept SpareCaughtUp OneReplacementAtATime ReplicasMovedFirst Progress
         };
         let witness = |model: &HostModel, state: &State| (model.scenario.witness.1)(state);
         properties.push(Property::sometimes(self.scenario.witness.0, witness));
@@ -189,9 +206,13 @@ impl Scenario {
     #[must_use]
     pub fn check(&'static self, bug: Option<HostBug>, watch: &Watch) -> Report {
         let model = || HostModel { scenario: self, bug, counters: Counters::default() };
-        let report = match self.handshakes {
-            None => watched(self.name, Some(self.pinned.0), None, watch, &model),
-            Some(situation) => {
+        let report = match self.subject {
+            Subject::Hosts => watched(self.name, Some(self.pinned.0), None, watch, &model),
+            Subject::Seeds(bounds) => {
+                let model = || seeds::SeedsModel { bounds, bug, counters: Counters::default() };
+                watched(self.name, Some(self.pinned.0), None, watch, &model)
+            }
+            Subject::Handshakes(situation) => {
                 let model = || admission::AdmissionModel { situation, bug, counters: Counters::default() };
                 watched(self.name, Some(self.pinned.0), None, watch, &model)
             }

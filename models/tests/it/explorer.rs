@@ -138,6 +138,16 @@ fn without_a_bug_there_is_a_link_to_every_kept_path() {
 }
 
 #[test]
+fn the_link_of_a_shard_bug_leads_to_its_violation() {
+    let _alone = alone();
+    let bug = "finish-ignores-index";
+    let (_guest, port, choices) = explore_with(&["--bug", bug], bug);
+    let (_, before) = choices.split_last().expect("the path has steps");
+    let successors = get(port, &format!("/.states/{}", before.join("/"))).to_string();
+    assert!(successors.contains("VIOLATED all_or_nothing"), "{successors}");
+}
+
+#[test]
 fn it_speaks_http() {
     let _alone = alone();
     let (_guest, port, choices) = explore();

@@ -287,6 +287,8 @@ fn mistakes_in_arguments_are_answered_in_a_few_words() {
         (&["check", "--config", "five-cuts"], "use `simulate`"),
         (&["simulate", "actors"], "use `check --config`"),
         (&["explore", "store"], "use `check --config`"),
+        (&["explore", "write-skew", "--budget", "crashes=1"], "a scenario of the shard model"),
+        (&["explore", "quick", "--bug", "no-read-locks"], "a bug of the shard model"),
         (&["explore", "actrs"], "did you mean actors"),
         (&["explore", "actors", "--budget", "crashes=1"], "--budget applies only to the direct model"),
         (

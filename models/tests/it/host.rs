@@ -28,6 +28,14 @@ fn the_simulation_finds_the_bugs_of_release_0_1_0_too() {
     }
 }
 
+/// The simulation must reach replacements, or its checks of them are vacuous.
+#[test]
+fn the_simulation_finds_bugs_of_the_steward_too() {
+    for bug in [HostBug::RemovedBeforePromotion, HostBug::GossipAloneBelieved, HostBug::WithdrawnHintKept] {
+        assert!(bug.simulate(&Watch::default()).is_some(), "{}", bug.name());
+    }
+}
+
 #[test]
 fn every_rule_has_a_bug() {
     let names = |text: &'static str| {

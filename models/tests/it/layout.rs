@@ -21,6 +21,7 @@ const LAYERS: &[&str] = &[
     "host",
     "machine",
     "engine",
+    "shard",
     "suite",
     "explorer",
     "bug_search",

@@ -21,6 +21,8 @@ fn every_rule_has_a_bug() {
     let mut injected = names(include_str!("../../src/machine/bugs.rs"));
     // The host model has the rules of lease expiry and of raising the level.
     injected.extend(names(include_str!("../../src/host/bugs.rs")));
+    // The shard model has the rule for the rows of locks.
+    injected.extend(names(include_str!("../../src/shard/bugs.rs")));
     let mut rules = names(include_str!("../../../src/machine/rules.rs"));
     assert!(rules.len() > 10, "{rules:?}");
     rules.retain(|rule| !injected.contains(rule));

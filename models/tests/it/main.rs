@@ -22,6 +22,7 @@ mod memo;
 mod old_paths;
 mod paths;
 mod refinement;
+mod shard_model;
 mod shards;
 mod simulation;
 mod symmetry;

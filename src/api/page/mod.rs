@@ -5,6 +5,7 @@
 //! | `/` | the page, which loads `/page.css`, `/page.js` and `/icon.svg` |
 //! | `/events` | server-sent events with each member's status |
 //! | `/status` | this member's status in JSON |
+//! | `/shards` | the data groups of a sharded cluster in JSON, which `/groups.js` adds to the page |
 //!
 //! The browser connects to one member, which polls the others ([`events`]). The page therefore works through
 //! a tunnel to one port, and a slow member does not delay the rest. It is read-only and shows no keys or
@@ -60,6 +61,29 @@ pub fn files(path: &str) -> Option<Response<Body>> {
 impl Api {
     /// Answers what a browser asks for.
     pub(super) async fn browse(&self, path: &str) -> Response<Body> {
+        if let Some(shards) = &self.shards {
+            match path {
+                "/" => {
+                    let script = "<script type=\"module\" src=\"/groups.js\"></script>\n</head>";
+                    return file("text/html; charset=utf-8", PAGE.replace("</head>", script));
+                }
+                "/groups.js" => return file("text/javascript; charset=utf-8", include_str!("groups.js")),
+                "/shards" => {
+                    let Some(report) = shards.report().await else {
+                        return text(
+                            StatusCode::SERVICE_UNAVAILABLE,
+                            TEXT,
+                            "the member has no shard map yet\n",
+                        );
+                    };
+                    return file(
+                        "application/json",
+                        serde_json::to_string(&report).expect("it has only string keys"),
+                    );
+                }
+                _ => {}
+            }
+        }
         match path {
             "/status" => match self.reporter.report().await {
                 Some(status) => file("application/json", status.to_string()),

@@ -46,6 +46,7 @@ function show(name) {
     heard: performance.now(),
     cells: new Map(),
     role: element('p', 'role'),
+    liveness: element('p', 'liveness'),
     lag: element('p', 'lag'),
     entries: element('div', 'entries'),
     last: figure('last'),
@@ -54,7 +55,7 @@ function show(name) {
     state: element('p', 'state'),
   };
   figures.append(member.state);
-  member.about = element('div', 'about', element('h2', '', name), member.role, member.lag);
+  member.about = element('div', 'about', element('h2', '', name), member.role, member.liveness, member.lag);
   member.row = element('li', 'member', member.about, member.entries, figures);
   member.entries.setAttribute('role', 'img');
   find('members').append(member.row);
@@ -105,6 +106,16 @@ function lag(member, lead) {
   return behind > 0 ? `${behind.toLocaleString('en')} behind` : '';
 }
 
+/** What the leader, or else any member, lists about a member: `null` if it is removed, `undefined` if that is unknown. */
+export function listed(member) {
+  const { name, status } = member;
+  const witness = leader() ?? [...members.values()].find(({ fault }) => !fault);
+  const all = witness?.status.members;
+  const found = all?.find((one) => one.name === name || one.id === status?.id);
+  if (found) member.wasListed = true;
+  return found ?? (all && member.wasListed && witness.status.role === 'leader' ? null : undefined);
+}
+
 const ROLES = { leader: 'leader', follower: 'follower', candidate: 'candidate', 'pre-candidate': 'pre-candidate' };
 
 function drawMember(member, lead) {
@@ -112,9 +123,13 @@ function drawMember(member, lead) {
   const leads = !fault && status.role === 'leader';
   member.row.classList.toggle('leader', leads && member === lead);
   member.row.classList.toggle('fault', Boolean(fault));
+  const entry = listed(member);
+  const liveness = entry === null ? 'removed' : entry?.liveness ?? 'unknown';
+  say(member.liveness, liveness);
+  member.liveness.dataset.liveness = liveness;
   say(member.lag, lag(member, lead));
   if (!status) return say(member.role, fault ? 'unreachable' : '');
-  const role = status.votes ? ROLES[status.role] : 'learner';
+  const role = status.votes ? ROLES[status.role] : status.spare ? 'spare' : 'learner';
   say(member.role, fault ? 'unreachable' : `${role}, term ${status.term}`);
   for (const [field, value] of [['last', status.last], ['committed', status.commit], ['applied', status.applied]]) {
     say(member[field], value.toLocaleString('en'));
@@ -192,12 +207,13 @@ function drawEntries(member, lead, slide) {
 }
 
 function drawSummary(lead) {
-  const all = [...members.values()];
+  const all = [...members.values()].filter((member) => listed(member) !== null);
+  const isSharded = document.body.classList.contains('sharded');
   const reached = all.filter((member) => !member.fault);
   const faults = all.filter((member) => member.fault && member.fault !== 'is connecting').map((member) => `${member.name} ${member.fault}`);
   reached.filter((member) => member.status.is_store_full).forEach((member) => faults.push(`${member.name} has reached its quota and refuses puts`));
   reached.filter((member) => !member.status.has_room).forEach((member) => faults.push(`${member.name} has a full disk`));
-  if (!lead && reached.length > 0) faults.unshift('no leader: writes are blocked');
+  if (!lead && reached.length > 0) faults.unshift(isSharded ? 'the meta group has no leader: the groups cannot change' : 'no leader: writes are blocked');
   const list = find('faults');
   if (list.textContent !== faults.join('')) list.replaceChildren(...faults.map((fault) => element('li', '', fault)));
 
@@ -206,7 +222,8 @@ function drawSummary(lead) {
   const equal = hashes.size === 1 && !hashes.has('') && reached.every((member) => member.status.applied === applied);
   const together = reached.filter((member) => lead && member.status.leader === lead.status.id).length;
   const agreement = equal ? `All ${all.length} members have the same state.` : `${together} of ${all.length} members agree on a leader.`;
-  say(find('summary'), lead ? `${lead.name} is the leader in term ${lead.status.term}. ${agreement}` : agreement);
+  const summary = lead ? `${lead.name} is the leader in term ${lead.status.term}. ${agreement}` : agreement;
+  say(find('summary'), isSharded ? `Meta group: ${summary}` : summary);
 }
 
 let drawing = false;
@@ -228,21 +245,29 @@ function draw() {
   });
 }
 
-const events = new EventSource('/events');
-events.addEventListener('members', ({ data }) => {
-  members.clear();
-  find('members').replaceChildren();
-  JSON.parse(data).forEach(show);
-  document.body.classList.remove('alone');
-});
-events.addEventListener('member', ({ data }) => {
-  hear(JSON.parse(data));
-  draw();
-});
-events.addEventListener('error', () => {
-  document.body.classList.add('alone');
-  say(find('summary'), 'Lost the connection to the server. Reconnecting…');
-});
+let events = null;
+
+/** Follows the current members. */
+export function connect() {
+  events?.close();
+  events = new EventSource('/events');
+  events.addEventListener('members', ({ data }) => {
+    members.clear();
+    find('members').replaceChildren();
+    JSON.parse(data).forEach(show);
+    document.body.classList.remove('alone');
+  });
+  events.addEventListener('member', ({ data }) => {
+    hear(JSON.parse(data));
+    draw();
+  });
+  events.addEventListener('error', () => {
+    document.body.classList.add('alone');
+    say(find('summary'), 'Lost the connection to the server. Reconnecting…');
+  });
+}
+
+connect();
 addEventListener('resize', draw);
 // Silence is no event.
 setInterval(draw, 1000);

@@ -5,6 +5,7 @@
 //! | this one | the task of a stream: it passes requests to the hub, and batches of replies to HTTP/2 |
 //! | `hub` | the thread that owns all watchers, follows the store and fills the batches |
 //! | `encode` | turns messages into bytes |
+//! | `sharded` | the service of a sharded cluster, which has no hub |
 //! | `backlog` | counts the memory of unsent batches |
 //!
 //! # A client that does not read
@@ -16,6 +17,7 @@
 mod backlog;
 mod encode;
 mod hub;
+mod sharded;
 
 use std::future::pending;
 use std::pin::pin;
@@ -28,6 +30,7 @@ use tonic::Status;
 
 pub(super) use self::hub::Hub;
 use self::hub::{Batch, Request, Sink, Subscription};
+pub(super) use self::sharded::WATCHERS_MAX;
 use super::budget::acquire;
 use super::proto::watch_create_request::FilterType;
 use super::proto::watch_request::RequestUnion;
@@ -109,12 +112,7 @@ impl Api {
             let turn = acquire(&turns, 1).await;
             // A client that has closed its side still gets its events.
             let Some(WatchRequest { request_union }) = reader.next().await? else { return pending().await };
-            let request = match request_union {
-                Some(RequestUnion::CreateRequest(request)) => create(&request),
-                Some(RequestUnion::CancelRequest(request)) => Request::Cancel(request.watch_id),
-                Some(RequestUnion::ProgressRequest(_)) => Request::Progress,
-                None => continue,
-            };
+            let Some(request) = request_union.map(request) else { continue };
             subscription.request(request, turn, reader.take_memory());
         }
     }
@@ -158,6 +156,14 @@ impl Api {
                 return Err(status);
             }
         }
+    }
+}
+
+fn request(request: RequestUnion) -> Request {
+    match request {
+        RequestUnion::CreateRequest(request) => create(&request),
+        RequestUnion::CancelRequest(request) => Request::Cancel(request.watch_id),
+        RequestUnion::ProgressRequest(_) => Request::Progress,
     }
 }
 

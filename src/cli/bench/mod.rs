@@ -2,6 +2,7 @@
 
 mod engine;
 mod large;
+mod shards;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -20,6 +21,7 @@ use crate::tools::bench::keys::{self, List};
 use crate::tools::bench::leases::{self, Leases};
 use crate::tools::bench::load::{self, Load, Measurement, Operation};
 use crate::tools::bench::side_by_side::SideBySide;
+use crate::tools::bench::transports::{self, Transports};
 use crate::tools::bench::watch::{self, FanOut};
 use crate::tools::bench::{Error, MEMBERS, Setup};
 use crate::tools::json;
@@ -63,6 +65,19 @@ enum Command {
     Large(large::Arguments),
     /// Measure the engines without a server: level 0, the block cache, Bloom filters, flushes, and all side by side
     Engine(engine::Arguments),
+    /// Measure local sharded clusters: puts, transactions over two groups, moves, idle groups, and CPU time by size
+    Shards(shards::Arguments),
+    /// Measure the put rate of local clusters whose members use QUIC, against TCP with TLS
+    Transports(TransportsArguments),
+}
+
+#[derive(clap::Args, Debug)]
+struct TransportsArguments {
+    /// Duration of each of the three rounds of each transport
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+    #[command(flatten)]
+    local: LocalArguments,
 }
 
 #[derive(clap::Args, Debug)]
@@ -241,8 +256,10 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             Command::Leases(arguments) => print_unless_interrupted(run_leases(arguments)).await,
             Command::Failover(arguments) => print_unless_interrupted(run_failover(arguments)).await,
             Command::CatchUp(arguments) => print_unless_interrupted(run_catch_up(arguments)).await,
+            Command::Transports(arguments) => print_unless_interrupted(run_transports(arguments)).await,
             Command::Large(arguments) => large::run(arguments).await,
             Command::Engine(arguments) => engine::run(arguments).await,
+            Command::Shards(arguments) => print_unless_interrupted(shards::run(arguments)).await,
         }
     });
     result.unwrap_or_else(|error| match error {
@@ -308,6 +325,24 @@ async fn run_compare(arguments: &CompareArguments) -> Result<String, Error> {
     Ok(format!(
         "{text}\n{MEMBERS} members each on this machine, {seconds} s for each load, values of {value_bytes} bytes; \
          median fsync {sync_ms:.2} ms\n"
+    ))
+}
+
+async fn run_transports(
+    TransportsArguments { seconds, local }: &TransportsArguments,
+) -> Result<String, Error> {
+    let rates = transports::run(local.setup(), Duration::from_secs(*seconds)).await?;
+    if local.json {
+        return Ok(json::line(&rates));
+    }
+    let Transports { quic_per_second, tcp_per_second, ratio } = rates;
+    let (Load { clients, value_bytes, .. }, rounds) = (transports::LOAD, transports::ROUNDS);
+    Ok(format!(
+        "QUIC          {quic_per_second:>8.0} puts per second\n\
+         TCP with TLS  {tcp_per_second:>8.0} puts per second\n\
+         QUIC/TCP      {ratio:>8.2}\n\n\
+         {MEMBERS} members on this machine, {clients} clients, values of {value_bytes} bytes; median of {rounds} \
+         rounds of {seconds} s\n"
     ))
 }
 

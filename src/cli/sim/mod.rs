@@ -4,6 +4,7 @@ mod bench;
 mod logs;
 mod replay;
 mod servers;
+mod shards;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -69,6 +70,8 @@ enum Command {
     Logs(logs::Arguments),
     /// Simulate whole servers, with their timeouts, retries, membership changes and admission of peers
     Servers(servers::Arguments),
+    /// Simulate sharded clusters, and check their transactions for anomalies while slots move
+    Shards(shards::Arguments),
     /// Measure steps per second on one thread, and the memory of a long run
     Bench(bench::Arguments),
 }
@@ -93,6 +96,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         Some(Command::Bench(arguments)) => return bench::run(arguments),
         Some(Command::Logs(arguments)) => return logs::run(arguments),
         Some(Command::Servers(arguments)) => return servers::run(arguments),
+        Some(Command::Shards(arguments)) => return shards::run(arguments),
         None => {}
     }
     // clap waives what an option requires when that conflicts with another one that is there.

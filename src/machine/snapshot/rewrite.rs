@@ -5,9 +5,9 @@ use alloc::vec::Vec;
 use super::{END, Item, KEY, ROW, VERSION, read_items, write_snapshot};
 use crate::codec::kv as v1;
 use crate::codec::{DecodeError, Wire, Writer};
-use crate::kv::EngineError;
+use crate::kv::{EngineError, Key};
 use crate::machine::history::is_obsolete;
-use crate::machine::{Level, Meta, RowChange, Shipped, Table, Tables};
+use crate::machine::{Level, Meta, Row, RowChange, Shipped, Table, Tables};
 
 /// Streams what [`write_snapshot`] would write for a store that has the `key_count` keys and the rows of the snapshot
 /// in `more`. The position, the sessions, the members and the [`Meta`] row come from `head`, which holds nothing else.
@@ -20,10 +20,7 @@ pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
     let (meta, mut piece) = (Meta::of(head)?, Vec::new());
     let is_tagged = meta.level > Level::FIRST;
     if is_tagged {
-        piece.put_u8(VERSION);
-        head.position().encode(&mut piece);
-        v1::put_sessions(head.sessions(), &mut piece);
-        v1::put_notes(head.members(), &mut piece);
+        put_head(head, &mut piece);
     } else {
         write_snapshot::<Shipped, E>(head, piece_bytes, |bytes| {
             piece.extend_from_slice(bytes);
@@ -41,13 +38,10 @@ pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
                 kv.encode(&mut piece);
             }
             Item::Row(change) => {
-                let RowChange { table, key, row } =
-                    if change.table == Table::Meta { meta.to_change() } else { change };
+                let is_meta = change.table == Table::Meta && *change.key == *crate::machine::meta::KEY;
+                let RowChange { table, key, row } = if is_meta { meta.to_change() } else { change };
                 if let Some(row) = row.filter(|row| !is_obsolete::<Shipped>(&meta, table, &key, row)) {
-                    piece.extend([ROW, table as u8]);
-                    key.encode(&mut piece);
-                    row.words.iter().for_each(|word| piece.put_u64(*word));
-                    row.bytes.encode(&mut piece);
+                    put_row(table, &key, &row, &mut piece);
                 }
             }
         }
@@ -59,4 +53,49 @@ pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
     })?;
     piece.extend(is_tagged.then_some(END));
     take(&piece)
+}
+
+/// Streams the snapshot of `head` with those keys of the snapshot in `more` that `keeps` accepts. `head` is at level 2,
+/// and has rows only in the `Meta` table.
+pub(crate) fn extract_snapshot<E: From<DecodeError> + From<EngineError>>(
+    more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
+    (head, keeps): (&impl Tables, impl Fn(&Key) -> bool),
+    piece_bytes: usize,
+    mut take: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut piece = Vec::new();
+    put_head(head, &mut piece);
+    read_items(more, |item| {
+        if let Item::Key(kv) = item
+            && keeps(&kv.key)
+        {
+            piece.put_u8(KEY);
+            kv.encode(&mut piece);
+        }
+        if piece.len() >= piece_bytes {
+            take(&piece)?;
+            piece.clear();
+        }
+        Ok(())
+    })?;
+    for found in head.rows(Table::Meta, "".into()) {
+        let (key, row) = found?;
+        put_row(Table::Meta, &key, &row, &mut piece);
+    }
+    piece.put_u8(END);
+    take(&piece)
+}
+
+fn put_head(head: &impl Tables, piece: &mut Vec<u8>) {
+    piece.put_u8(VERSION);
+    head.position().encode(piece);
+    v1::put_sessions(head.sessions(), piece);
+    v1::put_notes(head.members(), piece);
+}
+
+fn put_row(table: Table, key: &Key, row: &Row, piece: &mut Vec<u8>) {
+    piece.extend([ROW, table as u8]);
+    key.encode(piece);
+    row.words.iter().for_each(|word| piece.put_u64(*word));
+    row.bytes.encode(piece);
 }

@@ -23,6 +23,7 @@ use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::engine::{Base, SharedEngine, StoredEngine, Stores, start};
 use crate::node::storage::snapshots::Snapshots;
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, Index, Payload, SnapshotMeta};
+use crate::shard;
 
 /// The host learns of the store's size whenever that crosses a multiple of this.
 const SIZE_STEP_BYTES: u64 = 1 << 20;
@@ -37,6 +38,14 @@ const SWEEP_TIME_ON_DISK: Duration = Duration::from_millis(10);
 /// The state machine of a server.
 pub(crate) type ServerStore = Machine<SharedEngine>;
 
+/// Applies an entry of any kind of group.
+pub(crate) fn apply_entry(
+    store: &mut ServerStore,
+    entry: &Entry<Bytes>,
+) -> Result<Option<Response>, ApplyError> {
+    shard::apply_entry::<shard::Shipped, _, _>(store, entry)
+}
+
 /// Applies the entries up to `committed` that a store lacks, and calls `after_each`. Returns the store's configuration.
 ///
 /// # Errors
@@ -49,7 +58,7 @@ pub(crate) fn replay(
 ) -> Result<Configuration, ServerError> {
     let stored = store.applied();
     for entry in log.committed_up_to(committed).filter(|entry| entry.id.index > stored.index) {
-        store.apply_entry(entry)?;
+        apply_entry(store, entry)?;
         after_each(store.engine_mut())?;
     }
     Ok(log.configuration_after(store.applied()).clone())
@@ -134,6 +143,11 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
                 ApplyWork::Sweep(compacted) => {
                     let is_complete = self.sweep(compacted).map_err(engine_failed)?;
                     out.reports.push(Input::Swept { is_complete });
+                    // A defragment rewrites only what is flushed, and the last checkpoint may predate the sweep.
+                    let engine = self.store.engine();
+                    if is_complete && engine.is_on_disk() && engine.unflushed_bytes() > 0 {
+                        self.flush(false, &mut out)?;
+                    }
                     self.flush_if_due(&mut out, pulse)?;
                 }
                 ApplyWork::Entries { entries, wants_responses, snapshot } => {
@@ -254,7 +268,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
     /// Applies an entry, and counts what it does to leases.
     fn apply(&mut self, entry: &Entry<Bytes>) -> Result<Option<Response>, ApplyError> {
         let before = self.store.engine().lease_count();
-        let response = self.store.apply_entry(entry)?;
+        let response = apply_entry(&mut self.store, entry)?;
         if let (Payload::Command(command), Some(response)) = (&entry.payload, &response) {
             self.metrics.leases.add(command, &response.outcome, before, self.store.engine().lease_count());
         }

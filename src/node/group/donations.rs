@@ -28,7 +28,7 @@ impl Donations {
         }
         match fetch {
             Fetch::Checkpoint(least) => {
-                drop(self.calls.push(Call::Checkpoint(least)));
+                drop(self.calls.push(Call::Input(crate::host::Input::CheckpointWanted(least))));
                 Ok(Piece::nothing())
             }
             Fetch::After(cursor) => {

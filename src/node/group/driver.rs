@@ -22,12 +22,15 @@ use super::recorder::Recorder;
 use super::snapshot_worker::Job;
 use crate::handoff::{Publisher, Receiver, Responder, Sender, Watch, answer};
 use crate::host::admission::LogPosition;
+use crate::host::metadata::Roster;
 use crate::host::{
-    ApplyWork, CopyWork, Effect, Host, Input, Outcome, Output, Packet, Request, SnapshotWork, Thread, Ticket,
+    ApplyWork, CopyWork, Effect, Host, Input, Outcome, Output, Packet, Repair, Request, SnapshotWork, Thread,
+    Ticket,
 };
 use crate::machine::Level;
 use crate::node::client::RaftStatus;
 use crate::node::membership::admission;
+use crate::node::membership::liveness::SharedVerdicts;
 use crate::node::monitor::metrics::Metrics;
 use crate::node::monitor::stalls::Stall;
 use crate::node::monitor::status::Status;
@@ -41,14 +44,14 @@ use crate::replica::{Failure, Rules};
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often the loop samples the worker threads for the host's watchdog.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a [`Client`](crate::node::client::Client) sends to the loop.
 pub(crate) enum Call {
     Request(Request, Responder<Outcome>),
     Status(Responder<Status>),
-    /// See [`Input::CheckpointWanted`].
-    Checkpoint(Index),
+    /// Something that needs no answer.
+    Input(Input),
 }
 
 /// The loop's ends of its channels.
@@ -74,6 +77,10 @@ pub(super) struct Channels {
     pub(super) status: Publisher<u64, RaftStatus>,
     /// This member's durable position while it leads, for the transport to send to the peers.
     pub(super) position: Publisher<LogPosition, ()>,
+    /// How long a sample may wait for a heartbeat to wake the loop.
+    pub(super) sample_slack: Duration,
+    pub(super) verdicts: SharedVerdicts,
+    pub(super) roster: Watch<Index, Roster>,
     pub(super) process: Process,
 }
 
@@ -147,8 +154,8 @@ impl<R: Rules> Driver<R> {
         let mut levels = Vec::new();
         let mut timer = pin!(sleep_until(self.epoch));
         loop {
-            let wake_at =
-                self.host.deadline().map_or(self.sample_at, |at| self.sample_at.min(self.epoch + at));
+            let sample_by = self.sample_at + self.channels.sample_slack;
+            let wake_at = self.host.deadline().map_or(sample_by, |at| sample_by.min(self.epoch + at));
             if timer.deadline() != wake_at {
                 timer.as_mut().reset(wake_at);
             }
@@ -255,7 +262,7 @@ impl<R: Rules> Driver<R> {
                 Call::Request(Request::Propose(_), responder) if self.backlog.is_full() => {
                     responder.answer(Err(Failure::Refused(Refusal::Busy)));
                 }
-                Call::Checkpoint(least) => self.step(Input::CheckpointWanted(least)),
+                Call::Input(input) => self.step(input),
                 Call::Request(request, responder) => {
                     self.next_ticket += 1;
                     self.responders.insert(self.next_ticket, responder);
@@ -321,6 +328,14 @@ impl<R: Rules> Driver<R> {
                     *version += 1;
                     self.channels.stalls.publish(*version, stalls.clone());
                 }
+                Effect::Dead(dead) => {
+                    for id in self.channels.verdicts.set_dead(dead) {
+                        let line =
+                            format!("member {} has been dead for longer than dead-after", self.name(id));
+                        self.channels.process.report(Event::Warning(line));
+                    }
+                }
+                Effect::Repaired(repair) => self.report_repair(repair),
                 Effect::ReserveGeneration(generation) => {
                     let (responder, reserved) = answer();
                     drop(self.channels.admission.push(admission::Command::Reserve(generation, responder)));
@@ -329,6 +344,23 @@ impl<R: Rules> Driver<R> {
             }
         }
         self.output.effects = effects;
+    }
+
+    fn name(&self, id: NodeId) -> String {
+        let name = self.channels.roster.latest().value.note(id).map(|note| note.name).unwrap_or_default();
+        if name.is_empty() { format!("{id:x}") } else { format!("{} ({id:x})", name.escape_debug()) }
+    }
+
+    fn report_repair(&self, Repair { dead, spare }: Repair) {
+        let dead = self.name(dead);
+        let (counter, line) = match spare.map(|spare| self.name(spare)) {
+            Some(spare) => {
+                (&self.metrics.replacements, format!("replaced dead voter {dead} by spare {spare}"))
+            }
+            None => (&self.metrics.evictions, format!("evicted dead learner {dead}")),
+        };
+        counter.add(1);
+        self.channels.process.report(Event::Warning(line));
     }
 
     fn forward_change(&mut self, request: RequestId, leader: NodeId, changes: Vec<MemberChange>) {

@@ -44,8 +44,12 @@ pub(super) struct Flusher {
 #[derive(Default)]
 struct Rewrites {
     due_at: Option<Instant>,
-    /// The requests that the running rewrite answers, once its old store is removed.
+    /// The requests that wait for the flushes which were queued before them.
+    asked: Vec<Responder<bool>>,
+    /// The requests that the running rewrite answers.
     served: Vec<Responder<bool>>,
+    /// The requests whose rewrite is complete. They are answered once its old store is removed.
+    done: Vec<Responder<bool>>,
     /// Replaced stores, until their last view has ended.
     retired: Vec<Arc<Store>>,
 }
@@ -68,7 +72,11 @@ impl Flusher {
         writer.go_live();
         self.source.follow(&writer, None);
         loop {
-            match jobs.recv_timeout(if writer.is_rewriting() { Duration::ZERO } else { POLL_INTERVAL }) {
+            if !writer.is_rewriting() && rewrites.served.is_empty() {
+                _ = self.defragments.poll_take(&mut Context::from_waker(Waker::noop()), &mut rewrites.asked);
+            }
+            let has_work = writer.is_rewriting() || !rewrites.asked.is_empty();
+            match jobs.recv_timeout(if has_work { Duration::ZERO } else { POLL_INTERVAL }) {
                 Ok(Job::Flush(flush)) => {
                     let begun = Instant::now();
                     let batch = writer.write(flush, true)?;
@@ -84,7 +92,8 @@ impl Flusher {
                     writer.go_live();
                     self.source.follow(&writer, None);
                 }
-                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Timeout) if writer.is_rewriting() => {}
+                Err(RecvTimeoutError::Timeout) => rewrites.served.append(&mut rewrites.asked),
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
             if let Some(reason) = monitor.failure.get() {
@@ -103,14 +112,13 @@ impl Flusher {
 
     /// Takes one step of a rewrite, if one is due or under way.
     fn rewrite(&mut self, writer: &mut Writer, rewrites: &mut Rewrites) -> io::Result<()> {
-        let mut is_due = writer.is_rewriting() || rewrites.due_at.is_some_and(|at| at <= Instant::now());
-        if !writer.is_rewriting() && rewrites.served.is_empty() {
-            _ = self.defragments.poll_take(&mut Context::from_waker(Waker::noop()), &mut rewrites.served);
-            is_due |= !rewrites.served.is_empty();
-        }
+        let is_due = writer.is_rewriting()
+            || !rewrites.served.is_empty()
+            || rewrites.due_at.is_some_and(|at| at <= Instant::now());
         if is_due && let Some(old) = writer.rewrite()? {
             rewrites.due_at = None;
             rewrites.retired.push(old);
+            rewrites.done.append(&mut rewrites.served);
             self.stores.monitor.rewrites.add(1);
             self.source.follow(writer, None);
             drop(self.bases.push(writer.base()));
@@ -124,9 +132,7 @@ impl Flusher {
         for store in rewrites.retired.extract_if(.., |store| Arc::strong_count(store) == 1) {
             self.stores.remove(store)?;
         }
-        if !writer.is_rewriting() {
-            rewrites.served.drain(..).for_each(|request| request.answer(true));
-        }
+        rewrites.done.drain(..).for_each(|request| request.answer(true));
         Ok(())
     }
 }

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use self::apply::{Applier, ServerStore, StoreChannels};
 use self::donations::Donations;
-use self::driver::{Channels, Driver};
+use self::driver::{Channels, Driver, SAMPLE_INTERVAL};
 use self::flusher::Flusher;
 use self::pulse::{Pulse, Pulsing};
 use self::recorder::{Recorder, now_us};
@@ -290,6 +290,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             timeouts: settings.pace,
             max_level: extras.max_level,
             retention: extras.retention(settings.quota_bytes),
+            is_sharded: extras.is_sharded,
             engine: extras.engine,
             monitor,
             donations: Donations { source, calls: call.clone(), status: latest_status.clone() },
@@ -300,6 +301,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             has_space: has_space.clone(),
             quota_bytes: settings.quota_bytes,
             refusals,
+            verdicts: Default::default(),
             metrics: Arc::clone(&process.metrics),
         };
 
@@ -329,6 +331,9 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             forwarded_changes,
             status,
             position,
+            sample_slack: client.poll_interval(SAMPLE_INTERVAL) - SAMPLE_INTERVAL,
+            verdicts: client.verdicts.clone(),
+            roster: client.roster.clone(),
             process: process.clone(),
         };
         Ok((Standby { replica, roster, channels, recorder }, client, queues, guard))

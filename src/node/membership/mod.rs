@@ -4,6 +4,7 @@
 
 #[doc(hidden)]
 pub mod admission;
+pub(crate) mod liveness;
 pub mod member_file;
 
 use std::future::pending;

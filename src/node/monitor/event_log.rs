@@ -65,7 +65,7 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
         let now = poll(client, &mut heard).await;
         now.changes_since(&before).into_iter().for_each(|(level, line)| log(level, &line));
         before = now;
-        sleep(POLL_INTERVAL).await;
+        sleep(client.poll_interval(POLL_INTERVAL)).await;
     }
 }
 

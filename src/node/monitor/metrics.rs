@@ -163,6 +163,10 @@ pub struct Metrics {
     pub log_syncs: Times,
     pub(crate) snapshot_faults: SnapshotFaults,
     pub(crate) leases: LeaseCounts,
+    pub(crate) gossip_sent_bytes: Counter,
+    /// The dead voters that this member has replaced as the leader, and the dead learners that it has evicted.
+    pub(crate) replacements: Counter,
+    pub(crate) evictions: Counter,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
     send_failures: Mutex<BTreeMap<NodeId, u64>>,
 }
@@ -177,6 +181,9 @@ impl Default for Metrics {
             log_syncs: Times::new(Duration::from_millis(1), 14),
             snapshot_faults: SnapshotFaults::default(),
             leases: LeaseCounts::default(),
+            gossip_sent_bytes: Counter::default(),
+            replacements: Counter::default(),
+            evictions: Counter::default(),
             traffic: Mutex::default(),
             send_failures: Mutex::default(),
         }

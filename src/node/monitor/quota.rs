@@ -90,7 +90,7 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
             }
             logged = filling;
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(client.poll_interval(POLL_INTERVAL)).await;
     }
 }
 

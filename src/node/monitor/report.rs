@@ -9,6 +9,7 @@ use super::digest::{Digests, is_too_large_to_hash};
 use super::quota::Filling;
 use super::status::Follower;
 use crate::kv::View;
+use crate::node::Liveness;
 use crate::node::client::Client;
 
 /// The body of `/status`.
@@ -17,6 +18,7 @@ struct MemberStatus {
     id: u64,
     role: String,
     votes: bool,
+    spare: bool,
     term: u64,
     leader: Option<u64>,
     last: u64,
@@ -31,11 +33,22 @@ struct MemberStatus {
     terms: Vec<u64>,
     /// By member id. Empty unless this member leads.
     followers: BTreeMap<u64, FollowerStatus>,
+    /// All current members, including this one.
+    members: Vec<ListedMember>,
     engine: String,
     has_room: bool,
     is_store_full: bool,
     hash: Option<StoreHash>,
     is_too_large_to_hash: bool,
+}
+
+#[derive(Serialize)]
+struct ListedMember {
+    id: u64,
+    name: String,
+    /// What gossip has told this member.
+    liveness: String,
+    spare: bool,
 }
 
 #[derive(Serialize)]
@@ -74,7 +87,16 @@ impl Reporter {
             let Follower { matched, heard, takes_snapshot } = *follower;
             (id.0, FollowerStatus { matched: matched.0, heard, takes_snapshot })
         });
+        let liveness = self.client.liveness();
+        let members = self.client.members().into_iter().map(|member| ListedMember {
+            id: member.id.0,
+            name: member.note.name,
+            liveness: liveness.get(&member.id).unwrap_or(&Liveness::Unknown).to_string(),
+            spare: self.client.is_spare(member.id),
+        });
         let report = MemberStatus {
+            members: members.collect(),
+            spare: self.client.is_spare(status.id),
             id: status.id.0,
             role: status.role,
             votes: status.configuration.is_voter(status.id),

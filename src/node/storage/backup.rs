@@ -18,9 +18,10 @@ use sha2::{Digest, Sha256};
 
 use crate::codec::packet::snapshot_file;
 use crate::codec::{Crc32c, Reader, Wire, Writer};
-use crate::kv::{Batch, Engine, EngineError, KeyRange, KeyValue, SESSION_TTL_ENTRIES, View};
+use crate::kv::{Batch, Engine, EngineError, Key, KeyRange, KeyValue, SESSION_TTL_ENTRIES, View};
 use crate::machine::{
-    self, Item, Shipped, Table, TableEngine, Tables, read_items, rewrite_snapshot, write_snapshot,
+    self, Item, Shipped, Table, TableEngine, Tables, extract_snapshot, read_items, rewrite_snapshot,
+    write_snapshot,
 };
 use crate::node::storage::disk::DiskFile;
 use crate::node::storage::engine::SharedEngine;
@@ -183,6 +184,18 @@ impl Frame {
         self.decode(file, progress, |more| {
             rewrite_snapshot(more, (&summary.head, summary.keys), CHUNK_BYTES, put)
         })
+    }
+
+    /// Streams the snapshot of `head` with the keys of the backup that `keeps` accepts.
+    pub(crate) fn extract(
+        &self,
+        file: &impl DiskFile,
+        head: &SharedEngine,
+        keeps: &dyn Fn(&Key) -> bool,
+        progress: Progress<'_>,
+        put: Put<'_>,
+    ) -> io::Result<()> {
+        self.decode(file, progress, |more| extract_snapshot(more, (head, keeps), CHUNK_BYTES, put))
     }
 
     fn decode<T>(

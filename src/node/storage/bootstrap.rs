@@ -263,7 +263,7 @@ pub fn remains<D: Disk>(disk: &D) -> io::Result<Survivor> {
         if let Payload::Configuration(later) = &entry.payload {
             configuration.clone_from(later);
         }
-        store.apply_entry(entry).map_err(io::Error::other)?;
+        apply::apply_entry(&mut store, entry).map_err(io::Error::other)?;
     }
     Ok(Survivor {
         identity,

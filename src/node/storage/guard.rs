@@ -16,7 +16,7 @@ use crate::host::{Input, SnapshotFault};
 use crate::node::process::{Event, Process};
 
 /// The time between two checks.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The handle of the thread.
 pub(crate) struct Guard(Sender<()>);
@@ -49,11 +49,11 @@ impl Guard {
     }
 
     /// Asks for checks until it is dropped.
-    pub(crate) async fn run<N>(self) -> N {
+    pub(crate) async fn run<N>(self, interval: Duration) -> N {
         loop {
             // The queue is full while a check is slow.
             self.0.push(()).ok();
-            sleep(CHECK_INTERVAL).await;
+            sleep(interval).await;
         }
     }
 }

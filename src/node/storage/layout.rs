@@ -9,6 +9,7 @@ use super::bootstrap::{self, BEFORE};
 use super::corruption::{Corruption, Kind};
 use super::disk::{Disk, DiskFile};
 use super::engine::EngineKind;
+use super::two_slot::TwoSlotFile;
 use super::wal::SEGMENT_MAGIC;
 use crate::node::membership::member_file::Record;
 use crate::raft::{EntryId, Index, Term};
@@ -18,6 +19,12 @@ pub(crate) const LOCK: &str = "lock";
 
 /// The file that says which member the directory belongs to.
 pub(crate) const MEMBER: &str = "member";
+
+/// The subdirectory for the replicas of data groups. A member has it if and only if its cluster is sharded.
+pub(crate) const GROUPS: &str = "groups";
+
+/// The file in which `--bootstrap-expect` records the initial members. It exists before the member does.
+pub(crate) const BOOTSTRAP: &str = "bootstrap";
 
 /// An image on its way to its name.
 pub(crate) const IMAGE_WRITING: &str = "image-writing";
@@ -115,8 +122,8 @@ pub(crate) fn remove_member_files(disk: &impl Disk) -> io::Result<()> {
 /// What a data directory holds.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Contents {
-    /// A new member may be created here. The directory holds only `lost+found`, hidden files, the lock and the archive
-    /// of a recovery, or it belongs to a member that was never admitted.
+    /// A new member may be created here. The directory holds only `lost+found`, hidden files, the lock, the record
+    /// of a bootstrap and the archive of a recovery, or it belongs to a member that was never admitted.
     Empty,
     /// The data of a member, which may be corrupt.
     Member,
@@ -138,7 +145,12 @@ pub(crate) fn contents(disk: &impl Disk) -> io::Result<Contents> {
         Err(error) if !has_log && is_unrecognized(&error) => return Ok(Contents::Foreign(MEMBER.to_owned())),
         record => record?.is_some(),
     };
-    let is_ignored = |name: &str| name.starts_with('.') || ["lost+found", LOCK, BEFORE].contains(&name);
+    let is_ballot = |name: &str| {
+        name == "bootstrap-writing"
+            || name == BOOTSTRAP && matches!(TwoSlotFile::open(disk, name), Ok(Some(_)))
+    };
+    let is_ignored =
+        |name: &str| name.starts_with('.') || ["lost+found", LOCK, BEFORE].contains(&name) || is_ballot(name);
     // Without a log, a name alone does not show that a file is dkv's.
     let is_own = |name: &str| if has_log { is_member_file(name) } else { is_first_file(disk, name) };
     if !has_record && let Some(name) = names.iter().find(|name| !is_ignored(name) && !is_own(name)) {

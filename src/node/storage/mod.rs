@@ -9,6 +9,7 @@ pub(crate) mod engine;
 pub(crate) mod guard;
 pub(crate) mod layout;
 pub(crate) mod preallocator;
+pub(crate) mod restore;
 pub mod snapshots;
 pub(crate) mod two_slot;
 pub mod wal;

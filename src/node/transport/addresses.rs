@@ -1,7 +1,7 @@
 //! The candidate addresses of a peer.
 //!
-//! There are three sources: the address that the peer advertised when it last connected, its replicated
-//! [metadata](crate::host::metadata), and this member's settings. After a move, any one of them may be the
+//! There are four sources: the address that the peer advertised when it last connected, the one that gossip has, its
+//! replicated [metadata](crate::host::metadata), and this member's settings. After a move, any one of them may be the
 //! only correct one, so all are tried in this order. A wrong address does no harm, because the handshake
 //! names both members.
 
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::handoff::Watch;
 use crate::host::address::Address;
-use crate::host::metadata::Roster;
+use crate::host::metadata::{Metadata, Roster};
 use crate::raft::{Index, NodeId};
 
 /// The address that each peer advertised when it last connected.
@@ -20,25 +20,37 @@ pub(super) type Advertised = Arc<BTreeMap<NodeId, String>>;
 #[derive(Clone)]
 pub(super) struct Addresses {
     pub(super) advertised: Watch<u64, Advertised>,
+    pub(super) gossiped: Watch<u64, Advertised>,
     pub(super) roster: Watch<Index, Roster>,
     /// What was known when this member started.
     pub(super) initial: Arc<BTreeMap<NodeId, Vec<String>>>,
+    /// For a data group, the addresses that the meta group knows. A replica has the name of its member there.
+    pub(super) of_first_group: Option<Arc<Addresses>>,
 }
 
 impl Addresses {
     /// The addresses of a peer, the most likely first.
     pub(super) fn of(&self, member: NodeId) -> Vec<Address> {
         let advertised = self.advertised.latest().value.get(&member).cloned();
-        let replicated =
-            self.roster.latest().value.note(member).map(|note| note.peer_urls).unwrap_or_default();
+        let gossiped = self.gossiped.latest().value.get(&member).cloned();
+        let Metadata { name, peer_urls: replicated, .. } =
+            self.roster.latest().value.note(member).unwrap_or_default();
+        let of_process =
+            self.of_first_group.iter().flat_map(|first| first.of_named(&name)).map(|it| it.to_string());
         let initial = self.initial.get(&member).cloned().unwrap_or_default();
         let mut addresses = Vec::new();
-        for url in advertised.into_iter().chain(replicated).chain(initial) {
+        for url in advertised.into_iter().chain(gossiped).chain(replicated).chain(of_process).chain(initial) {
             let address = Address::of(&url);
             if !address.as_str().is_empty() && !addresses.contains(&address) {
                 addresses.push(address);
             }
         }
         addresses
+    }
+
+    fn of_named(&self, name: &str) -> Vec<Address> {
+        let members = self.roster.latest().value.list(&BTreeMap::new());
+        let named = members.iter().find(|member| !name.is_empty() && member.note.name == name);
+        named.map_or(Vec::new(), |member| self.of(member.id))
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! hello     magic "DKVPEERS"  lowest version u16  highest version u16  length u32  content
 //! content   cluster u64  from u64  to u64  directory u64  generation u64  token u64  term u64  last index u64
-//!           lane u64: 0 packets, 1 bulk
+//!           lane u64: 0 packets, 1 bulk, 2 gossip (since version 5)
 //!           count u32  (member u64  directory u64)*: the peers that the sender has met; absent in release 0.1.0
 //!           level u8: the highest feature level that the sender agrees to; since version 4
 //! verdict   kind u8  version u16  length u16  UTF-8 text; in a refusal, the version is 1 if the refusal is proven
@@ -23,13 +23,16 @@ use crate::machine::Level;
 use crate::raft::{Index, NodeId, Term};
 
 /// The versions of the peer protocol that this build speaks.
-const VERSIONS: RangeInclusive<u16> = 2..=4;
+const VERSIONS: RangeInclusive<u16> = 2..=5;
 
 /// From this version on, a leader sends its durable position.
 pub(super) const POSITION_FRAMES_SINCE: u16 = 3;
 
 /// From this version on, a member can read the entries of feature level 2.
 const LEVEL_2_SINCE: u16 = 4;
+
+/// From this version on, a member has the gossip lane.
+pub(super) const GOSSIP_SINCE: u16 = 5;
 
 const MAGIC: &[u8; 8] = b"DKVPEERS";
 
@@ -115,7 +118,11 @@ impl Hello {
         let incarnation =
             Incarnation { directory: reader.u64()?, generation: reader.u64()?, token: reader.u64()? };
         let position = LogPosition { term: Term(reader.u64()?), last: Index(reader.u64()?) };
-        let lane = if reader.u64()? == Lane::Bulk as u64 { Lane::Bulk } else { Lane::Packets };
+        let lane = match reader.u64()? {
+            1 => Lane::Bulk,
+            2 => Lane::Gossip,
+            _ => Lane::Packets,
+        };
         let mut met = BTreeMap::new();
         if reader.remaining() > 0 {
             for _ in 0..reader.counted(16)? {
@@ -225,8 +232,8 @@ mod tests {
     #[test]
     fn two_builds_speak_the_highest_common_version() {
         assert_eq!(common_version(&(1..=2)), Ok(2));
-        assert_eq!(common_version(&(1..=9)), Ok(4));
-        assert_eq!(common_version(&(5..=9)), Err(VersionMismatch(5..=9)));
+        assert_eq!(common_version(&(1..=9)), Ok(5));
+        assert_eq!(common_version(&(6..=9)), Err(VersionMismatch(6..=9)));
         assert_eq!((check_level(3, Level::FIRST), check_level(4, Level::HISTORY)), (Ok(3), Ok(4)));
         assert!(check_level(3, Level::HISTORY).is_err());
     }

@@ -1,28 +1,74 @@
 //! Opens and accepts peer connections, with TLS if the members have certificates.
 //!
+//! A connection is a TCP connection or a QUIC stream. With QUIC, TCP is the fallback for a peer that does
+//! not answer over UDP, and a long-lived connection returns to QUIC as soon as that works.
+//!
 //! A peer needs a server certificate. Client certificates often come from the same CA, and must not admit their holder.
 //!
 //! Left out: binding a certificate to a member. Any server certificate from the CA can impersonate any member.
 
+use std::future::pending;
 use std::io;
+use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::sleep;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
+use super::quic::{Quic, QuicCounters, Wanted};
 use crate::tls::refusals::{self, Ends};
 use crate::tls::{self, Credentials, Stream};
 
-/// The kernel closes a connection whose peer is silent for this long. Otherwise a member that lost power would be
+/// A connection is closed if its peer is silent for this long. Otherwise a member that lost power would be
 /// unreachable for minutes after its restart.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// The TLS settings of a member's peer connections. The default is plain text.
+/// How long QUIC may take before TCP is tried too.
+const HEAD_START: Duration = Duration::from_millis(250);
+
+/// The pause after `accept` fails, for example for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+
+/// How a member's peer connections are carried and encrypted. The default is TCP in plain text.
 #[derive(Clone, Default)]
 pub struct Links {
     credentials: Option<Arc<Credentials>>,
+    quic: Option<Arc<Quic>>,
+}
+
+/// An outgoing connection.
+pub(super) struct Link {
+    pub(super) stream: Stream,
+    /// The QUIC connection that this one stands in for.
+    awaited: Option<Wanted>,
+}
+
+impl Link {
+    /// Completes when a connection on which the peer sends nothing has ended, or should be replaced by QUIC.
+    pub(super) async fn ended(&mut self) {
+        let Link { stream, awaited } = self;
+        let has_quic = async {
+            match awaited {
+                Some(wanted) => drop(wanted.connected().await),
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = stream.read_u8() => {}
+            () = has_quic => {}
+        }
+    }
+}
+
+/// An incoming connection, before its TLS handshake if it uses TCP.
+pub(super) enum Arrival {
+    Tcp(TcpStream),
+    Quic(Stream, Result<(), TlsMismatch>),
 }
 
 /// Why an incoming connection does not fit this member's TLS settings. Release 0.1.0 sends the first two
@@ -42,7 +88,27 @@ impl Links {
     /// trust.
     #[must_use]
     pub fn new(credentials: Option<Credentials>) -> Links {
-        Links { credentials: credentials.map(Arc::new) }
+        Links { credentials: credentials.map(Arc::new), quic: None }
+    }
+
+    /// Prefers QUIC, and accepts it on `socket`, which should have the address of the TCP listener. `advertised` is this
+    /// member's peer address. Call this within a Tokio runtime.
+    ///
+    /// # Errors
+    /// These links have no credentials, or the socket cannot be used.
+    pub fn with_quic(self, socket: UdpSocket, advertised: &str) -> io::Result<Links> {
+        let missing = || io::Error::new(io::ErrorKind::InvalidInput, "QUIC needs peer certificates");
+        let credentials = self.credentials.clone().ok_or_else(missing)?;
+        Ok(Links { quic: Some(Quic::start(socket, credentials, advertised)?), ..self })
+    }
+
+    pub(crate) fn quic_counters(&self) -> Option<&QuicCounters> {
+        self.quic.as_ref().map(|quic| &*quic.counters)
+    }
+
+    /// Whether every incoming connection has shown a trusted certificate.
+    pub(crate) fn authenticates_peers(&self) -> bool {
+        self.credentials.as_ref().is_some_and(|credentials| credentials.configs().verifies_clients)
     }
 
     /// Connects to `address`.
@@ -50,6 +116,30 @@ impl Links {
     /// # Errors
     /// The connection or the TLS handshake failed ([`tls::explain`]).
     pub(crate) async fn connect(&self, address: &str) -> io::Result<Stream> {
+        self.open(address, false).await.map(|link| link.stream)
+    }
+
+    /// As [`connect`](Links::connect). Over QUIC, what a bulk connection sends waits for all other connections.
+    pub(super) async fn open(&self, address: &str, is_bulk: bool) -> io::Result<Link> {
+        let Some(quic) = &self.quic else {
+            return Ok(Link { stream: self.connect_tcp(address).await?, awaited: None });
+        };
+        let mut wanted = quic.want(address);
+        let head_start = if wanted.lacks_quic() { Duration::ZERO } else { HEAD_START };
+        let over_tcp = async {
+            sleep(head_start).await;
+            self.connect_tcp(address).await
+        };
+        let stream = tokio::select! {
+            biased;
+            stream = wanted.open(is_bulk) => return Ok(Link { stream: stream?, awaited: None }),
+            stream = over_tcp => stream?,
+        };
+        wanted.note_tcp();
+        Ok(Link { stream, awaited: Some(wanted) })
+    }
+
+    async fn connect_tcp(&self, address: &str) -> io::Result<Stream> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         set_keepalive(&stream)?;
@@ -59,23 +149,37 @@ impl Links {
         }
     }
 
+    /// Waits for the next connection on `listener` or over QUIC.
+    pub(super) async fn arrival(&self, listener: &TcpListener) -> Arrival {
+        loop {
+            tokio::select! {
+                accepted = listener.accept() => match accepted {
+                    Ok((stream, _)) => return Arrival::Tcp(stream),
+                    Err(_) => sleep(ACCEPT_PAUSE).await,
+                },
+                Some((stream, fit)) = async { self.quic.as_ref()?.accept().await } => {
+                    return Arrival::Quic(stream, fit);
+                }
+            }
+        }
+    }
+
     /// Completes the TLS handshake of an incoming connection, if it has one. After a mismatch the stream can still
     /// carry the reason.
     ///
     /// # Errors
     /// The connection ended, or the peer has no trusted certificate.
-    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<(Stream, Result<(), TlsMismatch>)> {
+    pub(super) async fn accept(&self, arrival: Arrival) -> io::Result<(Stream, Result<(), TlsMismatch>)> {
+        let stream = match arrival {
+            Arrival::Tcp(stream) => stream,
+            Arrival::Quic(stream, fit) => return Ok((stream, fit)),
+        };
         set_keepalive(&stream)?;
         let ends = Ends::of(&stream);
         match (&self.credentials, tls::is_spoken(&stream).await?) {
             (Some(credentials), true) => {
                 let (stream, shown) = credentials.accept(stream).await?;
-                if shown.is_none_or(|certificate| tls::is_for_servers(&certificate)) {
-                    return Ok((stream, Ok(())));
-                }
-                let remedy = "Issue peer certificates with the extended key usages serverAuth and clientAuth";
-                refusals::log(ends, &"the certificate is for clients only", remedy);
-                Ok((stream, Err(TlsMismatch::ClientCertificate)))
+                Ok((stream, check_usage(shown.as_ref(), ends)))
             }
             (Some(_), false) => {
                 refusals::log_plain_text(&stream);
@@ -89,6 +193,16 @@ impl Links {
             }
         }
     }
+}
+
+/// Checks that a peer's certificate is one for servers, and logs if it is not.
+pub(super) fn check_usage(shown: Option<&CertificateDer<'_>>, ends: Option<Ends>) -> Result<(), TlsMismatch> {
+    if shown.is_none_or(tls::is_for_servers) {
+        return Ok(());
+    }
+    let remedy = "Issue peer certificates with the extended key usages serverAuth and clientAuth";
+    refusals::log(ends, &"the certificate is for clients only", remedy);
+    Err(TlsMismatch::ClientCertificate)
 }
 
 /// Writes and flushes, so that TLS holds nothing back.

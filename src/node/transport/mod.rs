@@ -1,14 +1,18 @@
-//! Carries packets between members: over [TCP](tcp::Tcp), or through a [`Hub`] within one process.
+//! Carries packets between members: over [TCP or QUIC](tcp::Tcp), or through a [`Hub`] within one process.
 //!
 //! A server only pushes to queues and never waits for the transport. A transport may lose, duplicate, delay and reorder
 //! packets, because the replica depends on no single packet. [`Faulty`] does all of that on purpose.
 
 mod addresses;
+pub(crate) mod calls;
+pub(crate) mod discovery;
 mod faulty;
+mod gossip;
 pub(crate) mod handshake;
 mod hub;
 pub mod links;
 pub(crate) mod peers;
+pub(crate) mod quic;
 #[doc(hidden)]
 pub mod rpc;
 pub mod tcp;

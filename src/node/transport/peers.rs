@@ -20,13 +20,15 @@ const WAITING_BULK_MAX: usize = 4;
 /// A larger reply takes the bulk lane.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 
-/// One of the two connections to a peer. The numbers are part of the handshake.
+/// One of the connections to a peer. The numbers are part of the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
     /// Small packets.
     Packets = 0,
     /// Snapshot chunks and large replies.
     Bulk = 1,
+    /// The messages of the failure detector, which has queues of its own.
+    Gossip = 2,
 }
 
 /// The queue of one peer and lane.

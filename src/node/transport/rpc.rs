@@ -7,6 +7,11 @@
 //!           2 u8  cluster u64  member u64     report your status in JSON, if you are this member
 //!           3 u8  content of a hello: bytes   forget this incarnation
 //!           4 u8  cluster u64  from u64  fetch   send the next piece of your store
+//!           5 u8  cluster u64  address: bytes    as 0, for one group of a sharded cluster
+//!           6 u8  cluster u64                    carry [routed requests](super::calls) from now on
+//!           7 u8  role u8  name, address: bytes  [add me](super::discovery) as a voter (0) or a learner (1)
+//!           8 u8                                 do you wait for a cluster, or run one?
+//!           9 u8  cluster u64                    list the members
 //! change    0 add a learner, 1 promote, 2 remove: u8  member u64
 //! response  length u32  content
 //! ```
@@ -26,6 +31,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::discovery::{self, Application};
 use super::handshake::Hello;
 use super::links::{Links, send};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
@@ -60,9 +66,9 @@ pub(crate) fn length(header: &[u8; 16]) -> Option<u32> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Request {
-    /// Which member has this peer URL?
-    Identify(String),
+pub(super) enum Request {
+    /// Which member has this peer URL? Without a cluster id, the question is for the process's first group.
+    Identify(Option<u64>, String),
     /// Change the configuration of this cluster.
     Change(u64, Vec<MemberChange>),
     /// Report the status of this member.
@@ -71,6 +77,14 @@ enum Request {
     Withdraw(Hello),
     /// Send a piece of the store to this member.
     Fetch(Identity, Fetch),
+    /// Carry routed requests for this sharded cluster.
+    Calls(u64),
+    /// Add the sender to the cluster, and introduce it.
+    Join(Application),
+    /// Answer as a seed of a bootstrap.
+    Meet,
+    /// List the members of this cluster.
+    Members(u64),
 }
 
 /// What a joining member learns from the cluster.
@@ -98,11 +112,45 @@ fn change(reader: &mut Reader<'_>) -> Result<MemberChange, DecodeError> {
 }
 
 impl Request {
-    fn to_bytes(&self) -> Vec<u8> {
+    /// Reads the content of a request.
+    pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<Request> {
+        Ok(Request::of(&read_content(stream, length, CONTENT_BYTES_MAX).await?)?)
+    }
+
+    /// The id of the cluster that it is for, if it names one.
+    pub(super) fn cluster(&self) -> Option<u64> {
+        match *self {
+            Request::Identify(cluster, _) => cluster,
+            Request::Join(_) | Request::Meet => None,
+            Request::Change(cluster, _)
+            | Request::Status(Identity { cluster, .. })
+            | Request::Withdraw(Hello { cluster, .. })
+            | Request::Fetch(Identity { cluster, .. }, _)
+            | Request::Members(cluster)
+            | Request::Calls(cluster) => Some(cluster),
+        }
+    }
+
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
         let mut content = Vec::new();
         match self {
-            Request::Identify(address) => {
-                content.put_u8(0);
+            Request::Meet => content.put_u8(8),
+            Request::Members(cluster) => {
+                content.put_u8(9);
+                content.put_u64(*cluster);
+            }
+            Request::Join(Application { is_learner, name, url }) => {
+                content.extend([7, u8::from(*is_learner)]);
+                content.put_bytes(name.as_bytes());
+                content.put_bytes(url.as_bytes());
+            }
+            Request::Calls(cluster) => {
+                content.put_u8(6);
+                content.put_u64(*cluster);
+            }
+            Request::Identify(cluster, address) => {
+                content.put_u8(if cluster.is_some() { 5 } else { 0 });
+                cluster.iter().for_each(|cluster| content.put_u64(*cluster));
                 content.put_bytes(address.as_bytes());
             }
             Request::Change(cluster, changes) => {
@@ -135,8 +183,19 @@ impl Request {
 
     fn of(content: &[u8]) -> Result<Request, DecodeError> {
         let mut reader = Reader::new(content);
-        let request = match reader.tag(5)? {
-            0 => Request::Identify(String::from_utf8_lossy(reader.bytes()?).into_owned()),
+        let text =
+            |reader: &mut Reader<'_>| reader.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+        let request = match reader.tag(10)? {
+            9 => Request::Members(reader.u64()?),
+            8 => Request::Meet,
+            7 => Request::Join(Application {
+                is_learner: reader.bool()?,
+                name: text(&mut reader)?,
+                url: text(&mut reader)?,
+            }),
+            5 => Request::Identify(Some(reader.u64()?), text(&mut reader)?),
+            6 => Request::Calls(reader.u64()?),
+            0 => Request::Identify(None, text(&mut reader)?),
             1 => {
                 let cluster = reader.u64()?;
                 let changes = (0..reader.counted(9)?).map(|_| change(&mut reader));
@@ -155,9 +214,10 @@ impl Request {
 }
 
 impl Introduction {
-    fn to_bytes(&self) -> Vec<u8> {
+    /// The response that introduces a member.
+    pub(super) fn to_response(&self, is_sharded: bool) -> Vec<u8> {
         let Identity { cluster, member } = self.identity;
-        let mut bytes = Vec::new();
+        let mut bytes = vec![1];
         bytes.put_u64(cluster);
         member.encode(&mut bytes);
         bytes.put_count(self.members.len());
@@ -165,17 +225,19 @@ impl Introduction {
             member.encode(&mut bytes);
             note.to_bytes().encode(&mut bytes);
         }
+        bytes.extend(is_sharded.then_some(1));
         bytes
     }
 
-    fn of(bytes: &[u8]) -> Result<Introduction, DecodeError> {
+    /// Also returns whether the cluster is sharded, which one more byte says.
+    pub(super) fn of(bytes: &[u8]) -> Result<(Introduction, bool), DecodeError> {
         let mut reader = Reader::new(bytes);
         let identity = Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? };
         let mut members = BTreeMap::new();
         for _ in 0..reader.counted(NodeId::MIN_BYTES + Bytes::MIN_BYTES)? {
             members.insert(NodeId::decode(&mut reader)?, Metadata::of(reader.bytes()?)?);
         }
-        Ok(Introduction { identity, members })
+        Ok((Introduction { identity, members }, reader.u8() == Ok(1)))
     }
 }
 
@@ -219,7 +281,10 @@ async fn read_content(
     if content.len() < length as usize { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(content) }
 }
 
-async fn call(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), request: &Request) -> io::Result<Vec<u8>> {
+pub(super) async fn call(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    request: &Request,
+) -> io::Result<Vec<u8>> {
     send(stream, &request.to_bytes()).await?;
     let length = stream.read_u32_le().await?;
     let bytes_max = if matches!(request, Request::Fetch(..)) { PIECE_BYTES_MAX } else { CONTENT_BYTES_MAX };
@@ -233,7 +298,9 @@ pub(super) async fn fetch(
     own: Identity,
     fetch: Fetch,
 ) -> io::Result<Vec<u8>> {
-    let ask = async { call(&mut links.connect(address.as_str()).await?, &Request::Fetch(own, fetch)).await };
+    let ask = async {
+        call(&mut links.open(address.as_str(), true).await?.stream, &Request::Fetch(own, fetch)).await
+    };
     timeout(FETCH_TIMEOUT, ask).await?
 }
 
@@ -298,31 +365,42 @@ async fn take_back(claim: Claim, own: NodeId, client: &Client, admission: &Sende
     ask(admission, |done| Command::TakeBack(claim, done)).await
 }
 
-/// Reads the content of a request and answers it.
+/// The member that answers a request.
+#[derive(Clone, Copy)]
+pub(super) struct Server<'a> {
+    pub(super) identity: Identity,
+    pub(super) is_sharded: bool,
+    pub(super) links: &'a Links,
+}
+
+/// Answers a request.
 ///
 /// # Errors
-/// The request is malformed or for another cluster, or the connection ended.
+/// The request is for another cluster, or the connection ended.
 pub(super) async fn serve(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    length: u32,
-    own: Identity,
+    request: Request,
+    server: Server<'_>,
     client: &Client,
     reporter: &OnceLock<Reporter>,
     admission: &Sender<Command>,
 ) -> io::Result<()> {
-    let content = read_content(stream, length, CONTENT_BYTES_MAX).await?;
-    let bytes = match Request::of(&content)? {
-        Request::Identify(url) => match identify(&url, own, client).await {
-            Ok(introduction) => [vec![1], introduction.to_bytes()].concat(),
+    let own = server.identity;
+    if request.cluster().is_some_and(|cluster| cluster != own.cluster) {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let bytes = match request {
+        Request::Identify(_, url) => match identify(&url, own, client).await {
+            Ok(introduction) => introduction.to_response(server.is_sharded),
             Err(error) => [vec![0], error.to_string().into_bytes()].concat(),
         },
-        Request::Change(cluster, _)
-        | Request::Withdraw(Hello { cluster, .. })
-        | Request::Fetch(Identity { cluster, .. }, _)
-            if cluster != own.cluster =>
-        {
-            return Err(io::ErrorKind::InvalidData.into());
+        Request::Join(application) => discovery::answer_application(application, server, client).await,
+        Request::Members(_) => {
+            let members = client.members().into_iter().map(|member| (member.id, member.note)).collect();
+            Introduction { identity: own, members }.to_response(server.is_sharded)
         }
+        Request::Meet => to_bytes(&host::seeds::Answer::Running(own.cluster)),
+        Request::Calls(_) => return Err(io::ErrorKind::InvalidData.into()),
         Request::Status(asked) if asked != own => return Err(io::ErrorKind::InvalidData.into()),
         Request::Status(_) => {
             let status = reporter.get_or_init(|| Reporter::new(client.clone())).report().await;
@@ -337,8 +415,12 @@ pub(super) async fn serve(
             encode_outcome(&client.request(host::Request::ForwardedChange(changes)).await)
         }
     };
+    respond(stream, &bytes).await
+}
+
+pub(super) async fn respond(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     let mut framed = Vec::with_capacity(4 + bytes.len());
-    framed.put_bytes(&bytes);
+    framed.put_bytes(bytes);
     send(stream, &framed).await
 }
 
@@ -401,10 +483,21 @@ pub async fn try_join(
     others: &[String],
     wait: Duration,
 ) -> Result<Introduction, JoinError> {
+    introduce(links, None, own, others, wait).await.map(|(introduction, _)| introduction)
+}
+
+/// As [`try_join`], for the data group with this cluster id if one is given. Also returns whether the cluster is sharded.
+pub(crate) async fn introduce(
+    links: &Links,
+    group: Option<u64>,
+    own: &str,
+    others: &[String],
+    wait: Duration,
+) -> Result<(Introduction, bool), JoinError> {
     let mut calls = JoinSet::new();
     for other in others {
         let (other, request, links) =
-            (Address::of(other).to_string(), Request::Identify(own.to_owned()), links.clone());
+            (Address::of(other).to_string(), Request::Identify(group, own.to_owned()), links.clone());
         calls.spawn(async move {
             let identify = async {
                 let response = call(&mut links.connect(&other).await?, &request).await?;
@@ -459,7 +552,19 @@ mod tests {
         ];
         let status = Request::Status(Identity { cluster: 7, member });
         let fetch = Request::Fetch(Identity { cluster: 7, member }, Fetch::Checkpoint(crate::raft::Index(3)));
-        for request in [Request::Identify("a:2380".to_owned()), Request::Change(7, changes), status, fetch] {
+        let [identify, in_group] = [None, Some(7)].map(|group| Request::Identify(group, "a:2380".to_owned()));
+        let join =
+            Request::Join(Application { is_learner: true, name: "n".to_owned(), url: "a:1".to_owned() });
+        for request in [
+            identify,
+            in_group,
+            join,
+            Request::Meet,
+            Request::Change(7, changes),
+            status,
+            fetch,
+            Request::Calls(7),
+        ] {
             let bytes = request.to_bytes();
             assert_eq!(Request::of(&bytes[16..]), Ok(request));
             (16..bytes.len()).for_each(|end| assert!(Request::of(&bytes[16..end]).is_err()));
@@ -473,6 +578,6 @@ mod tests {
         let note = Metadata { name: "n4".to_owned(), ..Metadata::default() };
         let identity = Identity { cluster: 1, member };
         let introduction = Introduction { identity, members: [(member, note)].into() };
-        assert_eq!(Introduction::of(&introduction.to_bytes()), Ok(introduction));
+        assert_eq!(Introduction::of(&introduction.to_response(false)[1..]), Ok((introduction, false)));
     }
 }

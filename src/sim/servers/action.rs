@@ -9,7 +9,7 @@ use crate::cluster::links::Link;
 use crate::codec::to_bytes;
 use crate::host::{Request, Ticket};
 use crate::kv::{self, Delete, KeyRange, LeaseId, Put};
-use crate::machine::{Command, Level, Op, Txn};
+use crate::machine::{Command, Level, Op, Setting, Txn};
 use crate::raft::{Bytes, NodeId};
 
 /// Names a client that watches.
@@ -68,12 +68,16 @@ pub enum Call {
     Transfer(NodeId),
     /// Take a snapshot and purge the log.
     Defragment,
+    /// Set `auto-replace`.
+    AutoReplace(bool),
+    /// Set `dead-after` to this many milliseconds.
+    DeadAfter(u64),
 }
 
 impl Call {
     /// Whether the API refuses the call at level 1.
     pub(super) fn needs_history(self) -> bool {
-        self != Call::Write && self.is_write()
+        self != Call::Write && self.is_write() || matches!(self, Call::AutoReplace(_) | Call::DeadAfter(_))
     }
 
     pub(super) fn is_write(self) -> bool {
@@ -112,6 +116,7 @@ impl Call {
 
     pub(super) fn request(self, ticket: Ticket) -> Request {
         let peer_urls = || vec![format!("http://url-{ticket}")];
+        let configure = |setting| Request::Propose(Bytes::from(to_bytes(&Command::Configure(setting))));
         match self {
             Call::Write | Call::Txn | Call::Grant(_) | Call::Attach(_) | Call::Renew(_) | Call::Revoke(_) => {
                 Request::Propose(self.command(ticket))
@@ -125,6 +130,8 @@ impl Call {
             Call::Update(id) => Request::UpdateMember(id, peer_urls()),
             Call::Transfer(id) => Request::Transfer(id),
             Call::Defragment => Request::Defragment,
+            Call::AutoReplace(is_on) => configure(Setting::AutoReplace(is_on)),
+            Call::DeadAfter(millis) => configure(Setting::DeadAfterMillis(millis)),
         }
     }
 }
@@ -177,6 +184,12 @@ pub enum Action {
     ReadStream(WatchClient),
     /// A client asks for a progress report.
     RequestProgress(WatchClient),
+    /// Gossip tells the first member that the second is dead, or takes that back. It need not be true.
+    Hint(NodeId, NodeId, bool),
+    /// The first member learns that the second holds no replica of a data group, or holds one again.
+    Released(NodeId, NodeId, bool),
+    /// Kill a member for good, and delete its directory.
+    Destroy(NodeId),
 }
 
 impl fmt::Display for Action {
@@ -209,6 +222,11 @@ impl fmt::Display for Action {
             Action::Watch(client, id) => write!(f, "watch {client} connects to {id}"),
             Action::ReadStream(client) => write!(f, "watch {client} reads its messages"),
             Action::RequestProgress(client) => write!(f, "watch {client} asks for progress"),
+            Action::Hint(at, id, true) => write!(f, "gossip tells {at} that {id} is dead"),
+            Action::Hint(at, id, false) => write!(f, "gossip tells {at} that {id} is alive"),
+            Action::Released(at, id, true) => write!(f, "{at} learns that {id} holds no replica"),
+            Action::Released(at, id, false) => write!(f, "{at} learns that {id} holds a replica"),
+            Action::Destroy(id) => write!(f, "{id} is destroyed"),
             Action::RunOldRelease(id, first) => {
                 write!(f, "{id} runs release 0.1.0, with ids from {first:#x}")
             }

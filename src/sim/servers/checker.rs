@@ -64,8 +64,22 @@ pub enum Property {
     LeaseKeepsItsAge,
     /// A watch gets the reference's events once, in order and in whole revisions. Progress never overtakes an event.
     WatchHistory,
+    /// A leader treats a member as dead, or removes it unasked, only with auto-replace on. Gossip must have reported the
+    /// member for `dead-after` up to that moment, while this leader led, ran, and got no packet from it.
+    DeathConfirmed,
+    /// Only an operator lowers the number of voters.
+    VotersKept,
+    /// The learner that replaces a voter is a spare, and has what was committed before that voter fell silent.
+    SpareCaughtUp,
+    /// A leader replaces at most one voter per `dead-after`.
+    OneReplacementAtATime,
+    /// A leader of a sharded cluster removes a dead member only after its replicas have moved.
+    ReplicasMovedFirst,
+    /// Two clusters that start from the same seeds share no directory and no id, and the second starts only when no
+    /// directory of the first is left. Only the model of the bootstrap checks this.
+    OneCluster,
     /// Once faults stop, the cluster converges, and requests succeed at every member. The level rises if all members are
-    /// upgraded, leases expire, watches catch up, and compacted history is swept.
+    /// upgraded, leases expire, watches catch up, compacted history is swept, and a lost member is replaced.
     Progress,
 }
 
@@ -94,6 +108,12 @@ impl Property {
             Property::ExpiryByLeader => "expiry_by_leader",
             Property::LeaseKeepsItsAge => "lease_keeps_its_age",
             Property::WatchHistory => "watch_history",
+            Property::DeathConfirmed => "death_confirmed",
+            Property::VotersKept => "voters_kept",
+            Property::SpareCaughtUp => "spare_caught_up",
+            Property::OneReplacementAtATime => "one_replacement_at_a_time",
+            Property::ReplicasMovedFirst => "replicas_moved_first",
+            Property::OneCluster => "one_cluster",
             Property::Progress => "progress",
         }
     }

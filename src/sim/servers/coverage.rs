@@ -45,4 +45,9 @@ situations! {
     WatchStarved "watches_starved" "A stream ran out of credit."
     WatchResumed "watches_resumed" "A client resumed its watch on a new stream."
     WatchCompacted "watches_compacted" "A watch ended because its events were compacted."
+    MemberDeclaredDead "members_declared_dead" "A leader's set of dead members changed, and was not empty."
+    VoterReplaced "voters_replaced" "A spare took the place of a voter."
+    LearnerEvicted "learners_evicted" "A leader evicted a learner."
+    RunningMemberRemoved "running_members_removed" "A leader appended the removal of a silent member that was running."
+    LostMemberRemoved "lost_members_removed" "A member that was destroyed left the cluster without an operator."
 }

@@ -17,6 +17,7 @@ mod cluster;
 mod coverage;
 mod events;
 mod leases;
+mod repairs;
 mod run;
 mod server;
 mod snapshots;

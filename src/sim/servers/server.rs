@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::checker::{Checked, Checker, Property, Violation};
+use super::repairs::Observer;
 use super::snapshots::SnapshotFaults;
 use super::{Release, Situation};
 use crate::cluster::disk::{Disk, FaithfulDisk};
@@ -88,6 +89,7 @@ pub(super) struct Process<E, H, M> {
     pub(super) connections: BTreeSet<(NodeId, u64)>,
     /// For the checks: when each peer was last heard, and the highest position that it has shown this process.
     pub(super) seen: BTreeMap<NodeId, (Duration, LogPosition)>,
+    pub(super) observer: Observer,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

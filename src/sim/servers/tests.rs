@@ -126,3 +126,18 @@ fn a_lease_outlasts_a_stall_of_the_leader() {
     assert_eq!(pass_seconds(&mut cluster, 1, false), 1);
     assert_eq!((pass_seconds(&mut cluster, 4, false), cluster.violation()), (0, None));
 }
+
+#[test]
+fn a_few_seeds_replace_voters_and_evict_learners() {
+    use super::Situation::{LearnerEvicted, LostMemberRemoved, RunningMemberRemoved, VoterReplaced};
+    let mut unseen = alloc::vec![VoterReplaced, LearnerEvicted, RunningMemberRemoved, LostMemberRemoved];
+    for seed in (3..200).step_by(4) {
+        let mut run = super::Run::<_, Shipped>::new(seed, ReferenceEngine::default());
+        assert!(run.round(), "seed {seed}: {:?}", run.report().violation);
+        unseen.retain(|situation| !run.report().situations.contains_key(situation));
+        if unseen.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed reaches {unseen:?}");
+}

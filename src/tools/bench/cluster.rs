@@ -1,4 +1,4 @@
-//! A temporary cluster of three dkv or etcd members on free ports of this machine.
+//! A temporary cluster of dkv or etcd members on free ports of this machine.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -15,6 +15,7 @@ use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::api::proto::{LeaseLeasesRequest, LeaseLeasesResponse};
 use crate::client::{Endpoints, submit};
 use crate::node::EngineKind;
+use crate::tools::certificates;
 use crate::tools::supervisor::ports::{self, MemberPorts};
 use crate::tools::supervisor::{self, MemberFlags, Process};
 
@@ -24,7 +25,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two status requests.
 const POLL: Duration = Duration::from_millis(20);
 
-/// The size of the cluster.
+/// The size of a cluster, unless it is sharded.
 pub(crate) const MEMBERS: u16 = 3;
 
 /// The server that is measured.
@@ -32,6 +33,8 @@ pub(crate) const MEMBERS: u16 = 3;
 pub(crate) enum System {
     Etcd,
     Dkv(EngineKind),
+    Sharded { engine: EngineKind, members: u16, groups: u16 },
+    PeerTls { engine: EngineKind, transport: &'static str },
 }
 
 impl fmt::Display for System {
@@ -40,6 +43,8 @@ impl fmt::Display for System {
             System::Etcd => f.write_str("etcd"),
             System::Dkv(EngineKind::Memory) => f.write_str("dkv"),
             System::Dkv(engine) => write!(f, "dkv on {engine}"),
+            System::Sharded { groups, .. } => write!(f, "dkv with {groups} groups"),
+            System::PeerTls { transport, .. } => write!(f, "dkv over {transport}"),
         }
     }
 }
@@ -56,9 +61,21 @@ impl System {
         let data_dir = &directory.join(&member.name);
         let flags = MemberFlags { name: &member.name, client_url, initial_cluster, data_dir };
         let mut process = match self {
-            System::Dkv(engine) => {
+            System::Dkv(engine) | System::Sharded { engine, .. } | System::PeerTls { engine, .. } => {
                 let mut dkv = Process::dkv(&supervisor::current_exe()?, &flags);
                 dkv.command().args(["--engine", &engine.to_string()]);
+                if let System::Sharded { groups, .. } = self {
+                    dkv.command().args(["--shards", &groups.to_string()]);
+                } else if let System::PeerTls { transport, .. } = self {
+                    let certs = directory.join("certs");
+                    certificates::make(
+                        &certs,
+                        &[(member.name.clone(), vec!["127.0.0.1".to_owned()])],
+                        certificates::DAYS,
+                    )?;
+                    dkv.command().args(certificates::peer_settings(&certs, &member.name));
+                    dkv.command().args(["--peer-transport", transport]);
+                }
                 dkv
             }
             System::Etcd => {
@@ -85,8 +102,11 @@ impl Cluster {
     /// Starts the members on free ports from `first_port` on, with their data below `data`.
     pub(super) fn start(system: System, data: &Path, first_port: u16) -> Result<Cluster, Error> {
         let directory = data.join(format!("bench-{}-{first_port}", std::process::id()));
-        let ports = ports::assign(MEMBERS, &[], first_port)?;
-        let peers = ports.iter().map(|member| format!("{}=http://{}", member.name, member.peer_address()));
+        let size = if let System::Sharded { members, .. } = system { members } else { MEMBERS };
+        let ports = ports::assign(size, &[], first_port)?;
+        let scheme = if matches!(system, System::PeerTls { .. }) { "https" } else { "http" };
+        let peers =
+            ports.iter().map(|member| format!("{}={scheme}://{}", member.name, member.peer_address()));
         let initial_cluster = peers.collect::<Vec<_>>().join(",");
         let addresses = ports.iter().map(MemberPorts::client_address).collect();
         let mut cluster = Cluster { system, members: Vec::new(), addresses, directory };

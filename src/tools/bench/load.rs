@@ -30,6 +30,9 @@ const CLIENTS_PER_CONNECTION: usize = 8;
 /// A client's pause after a failed request.
 const FAILURE_PAUSE: Duration = Duration::from_millis(10);
 
+/// Tags that a new cluster with several groups keeps apart.
+const DISTANT_TAGS: [&[u8]; 2] = [b"{one}", b"{right}"];
+
 /// The requests that clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
@@ -39,6 +42,8 @@ pub(crate) enum Operation {
     Txn,
     /// One put in ten requests; the rest are linearizable reads.
     Mixed,
+    /// A transaction that puts two keys of different groups.
+    TwoGroups,
 }
 
 /// What the clients do.
@@ -142,6 +147,12 @@ impl Client {
         let put = PutRequest { key: key.clone(), value: self.value.clone(), ..PutRequest::default() };
         if is_put {
             call::<_, PutResponse>(channel, "/etcdserverpb.KV/Put", put).await.map(drop)
+        } else if operation == Operation::TwoGroups {
+            let tagged = |tag: &[u8]| PutRequest { key: [tag, &key].concat(), ..put.clone() };
+            let success =
+                DISTANT_TAGS.map(|tag| RequestOp { request: Some(Request::Put(tagged(tag))) }).into();
+            let txn = TxnRequest { success, ..TxnRequest::default() };
+            call::<_, TxnResponse>(channel, "/etcdserverpb.KV/Txn", txn).await.map(drop)
         } else if operation == Operation::Txn {
             let exists = Compare {
                 result: CompareResult::Greater.into(),
@@ -258,4 +269,16 @@ pub(crate) async fn measure(
         eprint!("\r");
     }
     Ok(measurement)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::{SLOTS, slot_of};
+
+    #[test]
+    fn the_distant_tags_are_in_different_groups() {
+        let [first, second] = DISTANT_TAGS.map(slot_of);
+        assert!(first.abs_diff(second) >= SLOTS / 2);
+    }
 }

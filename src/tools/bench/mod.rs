@@ -3,6 +3,7 @@
 //! [`load`] runs clients against any cluster with etcd's API. Most others start their own three-member [`cluster`] on this
 //! machine. [`watch`], [`keys`] and [`leases`] measure etcd and dkv [`side_by_side`].
 //! [`large`] holds a member on disk to a memory limit, and [`engine`] measures the engines without a server.
+//! [`shards`] measures what sharding costs, and [`transports`] what QUIC costs.
 
 pub(crate) mod catch_up;
 mod cluster;
@@ -16,7 +17,9 @@ pub(crate) mod leases;
 pub(crate) mod load;
 mod progress;
 mod scratch;
+pub(crate) mod shards;
 pub(crate) mod side_by_side;
+pub(crate) mod transports;
 mod usage;
 pub(crate) mod watch;
 
@@ -39,8 +42,8 @@ use tonic_prost::ProstCodec;
 pub(crate) use self::cluster::MEMBERS;
 use self::cluster::System;
 use self::load::Failures;
-use super::supervisor;
 use super::up::NoHome;
+use super::{certificates, supervisor};
 use crate::client::{ClientError, EndpointError, call};
 use crate::kv::EngineError;
 use crate::node::EngineKind;
@@ -62,6 +65,8 @@ pub(crate) enum Error {
     NoHome(#[from] NoHome),
     #[error(transparent)]
     Supervisor(#[from] supervisor::Error),
+    #[error(transparent)]
+    Certificates(#[from] certificates::Error),
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
     #[error(transparent)]

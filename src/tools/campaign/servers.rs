@@ -2,16 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
+use std::ops::ControlFlow;
 
 use serde::Serialize;
 
 use super::format::grouped;
-use super::progress::{Progress, ProgressReport};
 use super::trial::{NO_PANIC, catch};
-use super::{Campaign, interrupt};
+use super::{Campaign, interrupt, seeds};
 use crate::host::Shipped;
 use crate::kv::SESSION_TTL_ENTRIES;
 use crate::node::SharedEngine;
@@ -107,37 +104,12 @@ impl Totals {
 }
 
 /// Runs the seeds of a campaign until the first failure or an interrupt.
-pub(crate) fn run(Campaign { first_seed, seeds, steps, threads }: Campaign, may_draw: bool) -> Totals {
-    let next = AtomicU64::new(0);
-    let shared = Mutex::new((Totals::default(), Progress::new(seeds.saturating_mul(steps), may_draw)));
-    let work = || {
-        while let place = next.fetch_add(1, Ordering::Relaxed)
-            && place < seeds
-            && !interrupt::is_requested()
-        {
-            let outcome = run_seed(first_seed.wrapping_add(place), steps, None);
-            let (totals, progress) = &mut *shared.lock().expect("panics of runs are caught");
-            totals.add(outcome);
-            if totals.failure.is_some() {
-                next.store(seeds, Ordering::Relaxed);
-                return;
-            }
-            let (done, worked) = (totals.seeds, totals.seeds.saturating_mul(steps));
-            progress.show(&ProgressReport {
-                seeds: done,
-                seeds_wanted: seeds,
-                steps: totals.steps,
-                worked,
-                failures: 0,
-            });
-        }
+pub(crate) fn run(campaign: Campaign, may_draw: bool) -> Totals {
+    let mut totals = Totals::default();
+    let add = |outcome| {
+        totals.add(outcome);
+        if totals.failure.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(totals.steps) }
     };
-    thread::scope(|scope| {
-        // If the system refuses a thread, the others do its share.
-        (1..threads.min(seeds)).for_each(|_| drop(thread::Builder::new().spawn_scoped(scope, work)));
-        work();
-    });
-    let (totals, progress) = shared.into_inner().expect("panics of runs are caught");
-    progress.finish();
+    seeds::run_all(campaign, may_draw, |seed| run_seed(seed, campaign.steps, None), add);
     totals
 }

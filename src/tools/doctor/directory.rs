@@ -17,6 +17,7 @@ use crate::node::disk::{Directory, Disk, ETCD_DIRECTORY, ETCD_REMEDY, is_etcd_di
 use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
 use crate::node::roll::{Held, told};
+use crate::node::storage::layout::{Contents, contents};
 use crate::node::wal::{OpenError, SEGMENT_BYTES};
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, NodeId, Payload};
 use crate::tools::inspect::{self, Content, StoreState, read, retry_until_stable};
@@ -29,6 +30,8 @@ const CLOCKS_APART_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub(crate) struct DataDirectory {
     pub(super) place: String,
+    /// The group, in a sharded cluster.
+    group: Option<u16>,
     record: Record,
     engine: EngineKind,
     /// `None` if the log or the store is corrupt.
@@ -50,6 +53,8 @@ pub(super) struct DirectoryJson<'a> {
     directory: &'a str,
     member: String,
     cluster: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<u16>,
     engine: String,
     store: Option<StoreState>,
     last: Option<EntryJson>,
@@ -57,12 +62,18 @@ pub(super) struct DirectoryJson<'a> {
 }
 
 impl DataDirectory {
+    /// The cluster's id. The id of a data group has the number of the group mixed in.
+    fn cluster(&self) -> u64 {
+        self.record.identity.cluster ^ u64::from(self.group.unwrap_or(0))
+    }
+
     pub(super) fn json(&self) -> DirectoryJson<'_> {
-        let Identity { cluster, member } = self.record.identity;
+        let (cluster, member) = (self.cluster(), self.record.identity.member);
         DirectoryJson {
             directory: &self.place,
             member: format!("{member:x}"),
             cluster: format!("{cluster:016x}"),
+            group: self.group,
             engine: self.engine.to_string(),
             store: self.store,
             last: self.ends.map(|(last, _)| last.into()),
@@ -73,8 +84,11 @@ impl DataDirectory {
 
 impl fmt::Display for DataDirectory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Identity { cluster, member } = self.record.identity;
-        write!(f, "{}: member {member:x} of cluster {cluster:016x}", self.place)?;
+        let (place, cluster, member) = (&self.place, self.cluster(), self.record.identity.member);
+        match self.group {
+            None | Some(0) => write!(f, "{place}: member {member:x} of cluster {cluster:016x}")?,
+            Some(group) => write!(f, "{place}: replica {member:x} of group {group}")?,
+        }
         if let Some((last, committed)) = self.ends {
             write!(f, ", last entry {last}, committed at least up to {committed}")?;
         }
@@ -84,15 +98,15 @@ impl fmt::Display for DataDirectory {
 }
 
 /// The directory with the most up-to-date log (§5.4.1), if there are several to compare. Directories of other
-/// clusters are ignored, and so are those with an unusable store.
+/// clusters are ignored, and so are those with an unusable store. `dkv recover` refuses those of sharded clusters.
 pub(super) fn furthest<'a>(
     all: &'a [DataDirectory],
     running: Option<&RunningCluster>,
 ) -> Option<&'a DataDirectory> {
     let cluster = running.map(|running| running.cluster).or_else(|| common_cluster(all))?;
-    let own = all
-        .iter()
-        .filter(|directory| directory.record.identity.cluster == cluster && directory.store.is_some());
+    let own = all.iter().filter(|directory| {
+        directory.cluster() == cluster && directory.store.is_some() && directory.group.is_none()
+    });
     let ends = own.filter_map(|directory| Some((directory, directory.ends?.0)));
     (ends.clone().count() > 1)
         .then(|| ends.max_by_key(|(_, last)| (last.term, last.index)))?
@@ -101,7 +115,7 @@ pub(super) fn furthest<'a>(
 
 /// The cluster that most directories belong to.
 fn common_cluster(all: &[DataDirectory]) -> Option<u64> {
-    let clusters = all.iter().map(|directory| directory.record.identity.cluster);
+    let clusters = all.iter().map(DataDirectory::cluster);
     // The first one wins a tie.
     clusters.clone().rev().max_by_key(|cluster| clusters.clone().filter(|other| other == cluster).count())
 }
@@ -204,6 +218,12 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
     Ok(summarize(place, &disk, record, found, store))
 }
 
+/// As [`examine`], for a data group. A replica that has not joined its group yet has an empty directory.
+pub(super) fn examine_replica(place: &str, findings: &mut Vec<Finding>) -> io::Result<Option<DataDirectory>> {
+    let is_empty = matches!(contents(&Directory::look_at(Path::new(place))?), Ok(Contents::Empty));
+    if is_empty { Ok(None) } else { examine(place, findings) }
+}
+
 fn summarize(
     place: &str,
     disk: &Directory,
@@ -211,13 +231,14 @@ fn summarize(
     found: Option<(Durable<Bytes>, EntryId)>,
     store: Option<StoreState>,
 ) -> Option<DataDirectory> {
-    let engine = inspect::engine(disk).unwrap_or_default();
+    let (engine, group) = (inspect::engine(disk).unwrap_or_default(), inspect::group_of(Path::new(place)));
     // An unreadable member file is already reported.
     let (record, place, peer_positions) = (record.unwrap_or_default()?, place.to_owned(), told(disk));
     let Some((durable, committed)) = found else {
         let (members, position) = (Configuration::default(), Held::default());
         return Some(DataDirectory {
             place,
+            group,
             record,
             engine,
             store,
@@ -238,6 +259,7 @@ fn summarize(
     let (ends, members) = (Some((durable.last(), committed)), durable.configuration_after(committed).clone());
     Some(DataDirectory {
         place,
+        group,
         record,
         engine,
         store,
@@ -283,7 +305,7 @@ pub(super) fn compare(all: &[DataDirectory], running: Option<&RunningCluster>, f
     let expected = running.map(|running| running.cluster).or_else(|| common_cluster(all));
     for directory in all {
         let DataDirectory { place, record, ends, position, .. } = directory;
-        let Identity { cluster: own, member } = record.identity;
+        let (own, member) = (directory.cluster(), record.identity.member);
         if Some(own) != expected {
             let reason = format!(
                 "the directory belongs to member {member:x} of cluster {own:016x}, but the other members \
@@ -296,7 +318,9 @@ pub(super) fn compare(all: &[DataDirectory], running: Option<&RunningCluster>, f
             continue;
         }
         let is_out = |running: &RunningCluster| !running.members.contains(&member.0);
-        if running.map_or_else(|| directory.was_removed(all), is_out) {
+        // A member deletes the directory of a replica that has moved away.
+        let is_replica = directory.group.is_some_and(|group| group > 0);
+        if !is_replica && running.map_or_else(|| directory.was_removed(all), is_out) {
             let reason =
                 format!("the directory belongs to member {member:x}, which was removed from the cluster");
             let remedy = "Delete the directory. To run a member here again, use `dkv member add` and start \
@@ -304,7 +328,9 @@ pub(super) fn compare(all: &[DataDirectory], running: Option<&RunningCluster>, f
             findings.push(Finding::new(place, Problem::ForeignDirectory, reason, remedy));
             continue;
         }
-        let others = all.iter().filter(|other| other.place != *place && other.record.identity.cluster == own);
+        let others = all.iter().filter(|other| {
+            other.place != *place && other.record.identity.cluster == record.identity.cluster
+        });
         let refusal =
             others.filter_map(|DataDirectory { place: other, record: others, peer_positions, .. }| {
                 let is_same = others.identity == record.identity;

@@ -22,6 +22,9 @@ pub(crate) struct MemberEngine {
     quota_bytes: Option<u64>,
     #[serde(skip)]
     is_full: bool,
+    /// In a sharded cluster the sizes are those of the meta group.
+    #[serde(skip)]
+    is_sharded: bool,
 }
 
 impl MemberEngine {
@@ -35,6 +38,7 @@ impl MemberEngine {
             disk_bytes: (engine != memory).then_some(status.db_size.unsigned_abs()),
             quota_bytes: has_quota.then_some(status.db_size_quota.unsigned_abs()),
             is_full: problems.is_store_full,
+            is_sharded: problems.is_sharded,
             engine,
         }
     }
@@ -73,6 +77,9 @@ impl MemberEngine {
 
 impl fmt::Display for MemberEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_sharded {
+            return write!(f, "member {}: engine {}", self.id, self.engine);
+        }
         let mebibytes = |bytes: u64| bytes as f64 / f64::from(1 << 20);
         write!(
             f,

@@ -11,8 +11,9 @@ use tonic::{Code, Status};
 
 use super::certificate::RENEW;
 use super::engines::MemberEngine;
+use super::groups::{self, Host};
 use super::levels::LevelReport;
-use super::{Finding, Problem};
+use super::{Finding, Problem, repair};
 use crate::api::diagnostics::{self, Problems, RefusalKind};
 use crate::api::messages::{
     HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusRequest,
@@ -22,13 +23,14 @@ use crate::client::{Endpoints, Unreachable, call, call_with_metadata};
 use crate::host::address::Address;
 use crate::node::damage::REPLACE;
 use crate::node::monitor::digest::is_too_large_to_hash;
+use crate::node::shards::report::ClusterReport;
 
 /// How long a member may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long to wait for an election to finish and for members to catch up.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(6);
-const PAUSE: Duration = Duration::from_millis(200);
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(6);
+pub(super) const PAUSE: Duration = Duration::from_millis(200);
 
 /// Two clocks that follow a time server differ by less.
 const CLOCKS_APART_MAX: Duration = Duration::from_secs(1);
@@ -40,7 +42,10 @@ const DATE_RANGE: Duration = Duration::from_secs(2);
 const CHOOSE: &str = "Decide which cluster clients should use, and stop the members of the other clusters. \
                       Writes to one cluster do not reach the others";
 
-/// The answers of one member.
+pub(super) const DIVERGENCE_REMEDY: &str = "Stop all writes. Back up each member with `dkv snapshot save`, decide \
+    which backup is correct, and restore a new cluster from it. This should be impossible: please report it as a bug";
+
+/// The answers of one member. In a sharded cluster they describe its replica of the meta group.
 #[derive(Clone, Debug)]
 struct Answer {
     status: StatusResponse,
@@ -74,6 +79,7 @@ pub(super) struct RunningCluster {
     pub(super) members: BTreeSet<u64>,
     pub(super) levels: LevelReport,
     pub(super) engines: Vec<MemberEngine>,
+    pub(super) shards: Option<ClusterReport>,
 }
 
 /// The answer from each address.
@@ -132,7 +138,10 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
             let own: BTreeMap<_, _> = own.map(|answer| (answer.member(), answer)).collect();
             let levels: Vec<_> =
                 own.values().map(|answer| (answer.member(), answer.problems.levels.as_ref())).collect();
+            findings
+                .extend(repair::examine(&furthest.problems, &furthest.members, |id| own.contains_key(&id)));
             return Some(RunningCluster {
+                shards: examine_groups(members, &answers, furthest, findings).await,
                 cluster: furthest.cluster(),
                 members: furthest.members.iter().map(|member| member.id).collect(),
                 levels: LevelReport::of(&furthest.members, &levels),
@@ -141,6 +150,25 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
         }
         sleep(PAUSE).await;
     }
+}
+
+/// Examines the data groups of the cluster of `furthest`, if it is sharded.
+async fn examine_groups(
+    members: &Endpoints,
+    answers: &Answers,
+    furthest: &Answer,
+    findings: &mut Vec<Finding>,
+) -> Option<ClusterReport> {
+    let answered = answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
+    let own =
+        answered.filter(|(_, answer)| answer.problems.is_sharded && answer.cluster() == furthest.cluster());
+    let host = |address, answer: &Answer| Host {
+        endpoint: members.only(address),
+        is_on_disk: answer.engine().is_on_disk(),
+    };
+    let hosts: BTreeMap<_, _> =
+        own.map(|(address, answer)| (answer.member(), host(address, answer))).collect();
+    groups::examine(&hosts.get(&furthest.member())?.endpoint, &hosts, findings).await
 }
 
 /// The addresses of these URLs that have no answer yet, each in one spelling. The TLS flags decide whether TLS is used.
@@ -207,8 +235,10 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
     let list = call(channel.clone(), "/etcdserverpb.Cluster/MemberList", request);
     let list: MemberListResponse = timeout(TIMEOUT, list).await.map_err(silent)?.map_err(refused)?;
     let mut answer = Answer { status, problems, members: list.members, clock, hash: None };
-    // The member would go on reading its store after the timeout.
-    if !is_too_large_to_hash(answer.engine().is_on_disk(), answer.status.db_size_in_use.unsigned_abs()) {
+    // The member would go on reading its store after the timeout. The meta group has no keys.
+    if !answer.problems.is_sharded
+        && !is_too_large_to_hash(answer.engine().is_on_disk(), answer.status.db_size_in_use.unsigned_abs())
+    {
         let hash = call(channel, "/etcdserverpb.Maintenance/HashKV", HashKvRequest::default());
         let hash = timeout(TIMEOUT, hash).await.ok().and_then(Result::ok);
         answer.hash = hash.map(|found: HashKvResponse| (found.hash, found.hash_revision));
@@ -324,7 +354,7 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
         let finding = if answered.is_empty() {
             no_answers(answers)
         } else {
-            without_leader(answering, voters, &silent)
+            without_leader(answering, voters, &silent, answered[0].1.problems.is_sharded)
         };
         findings.insert(0, finding);
     }
@@ -400,21 +430,35 @@ fn no_answers(answers: &Answers) -> Finding {
 }
 
 /// The finding when members answer and none knows a leader.
-fn without_leader(answering: usize, voters: usize, silent: &BTreeMap<u64, SilentMember<'_>>) -> Finding {
+fn without_leader(
+    answering: usize,
+    voters: usize,
+    silent: &BTreeMap<u64, SilentMember<'_>>,
+    is_sharded: bool,
+) -> Finding {
     let others: Vec<_> =
         silent.iter().map(|(member, reason)| format!("; member {member:x}: {reason}")).collect();
     let others = others.concat();
     let (reason, remedy) = if answering <= voters / 2 {
-        let remedy = "Start the missing members. If they are permanently lost, stop a surviving member and \
-                      run `dkv recover --force-new-cluster DIRECTORY`, which explains the possible data \
-                      loss before it changes anything";
+        let remedy = if is_sharded {
+            "Start the missing members. If they are permanently lost, restore a backup"
+        } else {
+            "Start the missing members. If they are permanently lost, stop a surviving member and run \
+             `dkv recover --force-new-cluster DIRECTORY`, which explains the possible data loss before it changes \
+             anything"
+        };
         let must = voters / 2 + 1;
         (format!("no leader: {answering} of {voters} voters reachable, quorum is {must}{others}"), remedy)
     } else {
         let remedy = "Check that the members can reach each other's peer addresses (see `dkv member list`)";
         (format!("no leader, although {answering} of {voters} voters are reachable{others}"), remedy)
     };
-    Finding::new("the cluster", Problem::LostQuorum, reason, remedy)
+    Finding::new(
+        if is_sharded { "the meta group" } else { "the cluster" },
+        Problem::LostQuorum,
+        reason,
+        remedy,
+    )
 }
 
 /// Whether members know each other that are not of one cluster.
@@ -429,9 +473,6 @@ fn clusters(answered: &[(&String, &Answer)]) -> Option<Finding> {
 
 /// Whether two members of a cluster hold something else at the same entry, or at the same revision.
 fn differences(answered: &[(&String, &Answer)]) -> Option<Finding> {
-    let remedy = "Stop all writes. Back up each member with `dkv snapshot save`, decide which backup is \
-                  correct, and restore a new cluster from it. This should be impossible: please report it \
-                  as a bug";
     answered.iter().enumerate().find_map(|(at, (one, first))| {
         let others = answered[at + 1..].iter().filter(|(_, second)| first.cluster() == second.cluster());
         others.clone().find_map(|(other, second)| {
@@ -443,7 +484,7 @@ fn differences(answered: &[(&String, &Answer)]) -> Option<Finding> {
             let reason =
                 format!("{one} and {other} have different data at the same applied index or revision");
             (same_entry || same_revision)
-                .then(|| Finding::new("the cluster", Problem::ReplicasDiffer, reason, remedy))
+                .then(|| Finding::new("the cluster", Problem::ReplicasDiffer, reason, DIVERGENCE_REMEDY))
         })
     })
 }

@@ -6,8 +6,10 @@
 //! ```text
 //! directory      one member's log, snapshot, store and identity, and the disk and clock under them
 //! members        the status of running members, and which members do not answer
+//! groups         the data groups of a sharded cluster, its moves and its locks
 //! engines        the engines of running members, and their quotas
 //! levels         the feature level, and the members that keep it from rising
+//! repair         the settings for joining and replacement
 //! certificate    the validity period of a certificate
 //! ```
 //!
@@ -17,8 +19,10 @@
 mod certificate;
 mod directory;
 mod engines;
+mod groups;
 mod levels;
 mod members;
+mod repair;
 
 use std::path::Path;
 use std::{fmt, io};
@@ -28,8 +32,10 @@ use serde::Serialize;
 use self::directory::{DataDirectory, DirectoryJson};
 use self::engines::MemberEngine;
 use self::levels::LevelReport;
+use super::inspect::group_directories;
 use super::up::kept_in;
 use crate::client::{ClientTls, EndpointError, Endpoints};
+use crate::node::shards::report::ClusterReport;
 
 /// The kind of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +72,14 @@ pub(crate) enum Problem {
     NoAccess,
     /// A member does not answer, and the others do without it.
     SilentMember,
+    /// A replica of a data group does not answer.
+    SilentReplica,
+    /// A replica of a data group has a stalled thread, a failing snapshot or a refused peer.
+    FailingReplica,
+    /// A move of slots makes no progress.
+    StuckMove,
+    /// A transaction over several groups keeps its locks or its record.
+    StuckTransaction,
     /// Programs or files are of different versions.
     VersionMismatch,
     /// A certificate has expired.
@@ -74,12 +88,22 @@ pub(crate) enum Problem {
     ExpiringCertificate,
     /// A certificate is malformed or not valid yet.
     UnusableCertificate,
+    /// Dead voters should be replaced, but no spare is alive.
+    NoSpare,
+    /// Any process can join the cluster.
+    OpenJoin,
 }
 
 impl Problem {
     /// Whether no action is needed now.
     pub(crate) fn is_harmless(self) -> bool {
         matches!(self, Problem::TornTail | Problem::NearlyFullStore | Problem::ExpiringCertificate)
+            || self.is_warning()
+    }
+
+    /// Whether the cluster works, but its settings deserve a look.
+    pub(crate) fn is_warning(self) -> bool {
+        matches!(self, Problem::NoSpare | Problem::OpenJoin)
     }
 }
 
@@ -102,10 +126,16 @@ impl fmt::Display for Problem {
             Problem::ReplicasDiffer => "replicas differ",
             Problem::NoAccess => "no access",
             Problem::SilentMember => "silent member",
+            Problem::SilentReplica => "silent replica",
+            Problem::FailingReplica => "failing replica",
+            Problem::StuckMove => "stuck move",
+            Problem::StuckTransaction => "stuck transaction",
             Problem::VersionMismatch => "version mismatch",
             Problem::ExpiredCertificate => "expired certificate",
             Problem::ExpiringCertificate => "expiring certificate",
             Problem::UnusableCertificate => "unusable certificate",
+            Problem::NoSpare => "no spare",
+            Problem::OpenJoin => "open join",
         })
     }
 }
@@ -156,6 +186,8 @@ struct DiagnosisJson<'a> {
     furthest: Option<&'a str>,
     levels: Option<&'a LevelReport>,
     engines: &'a [MemberEngine],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards: Option<&'a ClusterReport>,
 }
 
 /// Why the doctor cannot examine what the arguments name.
@@ -181,6 +213,8 @@ pub(crate) struct Diagnosis {
     pub(crate) levels: Option<LevelReport>,
     /// The engines of the running members that have answered.
     pub(crate) engines: Vec<MemberEngine>,
+    /// The data groups of a running sharded cluster.
+    pub(crate) shards: Option<ClusterReport>,
 }
 
 impl Diagnosis {
@@ -198,6 +232,7 @@ impl Diagnosis {
             furthest: self.furthest.as_deref(),
             levels: self.levels.as_ref(),
             engines: &self.engines,
+            shards: self.shards.as_ref(),
         }
     }
 }
@@ -236,9 +271,16 @@ pub(crate) fn examine(targets: &[String], credentials: &ClientTls) -> Result<Dia
         let members: Vec<_> =
             kept_in(Path::new(place)).iter().map(|path| path.display().to_string()).collect();
         for place in if members.is_empty() { vec![place.clone()] } else { members } {
-            let found = directory::examine(&place, &mut findings)
-                .map_err(|source| DoctorError::Read { path: place, source })?;
-            examined.extend(found);
+            let unreadable = |path: &str| {
+                let path = path.to_owned();
+                |source| DoctorError::Read { path, source }
+            };
+            examined.extend(directory::examine(&place, &mut findings).map_err(unreadable(&place))?);
+            for group in group_directories(Path::new(&place)).map_err(unreadable(&place))? {
+                let place = group.display().to_string();
+                examined
+                    .extend(directory::examine_replica(&place, &mut findings).map_err(unreadable(&place))?);
+            }
         }
     }
     let mut running = None;
@@ -249,6 +291,14 @@ pub(crate) fn examine(targets: &[String], credentials: &ClientTls) -> Result<Dia
     }
     directory::compare(&examined, running.as_ref(), &mut findings);
     let furthest = directory::furthest(&examined, running.as_ref()).map(|examined| examined.place.clone());
+    let shards = running.as_mut().and_then(|running| running.shards.take());
     let (levels, engines) = running.map(|running| (running.levels, running.engines)).unzip();
-    Ok(Diagnosis { findings, directories: examined, furthest, levels, engines: engines.unwrap_or_default() })
+    Ok(Diagnosis {
+        findings,
+        directories: examined,
+        furthest,
+        levels,
+        engines: engines.unwrap_or_default(),
+        shards,
+    })
 }

@@ -1,6 +1,6 @@
 //! Finds free loopback ports for the members of a local cluster.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::RangeInclusive;
 
 use super::Error;
@@ -9,7 +9,7 @@ use super::Error;
 const STRIDE: usize = 10;
 
 /// A member's name and its three consecutive ports.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::tools) struct MemberPorts {
     pub(in crate::tools) name: String,
     pub(in crate::tools) client: u16,
@@ -39,7 +39,21 @@ pub(in crate::tools) fn range(client: u16) -> RangeInclusive<u16> {
 
 /// Whether all ports of the member with this client port are free.
 pub(in crate::tools) fn are_free(client: u16) -> bool {
-    client <= u16::MAX - 2 && range(client).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
+    client <= u16::MAX - 2
+        && range(client).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
+        // QUIC uses the peer port.
+        && UdpSocket::bind((Ipv4Addr::LOCALHOST, client + 1)).is_ok()
+}
+
+/// Finds ports for one more member, above those of `members` and apart from the port `reserved`.
+pub(in crate::tools) fn one_more(members: &[MemberPorts], reserved: u16) -> Result<MemberPorts, Error> {
+    let first = members.iter().map(|member| member.client).max().unwrap_or_default();
+    let mut ports = (first..=u16::MAX).step_by(STRIDE).skip(1);
+    let client = ports.find(|port| !range(*port).contains(&reserved) && are_free(*port));
+    Ok(MemberPorts {
+        name: format!("n{}", members.len() + 1),
+        client: client.ok_or(Error::NoFreePorts { first })?,
+    })
 }
 
 /// Assigns ports to the members `n1`, `n2` and so on. A member keeps its `previous` client port if its ports are free.

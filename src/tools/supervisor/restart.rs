@@ -24,6 +24,8 @@ pub(in crate::tools) enum Desired {
     Running,
     /// Killed until it is desired to run again.
     Killed,
+    /// Killed for good, because it is no longer a member.
+    Removed,
     /// Stopped for good.
     Stopped,
 }
@@ -39,6 +41,12 @@ pub(crate) enum Change {
     GivenUp(ExitStatus),
     /// The process cannot be supervised and will not be restarted.
     Failed(Error),
+    /// The cluster has added the member as a spare.
+    Added,
+    /// The cluster cannot add the spare yet, for this reason.
+    NotAdded(String),
+    /// The cluster has removed the member, which will not be restarted.
+    Removed,
 }
 
 /// Keeps `process` in the `desired` state and sends each change with the member's name. Returns when the process is
@@ -77,7 +85,7 @@ pub(in crate::tools) async fn keep_running(
                 }
             },
             next = other_than(Desired::Running, &mut desired) => match next {
-                Desired::Killed => process.kill().await,
+                Desired::Killed | Desired::Removed => process.kill().await,
                 _ => process.stop(STOP_GRACE).await,
             },
         }

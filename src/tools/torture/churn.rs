@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use super::error::{ClusterError, Error};
+use super::members::Entrance;
 use super::nemesis::Nemesis;
 use super::requests::endpoint;
 use crate::api::messages::{
@@ -21,9 +22,9 @@ use crate::client::call;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A change that takes longer without any fault is a finding.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A step of a replacement.
 #[derive(Clone, Copy)]
@@ -80,13 +81,17 @@ impl Nemesis<'_> {
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
     }
 
+    /// Reads the member list linearizably.
+    pub(super) async fn list_members(&mut self) -> Result<Vec<Member>, Status> {
+        let list = MemberListRequest { linearizable: true };
+        Ok(self.request::<_, MemberListResponse>("/etcdserverpb.Cluster/MemberList", list).await?.members)
+    }
+
     /// Requests a change of the member in `slot` until the member list shows it. Returns the member's id.
     async fn change(&mut self, slot: usize, change: Change<'_>) -> Result<u64, Error> {
         let (deadline, mut last) = (Instant::now() + CHANGE_TIMEOUT, None);
         while Instant::now() < deadline {
-            let list = MemberListRequest { linearizable: true };
-            let list = self.request::<_, MemberListResponse>("/etcdserverpb.Cluster/MemberList", list).await;
-            if let Some(id) = list.ok().and_then(|list| change.find_in(&list.members)) {
+            if let Some(id) = self.list_members().await.ok().and_then(|listed| change.find_in(&listed)) {
                 return Ok(id);
             }
             let error = match change {
@@ -135,9 +140,10 @@ impl Nemesis<'_> {
         if self.members.any_on_disk() {
             self.wait_for_purge(0).await?;
         }
-        let peer_url = &format!("http://{}", self.members.slots[joining].peer_address);
+        let peer_url = &self.members.peer_url(joining);
         let id = self.change(joining, Change::Add { peer_url }).await?;
-        self.members.occupy(joining, id, (cluster.join(","), "existing"), self.proxy);
+        self.members.occupy(joining, Entrance::Listed { cluster: cluster.join(","), state: "existing" });
+        self.members.assign(joining, id, self.proxy);
         let release = self.random_release(joining, None);
         self.members.install(joining, release)?;
         self.members.spawn(joining)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::task::JoinError;
 use tonic::Status;
 
-use crate::tools::supervisor;
+use crate::tools::{certificates, supervisor};
 
 /// Why the nemesis cannot continue.
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +34,10 @@ pub(crate) enum HarnessError {
     Supervisor(#[from] supervisor::Error),
     #[error("cannot reserve a loopback port: {0}")]
     Port(#[source] io::Error),
+    #[error("cannot issue the peer certificate: {0}")]
+    Certificates(#[from] certificates::Error),
+    #[error("cannot set {name}: {reason}")]
+    Configure { name: &'static str, reason: String },
     #[error("{name} cannot listen on {address}; its log ends with:\n{log}")]
     Listen { name: String, address: String, log: String },
     #[error("cannot write {}: {source}", path.display())]
@@ -65,6 +69,10 @@ pub(crate) enum ClusterError {
         last.as_ref().map_or("none", |status| status.message())
     )]
     Membership { name: String, change: &'static str, timeout: Duration, last: Option<Box<Status>> },
+    #[error("{name} is no longer a member, although it was never down for as long as dead-after")]
+    Evicted { name: String },
+    #[error("the cluster has {voters} voters instead of {expected_voters}")]
+    FewerVoters { voters: usize, expected_voters: usize },
     #[error("a member accepted a watch or a lease before {name} was upgraded")]
     EarlyRaise { name: String },
     #[error("no member accepts a watch or a lease {0:?} after all members were upgraded")]
@@ -76,6 +84,8 @@ impl ClusterError {
     pub(super) fn what(&self) -> &'static str {
         match self {
             ClusterError::Member { .. } | ClusterError::Membership { .. } => "a member failed",
+            ClusterError::Evicted { .. } => "a living member was evicted",
+            ClusterError::FewerVoters { .. } => "the number of voters fell",
             ClusterError::EarlyRaise { .. } => "the feature level rose too early",
             ClusterError::NoRaise(_) => "the feature level does not rise",
         }

@@ -51,6 +51,12 @@ pub(super) struct Second {
     pub(super) unknown: u32,
 }
 
+impl Second {
+    pub(super) fn add_latency(&mut self, took: Duration) {
+        self.latencies.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
+    }
+}
+
 /// Everything that was recorded.
 #[derive(Default)]
 pub(super) struct History {
@@ -155,7 +161,7 @@ impl Recorder {
         let second = state.history.second(now);
         let (returned, refused, unknown) = match outcome {
             Outcome::Answered(answer) => {
-                second.latencies.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
+                second.add_latency(took);
                 (Some((end, answer)), None, None)
             }
             Outcome::Refused(reason) => {
@@ -174,6 +180,16 @@ impl Recorder {
         if is_checked {
             state.history.entries.push(entry);
         }
+    }
+
+    /// Writes a line to the file, for an operation that the caller checks by itself.
+    pub(super) fn write(&self, line: &impl Serialize) {
+        self.state().write(line);
+    }
+
+    /// Counts the outcome of such an operation in the current second.
+    pub(super) fn count(&self, count: impl FnOnce(&mut Second)) {
+        count(self.state().history.second(self.now()));
     }
 
     /// Returns a new logical time.

@@ -25,6 +25,9 @@ pub(super) struct Header {
     pub(super) members: usize,
     pub(super) clients: u16,
     pub(super) faults: Vec<&'static str>,
+    /// The initial number of data groups, if the cluster is sharded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) shards: Option<u16>,
 }
 
 /// The line of a fault.

@@ -1,26 +1,30 @@
 //! The members of the cluster under test: their ports, their flags and what their exits mean.
 //!
-//! A slot is a set of ports that one member after another can occupy. There is one slot more than members, for the member
-//! that joins next. A member that exits on its own or fails to restart is a finding, unless it could not get its port.
+//! A slot is a set of ports that one member after another can occupy. Beside the voters' slots there is one for each
+//! spare, or one for the member that joins next. A member that exits on its own or fails to restart is a finding, unless it could not get its port.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::{TcpListener, TcpSocket, UdpSocket};
+use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::error::{ClusterError, Error, HarnessError, MemberFailure};
 use super::upgrade::Release;
 use crate::node::EngineKind;
 use crate::node::recorder::is_recording;
-use crate::node::storage::layout::{LOCK, is_member_file, store_of};
+use crate::node::storage::layout::{GROUPS, LOCK, is_member_file, store_of};
+use crate::tools::certificates::{self, AUTHORITY, CLIENTS};
 use crate::tools::proxy::Proxy;
+use crate::tools::proxy::udp::{DatagramCounts, UdpProxy, UdpSlot};
 use crate::tools::supervisor::{Engines, Event, MemberFlags, Process, Startup};
 
 /// The heartbeat interval and the election timeout. They are half the defaults, so that more elections happen.
@@ -36,6 +40,10 @@ const LOG_LINES: usize = 12;
 /// The subdirectory for the members' recordings.
 const RECORDINGS: &str = "recordings";
 
+/// The subdirectory for the certificates, and the name of the one that all members share.
+const CERTIFICATES: &str = "certs";
+const PEER: &str = "peer";
+
 /// How many members have occupied each slot. While a slot's number is unchanged, so is its data directory.
 #[derive(Clone)]
 pub(super) struct Generations(Arc<Vec<AtomicU64>>);
@@ -44,6 +52,14 @@ impl Generations {
     pub(super) fn of(&self, slot: usize) -> u64 {
         self.0[slot].load(Ordering::Relaxed)
     }
+}
+
+/// How a member enters the cluster.
+pub(super) enum Entrance {
+    /// With this `--initial-cluster` and `--initial-cluster-state`.
+    Listed { cluster: String, state: &'static str },
+    /// As a spare, with this `--join`.
+    Spare { seeds: String },
 }
 
 /// A member's ports, and the member that has them now.
@@ -55,16 +71,15 @@ pub(super) struct Slot {
     pub(super) id: Option<u64>,
     pub(super) client_address: String,
     /// The address that other members connect to. The proxy listens on it.
-    pub(super) peer_address: String,
+    peer_address: SocketAddr,
     /// The address on which the member listens behind the proxy.
-    proxied_address: String,
-    /// The member's `--initial-cluster` and `--initial-cluster-state`.
-    initial: (String, &'static str),
+    proxied_address: SocketAddr,
+    entrance: Entrance,
     pub(super) release: Release,
     /// `None` until the first member occupies the slot.
     process: Option<Process>,
     /// These sockets reserve the member's ports while it is down.
-    _reserved: [TcpSocket; 2],
+    _reserved: Vec<TcpSocket>,
 }
 
 /// All slots of the cluster.
@@ -72,6 +87,8 @@ pub(super) struct Members {
     pub(super) slots: Vec<Slot>,
     pub(super) generations: Generations,
     settings: Settings,
+    /// `None` unless the members use QUIC.
+    udp: Option<Arc<UdpProxy>>,
     /// How many members have been named.
     named: usize,
 }
@@ -85,6 +102,10 @@ pub(super) struct Settings {
     /// The directory that holds the members' data directories and logs.
     pub(super) out: PathBuf,
     pub(super) nodes: usize,
+    /// If the members use QUIC: the datagrams that are always lost, in permille.
+    pub(super) quic_loss: Option<u64>,
+    /// The initial number of data groups, if the cluster is sharded.
+    pub(super) shards: Option<u16>,
     pub(super) engines: Engines,
     pub(super) snapshot_count: u64,
     pub(super) kept_entries: u64,
@@ -103,16 +124,30 @@ impl Settings {
 }
 
 /// Binds a free port without listening on it. While the socket lives, only a process that asks for this port gets it.
-fn reserve_port() -> io::Result<(TcpSocket, String)> {
+fn reserve_port() -> io::Result<(TcpSocket, SocketAddr)> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
-    let address = socket.local_addr()?.to_string();
+    let address = socket.local_addr()?;
     Ok((socket, address))
 }
 
-/// Removes the members' data directories and logs from `out`, and nothing else.
+/// Like [`reserve_port`], and binds the UDP port with the same number.
+async fn reserve_with_udp() -> io::Result<(TcpSocket, SocketAddr, UdpSocket)> {
+    loop {
+        let (socket, address) = reserve_port()?;
+        match UdpSocket::bind(address).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            udp => return Ok((socket, address, udp?)),
+        }
+    }
+}
+
+/// Removes the members' data directories, logs and certificates from `out`, and nothing else.
 pub(super) fn clear(out: &Path) {
+    remove_files(&out.join(CERTIFICATES), |name, _| {
+        matches!(name.split_once('.'), Some((AUTHORITY | CLIENTS | PEER, "crt" | "key")))
+    });
     let is_member = |name: &str| {
         let number = name.strip_prefix('n').and_then(|number| number.parse::<usize>().ok());
         number.is_some_and(|number| name == format!("n{number}"))
@@ -133,6 +168,13 @@ pub(super) fn clear_recordings(out: &Path) {
 }
 
 fn remove_data(directory: &Path) {
+    let groups = directory.join(GROUPS);
+    for group in fs::read_dir(&groups).into_iter().flatten().flatten() {
+        if group.file_type().is_ok_and(|kind| kind.is_dir()) {
+            remove_data(&group.path());
+        }
+    }
+    drop(fs::remove_dir(groups));
     remove_files(directory, |name, _| name == LOCK || is_member_file(name));
 }
 
@@ -158,25 +200,56 @@ fn archive(recording: &Path) -> io::Result<()> {
     }
 }
 
+/// Removes the empty `--initial-cluster` from the command of a new [`Process`], because `--join` excludes that flag.
+fn remove_initial_cluster(command: &mut Command) {
+    let old = command.as_std();
+    let mut new = Command::new(old.get_program());
+    new.args(old.get_args().filter(|argument| *argument != "--initial-cluster" && !argument.is_empty()));
+    for (name, value) in old.get_envs() {
+        match value {
+            Some(value) => new.env(name, value),
+            None => new.env_remove(name),
+        };
+    }
+    new.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+    *command = new;
+}
+
 impl Slot {
     /// Reserves the ports of slot `number` and puts the proxy in front of its peer port.
-    async fn new(number: usize, proxy: &Arc<Proxy>) -> io::Result<Slot> {
-        let ((peer_socket, proxied_address), (client_socket, client_address)) =
-            (reserve_port()?, reserve_port()?);
+    async fn for_tcp(number: usize, proxy: &Arc<Proxy>) -> io::Result<Slot> {
+        let (socket, proxied_address) = reserve_port()?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let peer_address = listener.local_addr()?.to_string();
-        tokio::spawn(Arc::clone(proxy).serve(listener, number, proxied_address.clone()));
+        let peer_address = listener.local_addr()?;
+        tokio::spawn(Arc::clone(proxy).serve(listener, number, proxied_address.to_string()));
+        Slot::new(peer_address, proxied_address, vec![socket])
+    }
+
+    /// Reserves the ports of a slot. Nothing accepts TCP on its peer address, so no member can fall back to TCP.
+    async fn for_quic() -> io::Result<(Slot, UdpSlot)> {
+        let (outer, peer_address, advertised) = reserve_with_udp().await?;
+        let (inner, member, _) = reserve_with_udp().await?;
+        Ok((Slot::new(peer_address, member, vec![outer, inner])?, UdpSlot { advertised, member }))
+    }
+
+    fn new(
+        peer_address: SocketAddr,
+        proxied_address: SocketAddr,
+        mut reserved: Vec<TcpSocket>,
+    ) -> io::Result<Slot> {
+        let (client_socket, client_address) = reserve_port()?;
+        reserved.push(client_socket);
         Ok(Slot {
             name: String::new(),
             number: 0,
             id: None,
-            client_address,
+            client_address: client_address.to_string(),
             peer_address,
             proxied_address,
-            initial: Default::default(),
+            entrance: Entrance::Spare { seeds: String::new() },
             release: Release::New,
             process: None,
-            _reserved: [peer_socket, client_socket],
+            _reserved: reserved,
         })
     }
 
@@ -187,19 +260,31 @@ impl Slot {
 }
 
 impl Members {
-    /// Creates the slots and prepares the initial members. Starts none of them.
+    /// Creates a slot for each of the proxy's, and prepares the initial members. Starts none of them.
     pub(super) async fn new(settings: Settings, proxy: &Arc<Proxy>) -> Result<Members, HarnessError> {
-        let (nodes, mut slots) = (settings.nodes, Vec::new());
-        for number in 0..=nodes {
-            slots.push(Slot::new(number, proxy).await.map_err(HarnessError::Port)?);
+        let (nodes, mut slots, mut udp_slots) = (settings.nodes, Vec::new(), Vec::new());
+        for number in 0..proxy.slots() {
+            if settings.quic_loss.is_some() {
+                let (slot, udp_slot) = Slot::for_quic().await.map_err(HarnessError::Port)?;
+                slots.push(slot);
+                udp_slots.push(udp_slot);
+            } else {
+                slots.push(Slot::for_tcp(number, proxy).await.map_err(HarnessError::Port)?);
+            }
+        }
+        let udp = settings.quic_loss.map(|loss| UdpProxy::start(Arc::clone(proxy), udp_slots, loss));
+        if udp.is_some() {
+            let holder = (PEER.to_owned(), vec![Ipv4Addr::LOCALHOST.to_string()]);
+            certificates::make(&settings.out.join(CERTIFICATES), &[holder], certificates::DAYS)?;
         }
         let generations = Generations(Arc::new(slots.iter().map(|_| AtomicU64::new(0)).collect()));
         let release = if settings.old_program.is_some() { Release::Old } else { Release::New };
-        let mut members = Members { slots, generations, settings, named: 0 };
+        let mut members = Members { slots, generations, settings, udp, named: 0 };
         let cluster = (0..nodes).map(|slot| members.name_next(slot)).collect::<Vec<_>>().join(",");
         for slot in 0..nodes {
+            members.occupy(slot, Entrance::Listed { cluster: cluster.clone(), state: "new" });
             // The initial members get the ids from 1 on, in the order of their names.
-            members.occupy(slot, slot as u64 + 1, (cluster.clone(), "new"), proxy);
+            members.assign(slot, slot as u64 + 1, proxy);
             members.install(slot, release)?;
         }
         Ok(members)
@@ -213,31 +298,76 @@ impl Members {
         self.slots[slot].cluster_entry()
     }
 
-    /// Gives a slot to the member with this id, initial cluster and initial cluster state.
-    pub(super) fn occupy(&mut self, slot: usize, id: u64, initial: (String, &'static str), proxy: &Proxy) {
-        proxy.assign(id, slot);
+    /// Gives a free slot to the member that was named for it.
+    pub(super) fn occupy(&mut self, slot: usize, entrance: Entrance) {
         self.generations.0[slot].fetch_add(1, Ordering::Relaxed);
-        (self.slots[slot].id, self.slots[slot].initial) = (Some(id), initial);
+        self.slots[slot].entrance = entrance;
+    }
+
+    /// Gives a free slot to a new spare, which will join through the current members.
+    pub(super) fn prepare_spare(&mut self, slot: usize) {
+        let seeds: Vec<_> = self.occupied().into_iter().map(|slot| self.peer_url(slot)).collect();
+        self.name_next(slot);
+        self.occupy(slot, Entrance::Spare { seeds: seeds.join(",") });
+    }
+
+    /// Records the id of a slot's new member.
+    pub(super) fn assign(&mut self, slot: usize, id: u64, proxy: &Proxy) {
+        proxy.assign(id, slot);
+        self.slots[slot].id = Some(id);
+    }
+
+    /// The URL under which the member list has a slot's member.
+    pub(super) fn peer_url(&self, slot: usize) -> String {
+        format!("{}://{}", if self.udp.is_some() { "https" } else { "http" }, self.slots[slot].peer_address)
+    }
+
+    /// How many voters the cluster began with.
+    pub(super) fn voters(&self) -> usize {
+        self.settings.nodes
+    }
+
+    /// `None` unless the members use QUIC.
+    pub(super) fn datagrams(&self) -> Option<DatagramCounts> {
+        self.udp.as_ref().map(|udp| *udp.counts())
     }
 
     /// Prepares the process of a member that is down, with this release.
     pub(super) fn install(&mut self, slot: usize, release: Release) -> Result<(), HarnessError> {
         let (settings, slot) = (&self.settings, &mut self.slots[slot]);
-        let (initial_cluster, initial_cluster_state) = &slot.initial;
+        let initial_cluster = match &slot.entrance {
+            Entrance::Listed { cluster, .. } => cluster,
+            Entrance::Spare { .. } => "",
+        };
         let (name, data_dir) = (&slot.name, &settings.out.join(&slot.name));
         let flags = MemberFlags { name, client_url: &slot.client_address, initial_cluster, data_dir };
         let old_program = settings.old_program.as_ref().filter(|_| release == Release::Old);
         let mut process = Process::dkv(old_program.unwrap_or(&settings.program), &flags);
         let command = process.command();
+        if initial_cluster.is_empty() {
+            remove_initial_cluster(command);
+        }
         settings.engines.configure(slot.number, command);
         if release == Release::Held {
             command.args(["--max-level", "1"]);
         }
-        command.args(["--initial-cluster-state", initial_cluster_state]);
-        command.args(["--listen-peer-urls", &slot.proxied_address]);
+        match &slot.entrance {
+            Entrance::Listed { state, .. } => command.args(["--initial-cluster-state", state]),
+            Entrance::Spare { seeds } => command
+                .args(["--spare", "--join", seeds])
+                .args(["--initial-advertise-peer-urls", &slot.peer_address.to_string()]),
+        };
+        command.args(["--listen-peer-urls", &slot.proxied_address.to_string()]);
+        if self.udp.is_some() {
+            command.args(certificates::peer_settings(&settings.out.join(CERTIFICATES), PEER));
+            command.args(["--peer-transport", "quic"]);
+        }
         command.args(["--heartbeat-interval", &HEARTBEAT_MS.to_string()]);
         command.args(["--election-timeout", &ELECTION_MS.to_string()]);
         command.args(["--snapshot-count", &settings.snapshot_count.to_string()]);
+        if let Some(groups) = settings.shards {
+            command.args(["--shards", &groups.to_string()]);
+        }
         if let Some(recording) = settings.recording(name) {
             command.arg("--record").arg(recording);
         }
@@ -262,6 +392,11 @@ impl Members {
     /// The slots that hold a member.
     pub(super) fn occupied(&self) -> Vec<usize> {
         (0..self.slots.len()).filter(|slot| self.slots[*slot].id.is_some()).collect()
+    }
+
+    /// The client address of each member, by its id.
+    pub(super) fn client_addresses(&self) -> BTreeMap<u64, String> {
+        self.slots.iter().filter_map(|slot| Some((slot.id?, slot.client_address.clone()))).collect()
     }
 
     pub(super) fn data_dir(&self, slot: usize) -> PathBuf {
@@ -302,8 +437,13 @@ impl Members {
             Ok(status) => status?,
             Err(_) => return Err(self.failure(slot, MemberFailure::ExitTimeout(PROCESS_TIMEOUT))),
         };
-        remove_data(&self.data_dir(slot));
+        self.remove_data(slot);
         Ok(())
+    }
+
+    /// Deletes the data of a member that is gone for good.
+    pub(super) fn remove_data(&self, slot: usize) {
+        remove_data(&self.data_dir(slot));
     }
 
     /// Starts a member that is down, without waiting for it.

@@ -10,6 +10,10 @@
 //!
 //! Beside the clients run watchers, lease clients and a compactor, which are in [`streams`] with their checks.
 //!
+//! A sharded cluster gets another load and other checks, which are in [`shards`].
+//!
+//! With [`spares`], the cluster must replace the members that die, and no others.
+//!
 //! A violated guarantee is a [`Finding`]. A failure of this machine is a [`HarnessError`] and says nothing about the cluster.
 //!
 //! Left out: machine crashes (only processes die, so unsynced writes survive), and partitions between clients and members.
@@ -26,7 +30,9 @@ mod members;
 mod nemesis;
 mod report;
 mod requests;
+mod shards;
 mod snapshots;
+mod spares;
 mod stores;
 mod streams;
 mod summary;
@@ -52,10 +58,13 @@ use self::lines::Header;
 use self::members::Members;
 pub(crate) use self::nemesis::Kind;
 use self::nemesis::Nemesis;
+use self::shards::ShardActivity;
+pub(crate) use self::spares::Spares;
 use self::stores::StoreActivity;
 use self::streams::{Checked, Streams};
 pub(crate) use self::summary::Summary;
 use super::proxy::Proxy;
+use super::proxy::udp::DatagramCounts;
 use super::supervisor::{self, Engines};
 use crate::cluster::random::Random;
 use crate::node::EngineKind;
@@ -81,6 +90,12 @@ pub(crate) struct Options {
     /// How long faults are injected.
     pub(crate) duration: Duration,
     pub(crate) nodes: usize,
+    /// The initial number of data groups, if the cluster is sharded.
+    pub(crate) shards: Option<u16>,
+    /// `None` if the cluster does not replace dead members.
+    pub(crate) spares: Option<Spares>,
+    /// If the members use QUIC: the datagrams that are always lost, in permille.
+    pub(crate) quic_loss: Option<u64>,
     pub(crate) clients: u16,
     /// The faults to choose from. Empty means all.
     pub(crate) faults: Vec<Kind>,
@@ -109,8 +124,12 @@ struct Run {
     history: History,
     findings: Vec<Finding>,
     checked: Checked,
+    /// `None` if the cluster is not sharded.
+    shards: Option<ShardActivity>,
     /// `None` if all members were in memory.
     stores: Option<StoreActivity>,
+    /// `None` unless the members used QUIC.
+    datagrams: Option<DatagramCounts>,
     is_interrupted: bool,
     elapsed: Duration,
 }
@@ -148,8 +167,20 @@ pub(crate) fn run(options: &Options) -> Result<Summary, HarnessError> {
 }
 
 async fn torture(options: &Options) -> Result<Run, HarnessError> {
-    let Options { seed, nodes, clients, snapshot_count, kept_entries, record, duration, ref out, .. } =
-        *options;
+    let Options {
+        seed,
+        nodes,
+        shards,
+        spares,
+        quic_loss,
+        clients,
+        snapshot_count,
+        kept_entries,
+        record,
+        duration,
+        ref out,
+        ..
+    } = *options;
     let (old_program, is_upgrade) = (options.upgrade_from.clone(), options.upgrade_from.is_some());
     let program = options.server.clone().map_or_else(supervisor::current_exe, Ok)?;
     let mut random = Random::new(seed);
@@ -158,6 +189,8 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         let all = <Kind as clap::ValueEnum>::value_variants().iter();
         kinds.extend(all.filter(|kind| !(is_upgrade && kind.breaks_old_release())));
         kinds.retain(|kind| *kind != Kind::InterruptCopy || options.engines.any_on_disk());
+        kinds.retain(|kind| shards.is_none() || !kind.needs_one_group());
+        kinds.retain(|kind| kind.suits(spares.is_some()));
     }
     let progress = Progress::new(options);
     progress.log(&format!("seed {seed}, {nodes} members, output in {}", out.display()));
@@ -180,15 +213,21 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     let mut skipped: Vec<_> = skipped.into_iter().map(|(_, reason)| reason).collect();
     let all_kinds: Vec<_> = kinds.iter().copied().chain(is_upgrade.then_some(Kind::SwitchRelease)).collect();
     let faults = all_kinds.iter().map(|kind| kind.name()).collect();
-    let header = Header { version: lines::VERSION, seed, members: nodes, clients, faults };
+    let header = Header { version: lines::VERSION, seed, members: nodes, clients, faults, shards };
     let recorder = Recorder::new(&out.join(HISTORY), &header)?;
-    // The extra slot is for a joining member.
-    let proxy = Proxy::new(nodes + 1, random.next_u64(), false);
+    // Without spares, the extra slot is for a joining member.
+    let slots = nodes + spares.map_or(1, |spares| spares.count);
+    let proxy = match (shards, spares) {
+        (None, None) => Proxy::new(slots, random.next_u64(), false),
+        _ => Proxy::learning(slots, random.next_u64()),
+    };
     let settings = members::Settings {
         program,
         old_program,
         out: out.clone(),
         nodes,
+        quic_loss,
+        shards,
         engines: options.engines.clone(),
         snapshot_count,
         kept_entries,
@@ -200,7 +239,11 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     let addresses: Vec<_> = members.slots.iter().map(|slot| slot.client_address.clone()).collect();
     let (stop_clients, stop_nemesis) = (watch::Sender::new(false), watch::Sender::new(false));
     let mut tasks = JoinSet::new();
-    for number in 0..usize::from(clients) {
+    let sharded = shards.map(|groups| {
+        let cluster = (addresses[..if spares.is_some() { slots } else { nodes }].to_vec(), groups, clients);
+        shards::Load::start(cluster, recorder.clone(), &mut random, &mut tasks, &stop_clients)
+    });
+    for number in (0..usize::from(clients)).filter(|_| sharded.is_none()) {
         let random = Random::new(random.next_u64());
         let client =
             Client::new(number, addresses.clone(), members.generations.clone(), recorder.clone(), random);
@@ -212,14 +255,18 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         proxy: &proxy,
         disk: disk.as_ref(),
         kinds,
+        spares,
         upgrade_at: is_upgrade.then(|| recorder.now() + duration * 2 / 3),
         random: Random::new(random.next_u64()),
         recorder: recorder.clone(),
         log: &log,
         stop: stop_nemesis.subscribe(),
     };
+    nemesis.start_spares().await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
     let stop = (&stop_clients, recorder.now() + duration);
-    let streams = Streams::start(addresses.clone(), recorder.clone(), random, &mut tasks, stop);
+    let streams = sharded
+        .is_none()
+        .then(|| Streams::start(addresses.clone(), recorder.clone(), random, &mut tasks, stop));
     let (result, is_interrupted) = inject_faults(&mut nemesis, &stop_nemesis, duration, &progress).await;
     let elapsed = recorder.now();
     let mut findings = match result {
@@ -230,11 +277,15 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     stop_clients.send_replace(true);
     join_clients(tasks).await?;
     proxy.heal();
-    if findings.is_empty() {
+    if let Some(load) = sharded.as_ref().filter(|_| findings.is_empty()) {
+        log("all faults are healed; comparing the replicas");
+        findings = load.check_recovery(&members.client_addresses()).await;
+    }
+    if let Some(streams) = streams.as_ref().filter(|_| findings.is_empty()) {
         log("all faults are healed; comparing the members");
         let addresses: Vec<_> = members.occupied().iter().map(|slot| addresses[*slot].clone()).collect();
         let may_be_old = options.server.is_some() && !is_upgrade;
-        match check_recovery(&addresses, &recorder, &streams, may_be_old).await {
+        match check_recovery(&addresses, &recorder, streams, may_be_old).await {
             Ok(true) => {}
             Ok(false) => {
                 progress.log(&format!("SKIPPED {NO_STREAMS}"));
@@ -243,20 +294,40 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
             Err(finding) => findings.push(finding),
         }
     }
-    streams.finish();
+    if let Some(streams) = streams {
+        streams.finish();
+    }
     progress.finish();
     members.kill_all().await;
+    let datagrams = members.datagrams();
     let stores = options.engines.any_on_disk().then(|| StoreActivity::of(members.logs()));
-    let history = recorder.finish()?;
-    progress.log(&format!("checking {} operations", history.entries.len()));
+    let (answered, history) = (recorder.answered(), recorder.finish()?);
+    let count = if sharded.is_some() { answered } else { history.entries.len() };
+    progress.log(&format!("checking {count} operations"));
     let (violations, is_undecided) = checker::check(&history.entries);
     let (stream_violations, checked) = streams::check(&history.entries, &history.observed);
     findings.extend(violations.into_iter().chain(stream_violations));
+    let (anomalies, shards) = sharded.map(|load| load.check()).unzip();
+    findings.extend(anomalies.into_iter().flatten());
+    if findings.is_empty() && !is_interrupted {
+        findings.extend(shards.and_then(|activity| activity.check_enough()));
+    }
     if is_undecided && findings.is_empty() {
         return Err(HarnessError::Undecided);
     }
     let skipped = (!skipped.is_empty()).then(|| skipped.join("; "));
-    Ok(Run { kinds: all_kinds, skipped, history, findings, checked, stores, is_interrupted, elapsed })
+    Ok(Run {
+        kinds: all_kinds,
+        skipped,
+        history,
+        findings,
+        checked,
+        shards,
+        stores,
+        datagrams,
+        is_interrupted,
+        elapsed,
+    })
 }
 
 /// Checks that the leases end, the members converge and the watchers catch up. Returns whether the members have watches

@@ -17,6 +17,7 @@ use super::error::Error;
 use super::history::Recorder;
 use super::members::{ELECTION_MS, Members};
 use super::requests::endpoint;
+use super::spares::Spares;
 use super::thread::StoppedThread;
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::client::call;
@@ -63,6 +64,12 @@ pub(crate) enum Kind {
     CrossAddresses,
     /// Kill a lagging member or its leader while it catches up; by default only with an engine on disk
     InterruptCopy,
+    /// Kill every voter for good, one after another; needs --spares
+    LoseVoters,
+    /// Cut one direction of one link for longer than --dead-after; needs --spares
+    CutLink,
+    /// Take the links of a member down and up for longer than --dead-after; needs --spares
+    Flap,
     /// Upgrade a member or roll it back. `--upgrade-from` selects this.
     #[value(skip)]
     SwitchRelease,
@@ -72,6 +79,24 @@ impl Kind {
     /// Whether this fault triggers a known bug of release 0.1.0 (`docs/bugs-found.md`).
     pub(super) fn breaks_old_release(self) -> bool {
         matches!(self, Kind::Stall | Kind::DamageSnapshot | Kind::BlockSnapshot | Kind::CrossAddresses)
+    }
+
+    /// Whether this fault needs a cluster whose keys are all in one group.
+    pub(crate) fn needs_one_group(self) -> bool {
+        use Kind::{BlockSnapshot, DamageSnapshot, FullDisk, InterruptCopy, ReplaceMember};
+        matches!(self, FullDisk | ReplaceMember | DamageSnapshot | BlockSnapshot | InterruptCopy)
+    }
+
+    /// Whether this fault can be injected into a cluster with spares, or into one without. With spares, a fault must not
+    /// keep a living member silent for long, because the cluster would rightly evict it.
+    pub(crate) fn suits(self, has_spares: bool) -> bool {
+        match self {
+            Kind::LoseVoters | Kind::CutLink | Kind::Flap => has_spares,
+            Kind::Kill | Kind::PowerCut | Kind::Pause | Kind::Slow | Kind::Lossy | Kind::RollingRestart => {
+                true
+            }
+            _ => !has_spares,
+        }
     }
 
     /// The name on the command line.
@@ -95,6 +120,9 @@ impl Kind {
             Kind::BlockSnapshot => "block-snapshot",
             Kind::CrossAddresses => "cross-addresses",
             Kind::InterruptCopy => "interrupt-copy",
+            Kind::LoseVoters => "lose-voters",
+            Kind::CutLink => "cut-link",
+            Kind::Flap => "flap",
             Kind::SwitchRelease => "switch-release",
         }
     }
@@ -113,6 +141,7 @@ pub(super) struct Nemesis<'a> {
     /// The first member's disk, if it could be mounted.
     pub(super) disk: Option<&'a SmallDisk>,
     pub(super) kinds: Vec<Kind>,
+    pub(super) spares: Option<Spares>,
     /// When all members will be upgraded. Until then the cluster mixes releases.
     pub(super) upgrade_at: Option<Duration>,
     pub(super) random: Random,
@@ -129,7 +158,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 
-const CUT: LinkFaults =
+pub(super) const CUT: LinkFaults =
     LinkFaults { is_cut: true, is_held: false, delay_max: Duration::ZERO, loss: 0, duplication: 0, reset: 0 };
 const LOSSY: LinkFaults = LinkFaults {
     is_cut: false,
@@ -186,6 +215,9 @@ impl Nemesis<'_> {
         self.proxy.heal();
         self.members.revive().await?;
         self.recorder.fault(kind.name(), what, from);
+        if self.spares.is_some() {
+            self.check_members().await?;
+        }
         let recovery = self.between(100, 1500);
         self.wait(recovery).await
     }
@@ -223,7 +255,7 @@ impl Nemesis<'_> {
     }
 
     /// Picks a member and returns its description. Two times in three it is the leader, if there is one.
-    async fn victim(&mut self) -> (usize, String) {
+    pub(super) async fn victim(&mut self) -> (usize, String) {
         let leader = if self.random.chance(667) { self.leader().await } else { None };
         let victim = match leader {
             Some(leader) => leader,
@@ -318,6 +350,9 @@ impl Nemesis<'_> {
             Kind::DamageSnapshot => self.damage_snapshots().await,
             Kind::BlockSnapshot => self.block_snapshots().await,
             Kind::InterruptCopy => self.interrupt_copy().await,
+            Kind::LoseVoters => self.lose_voters().await,
+            Kind::CutLink => self.cut_link().await,
+            Kind::Flap => self.flap().await,
             Kind::CrossAddresses => {
                 let (one, _) = self.victim().await;
                 let others: Vec<_> =
@@ -365,7 +400,7 @@ impl Nemesis<'_> {
     /// was replaced.
     async fn pause(&mut self) -> Result<String, Error> {
         let ((victim, name), is_cut) = (self.victim().await, self.random.chance(500));
-        let still = self.between(if is_cut { 2 * ELECTION_MS } else { 100 }, 4 * ELECTION_MS);
+        let still = self.between(if is_cut { 2 * ELECTION_MS } else { 100 }, self.pause_ms_max());
         let how = if is_cut { " and stays isolated for a while after it resumes" } else { "" };
         let what = self.announce(format!("{name} is paused for {} ms{how}", still.as_millis()));
         if is_cut {

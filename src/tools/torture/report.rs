@@ -46,7 +46,10 @@ pub(super) fn html(run: &Run, summary: &Summary) -> String {
         summary.refused,
         summary.unknown,
     );
-    let _ = write!(page, "<p>Also checked: {}.</p>", summary.checked);
+    let _ = write!(page, "<p>Also checked: {}.</p>", summary.checked());
+    if let Some(datagrams) = &run.datagrams {
+        let _ = write!(page, "<p>QUIC: {datagrams}.</p>");
+    }
     if let Some(skipped) = &run.skipped {
         let _ = write!(page, "<p class=bad>Skipped: {}</p>", escape(skipped));
     }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::shards::ShardActivity;
 use super::stores::StoreActivity;
 use super::streams::Checked;
 use super::{HISTORY, Options, REPORT, Run};
 use crate::tools::bench::load::percentile_ms;
+use crate::tools::proxy::udp::DatagramCounts;
 
 /// A run with fewer answered operations is too short to support a claim.
 const ANSWERED_MIN: usize = 1000;
@@ -24,11 +26,17 @@ pub(crate) struct Summary {
     pub(crate) unknown: u64,
     pub(crate) per_second: f64,
     pub(crate) latency_ms: Latencies,
-    pub(crate) checked: Checked,
+    checked: Checked,
+    /// `None` if the cluster is not sharded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards: Option<ShardActivity>,
     /// The engines of the first members.
     pub(crate) engines: Vec<String>,
     /// `None` if all members were in memory.
     pub(crate) stores: Option<StoreActivity>,
+    /// `None` unless the members used QUIC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) datagrams: Option<DatagramCounts>,
     /// How often each kind of fault was injected.
     pub(crate) faults: BTreeMap<&'static str, u64>,
     skipped: Option<String>,
@@ -84,8 +92,10 @@ impl Summary {
             per_second: latencies.len() as f64 / run.elapsed.as_secs_f64().max(0.001),
             latency_ms: Latencies { p50, p99, max },
             checked: run.checked,
+            shards: run.shards,
             engines: (0..options.nodes).map(|member| options.engines.of(member).to_string()).collect(),
             stores: run.stores,
+            datagrams: run.datagrams,
             enough: is_enough(latencies.len(), &faults),
             faults,
             skipped: run.skipped.clone(),
@@ -93,6 +103,11 @@ impl Summary {
             history: options.out.join(HISTORY).display().to_string(),
             report: options.out.join(REPORT).display().to_string(),
         }
+    }
+
+    /// What was checked, in figures.
+    pub(crate) fn checked(&self) -> String {
+        self.shards.map_or_else(|| self.checked.to_string(), |activity| activity.to_string())
     }
 
     /// What a run without findings shows.

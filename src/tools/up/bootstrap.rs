@@ -3,6 +3,7 @@
 //! The file is written at bootstrap, so the same command restarts the same cluster. The token is random, so two clusters
 //! on one machine never accept each other's members.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::{Error, Notice};
 use crate::node::disk::{Directory, Disk, DiskFile};
 use crate::node::storage::layout::{Contents, contents};
+use crate::raft::NodeId;
+use crate::shard::Map;
 use crate::tools::json;
 
 const FILE: &str = "cluster.json";
@@ -26,11 +29,17 @@ const DEFAULT_NODES: u16 = 3;
 /// The largest cluster that runs on one machine.
 pub(crate) const NODES_MAX: u16 = 9;
 
+/// How many members one directory can have had, including spares and removed members.
+pub(super) const NAMES_MAX: u16 = 99;
+
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Settings {
     #[serde(deserialize_with = "cluster_size")]
     pub(super) nodes: u16,
+    /// The number of data groups at bootstrap. An unsharded cluster lacks it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) shards: Option<u16>,
     pub(super) token: String,
     pub(super) tls: bool,
     /// The members' client ports. Files of earlier versions lack them.
@@ -38,6 +47,21 @@ pub(super) struct Settings {
     pub(super) ports: Vec<u16>,
     /// Every member has run, so a member without a directory has lost its data.
     pub(super) complete: bool,
+    /// How many members were ever added as spares. Their names follow those of the initial members.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) spares: u8,
+    /// The names of the members that the cluster has removed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) removed: BTreeSet<String>,
+    /// The peer ports use TLS, even if the client ports do not.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) peer_tls: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) quic: bool,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 fn cluster_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u16, D::Error> {
@@ -48,6 +72,15 @@ fn cluster_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u16, D::Er
 }
 
 impl Settings {
+    /// How many members the cluster has had.
+    pub(super) fn names(&self) -> u16 {
+        self.nodes + u16::from(self.spares)
+    }
+
+    pub(super) fn peers_use_tls(&self) -> bool {
+        self.tls || self.peer_tls
+    }
+
     /// The `--initial-cluster-state` of the member with this directory. A member that has lost its data must join.
     pub(super) fn initial_cluster_state(&self, directory: &Path) -> &'static str {
         if self.complete && self.nodes > 1 && !holds_member(directory) { "existing" } else { "new" }
@@ -65,35 +98,50 @@ impl<'a> ClusterFile<'a> {
     /// Reads the settings of the cluster in `data`, or bootstraps a new cluster if no member has data there.
     ///
     /// # Errors
-    /// The cluster's size differs from `nodes`, or the file cannot be read, parsed or written.
+    /// The cluster differs from `nodes` or `shards`, or the file cannot be read, parsed or written.
     pub(super) fn open(
         directory: &'a Directory,
         data: &Path,
         nodes: Option<u16>,
+        shards: Option<u16>,
         notify: &dyn Fn(Notice<'_>),
     ) -> Result<ClusterFile<'a>, Error> {
         let path = data.join(FILE);
-        let plain =
-            |nodes, token, complete| Settings { nodes, token, tls: false, ports: Vec::new(), complete };
+        let plain = |nodes, token, complete| Settings {
+            nodes,
+            shards: None,
+            token,
+            tls: false,
+            ports: Vec::new(),
+            complete,
+            spares: 0,
+            removed: BTreeSet::new(),
+            peer_tls: false,
+            quic: false,
+        };
         // A file that does not describe a cluster is not ours to replace.
         let stored = read(&path)?;
-        let last = (1..=NODES_MAX).rev().find(|number| holds_member(&data.join(format!("n{number}"))));
+        let last = (1..=stored.as_ref().map_or(0, Settings::names).max(NODES_MAX))
+            .rev()
+            .find(|number| holds_member(&data.join(format!("n{number}"))));
         let Some(last) = last else {
             if matches!(stored, Some(Settings { complete: true, .. })) {
                 notify(Notice::ClusterReplaced { data });
             }
             let token = format!("{:016x}", getrandom::u64().map_err(Error::Random)?);
-            let file = ClusterFile {
-                directory,
-                path,
-                settings: plain(nodes.unwrap_or(DEFAULT_NODES), token, false),
-            };
+            let settings = Settings { shards, ..plain(nodes.unwrap_or(DEFAULT_NODES), token, false) };
+            if let Some(shards) = shards {
+                Map::new(shards, &Vec::from_iter((1..=settings.nodes.into()).map(NodeId)))?;
+            }
+            let file = ClusterFile { directory, path, settings };
             file.write().map_err(Error::io(&file.path))?;
             return Ok(file);
         };
         let settings = stored.unwrap_or_else(|| plain(last, DEFAULT_TOKEN.to_owned(), true));
         if nodes.is_some_and(|nodes| nodes != settings.nodes) {
             return Err(Error::WrongSize { path: data.to_owned(), nodes: settings.nodes });
+        } else if shards.is_some() && shards != settings.shards {
+            return Err(Error::WrongShards { path: data.to_owned(), shards: settings.shards });
         }
         Ok(ClusterFile { directory, path, settings })
     }
@@ -130,9 +178,11 @@ fn read(path: &Path) -> Result<Option<Settings>, Error> {
     }
 }
 
-/// The member directories that exist in the data directory of a `dkv up` cluster.
+/// The directories of the current members that exist in the data directory of a `dkv up` cluster.
 pub(crate) fn kept_in(data: &Path) -> Vec<PathBuf> {
-    (1..=NODES_MAX).map(|number| data.join(format!("n{number}"))).filter(|path| path.is_dir()).collect()
+    let removed = read(&data.join(FILE)).ok().flatten().map(|settings| settings.removed).unwrap_or_default();
+    let names = (1..=NAMES_MAX).map(|number| format!("n{number}")).filter(|name| !removed.contains(name));
+    names.map(|name| data.join(name)).filter(|path| path.is_dir()).collect()
 }
 
 /// Whether a member has used this directory. A corrupt directory counts, so that its member can report the corruption.
@@ -145,13 +195,12 @@ pub(super) fn holds_member(directory: &Path) -> bool {
 mod tests {
     use super::*;
     use crate::node::member::{Identity, Record, Start};
-    use crate::raft::NodeId;
 
     #[test]
     fn a_cluster_keeps_its_size_and_its_token() {
         let path = std::env::temp_dir().join(format!("dkv-bootstrap-{}", std::process::id()));
         let data = Directory::take(&path).expect("the directory is writable");
-        let open = |nodes| ClusterFile::open(&data, &path, nodes, &|_| ());
+        let open = |nodes| ClusterFile::open(&data, &path, nodes, None, &|_| ());
         let settings = |nodes| open(nodes).expect("the file is valid").settings;
         assert_ne!(settings(Some(1)).token, settings(Some(1)).token, "no member has run yet");
 

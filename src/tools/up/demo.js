@@ -1,7 +1,7 @@
 // The fault injection buttons of `dkv up --demo`. The page sends a list of members for each kind of fault, and
 // the server applies the lists.
 
-import { element, leader, listeners, members } from '/page.js';
+import { connect, element, leader, listed, listeners, members } from '/page.js';
 
 /** The time between two writes while "Keep writing" is on. */
 const PERIOD_MS = 400;
@@ -66,13 +66,15 @@ function button(text, action) {
 /** Cuts off as many as are no majority, the leader among them: so there must be a new one. */
 function partition() {
   const lead = leader()?.name;
-  const names = [...members.keys()].sort((a, b) => (b === lead) - (a === lead));
+  const voters = [...members.values()].filter((member) => listed(member) !== null && !listed(member)?.spare);
+  const names = voters.map(({ name }) => name).sort((a, b) => (b === lead) - (a === lead));
   const apart = names.slice(0, Math.max(1, Math.floor((names.length - 1) / 2)));
   want({ apart });
   tell(`${apart.join(' and ')} cannot commit without a quorum. The other members elect a leader and keep accepting writes.`);
 }
 
 function heal() {
+  replacement = null;
   writes.forEach((count) => { count.failed = 0; });
   want({ apart: [], down: [], slow: [] });
   tell('All faults are removed. Conflicting uncommitted entries are overwritten, and the members converge.');
@@ -104,12 +106,49 @@ stage.ariaLabel = 'Break the cluster';
 document.querySelector('main').before(stage);
 tell('Each member is a real process. Start writing, then partition or kill members.');
 
+/** The member that was killed for good and the spare that should take its vote, until that has happened. */
+let replacement = null;
+
+const findSpare = () => [...members.values()].find((member) => !member.fault && listed(member)?.spare);
+
+/** Starts a spare unless there is one. The member is killed once the spare runs. */
+async function killForGood(name) {
+  try {
+    let spare = findSpare()?.name;
+    if (!spare) {
+      spare = await (await ask('POST', '/spare')).text();
+      connect();
+    }
+    replacement = { name, spare, isKilled: false };
+    tell(`Starting the spare ${spare}. It follows the log, but does not vote.`);
+  } catch (error) {
+    tell(error.message);
+  }
+}
+
+function followReplacement() {
+  const { name, spare, isKilled } = replacement;
+  if (!members.has(name)) return;
+  const entry = listed(members.get(name));
+  if (entry === null) {
+    replacement = null;
+    tell(`${spare} has taken the vote of ${name}, in one change of the configuration.`);
+  } else if (!isKilled && findSpare()) {
+    replacement.isKilled = true;
+    want({ down: [...faults.down, name] });
+    tell(`${name} is killed. Gossip will suspect it, and then declare it dead.`);
+  } else if (isKilled && entry?.liveness === 'dead') {
+    tell(`${name} is dead. If it stays silent for dead-after, the leader gives its vote to ${spare}.`);
+  }
+}
+
 function equip(member) {
   const { name } = member;
   member.tools = {
     down: button('Kill', () => want({ down: toggled(faults.down, name) })),
     apart: button('Cut off', () => want({ apart: toggled(faults.apart, name) })),
     slow: button('Slow', () => want({ slow: toggled(faults.slow, name) })),
+    forGood: button('Kill for good', () => killForGood(name)),
   };
   const tools = element('div', 'tools', button('Write', () => write(name)), ...Object.values(member.tools));
   tools.setAttribute('role', 'group');
@@ -134,6 +173,7 @@ function move(change) {
 }
 
 function draw() {
+  if (replacement) followReplacement();
   const isApart = ({ name }) => faults.apart.includes(name);
   if (!cut.isConnected || [...members.values()].some((member) => member.row.matches('.apart') !== isApart(member))) {
     move(() => {
@@ -146,6 +186,10 @@ function draw() {
     if (!member.tools) equip(member);
     for (const kind of ['apart', 'slow']) member.tools[kind].ariaPressed = String(faults[kind].includes(name));
     member.tools.down.textContent = faults.down.includes(name) ? 'Restart' : 'Kill';
+    const entry = listed(member);
+    member.tools.forGood.disabled = Boolean(replacement || entry?.spare);
+    member.row.querySelector('.tools').hidden = entry === null;
+    member.tools.down.disabled = replacement?.name === name;
     const { waiting, failed } = writesOf(name);
     const troubles = [waiting > 1 && `${waiting} writes pending`, failed > 0 && `${failed} failed`];
     member.writes.textContent = troubles.filter(Boolean).join(', ');

@@ -6,9 +6,10 @@
 //! ```text
 //! PUT /faults   {"apart": ["n1"], "down": [], "slow": ["n3"]}     apart: on the other side of a partition
 //! POST /write/n2                                                  sends a put to n2 and returns its result
+//! POST /spare                                                     adds a spare, once in a run
 //! ```
 //!
-//! Both requests need a secret from the fragment of the page's URL, which browsers do not send to servers. The page listens
+//! These requests need a secret from the fragment of the page's URL, which browsers do not send to servers. The page listens
 //! on loopback only. It checks `Host` and `Origin`, so another site cannot reach it, even by DNS rebinding.
 
 use std::collections::BTreeSet;
@@ -30,6 +31,7 @@ use tokio::sync::watch;
 use tonic::body::Body;
 
 use super::Error;
+use super::spares::{Slot, Stage};
 use crate::api::messages::{PutRequest, PutResponse};
 use crate::api::page::events::{self, Viewers};
 use crate::api::page::{PAGE, file, files};
@@ -37,7 +39,6 @@ use crate::client::{Endpoints, submit};
 use crate::node::disk::Directory;
 use crate::node::member::Record;
 use crate::tools::proxy::{LinkFaults, Proxy};
-use crate::tools::supervisor::ports::MemberPorts;
 use crate::tools::supervisor::restart::Desired;
 
 /// The limit on the body of `PUT /faults`.
@@ -68,10 +69,8 @@ struct Faults {
 /// The server of the page.
 pub(super) struct Demo {
     names: Vec<String>,
-    /// The members' client addresses.
-    endpoints: Vec<String>,
+    slots: Vec<Slot>,
     proxy: Arc<Proxy>,
-    desired: Vec<watch::Sender<Desired>>,
     faults: watch::Sender<Faults>,
     writes: AtomicU64,
     viewers: Viewers,
@@ -100,18 +99,21 @@ fn id(directory: &Path) -> Option<u64> {
 }
 
 impl Demo {
-    /// Starts the proxy and the page, and returns the page's URL. Port 0 means any free port.
+    /// Starts the proxy and the page, and returns the page's URL and the proxy. The first `nodes` slots are the initial
+    /// members. Port 0 means any free port.
     pub(super) async fn start(
-        members: &[MemberPorts],
+        slots: &[Slot],
+        nodes: usize,
         data: &Path,
         port: u16,
-        desired: Vec<watch::Sender<Desired>>,
-    ) -> Result<String, Error> {
+    ) -> Result<(String, Arc<Proxy>), Error> {
         let random = || getrandom::u64().map_err(Error::Random);
-        let proxy = Proxy::new(members.len(), random()?, true);
-        for (slot, member) in members.iter().enumerate() {
+        let proxy = Proxy::new(slots.len(), random()?, true);
+        for (slot, Slot { ports: member, .. }) in slots.iter().enumerate() {
             // The initial members get the ids from 1 on.
-            proxy.assign(id(&data.join(&member.name)).unwrap_or(slot as u64 + 1), slot);
+            if let Some(id) = id(&data.join(&member.name)).or((slot < nodes).then_some(slot as u64 + 1)) {
+                proxy.assign(id, slot);
+            }
             let (listener, _) = listen(member.peer_address()).await?;
             tokio::spawn(Arc::clone(&proxy).serve(listener, slot, member.proxied_address()));
         }
@@ -119,10 +121,9 @@ impl Demo {
         let secret = format!("{:016x}{:016x}", random()?, random()?);
         let address = format!("http://127.0.0.1:{port}/#{secret}");
         let demo = Arc::new(Demo {
-            names: members.iter().map(|member| member.name.clone()).collect(),
-            endpoints: members.iter().map(MemberPorts::client_address).collect(),
-            proxy,
-            desired,
+            names: slots.iter().map(|slot| slot.ports.name.clone()).collect(),
+            slots: slots.to_vec(),
+            proxy: Arc::clone(&proxy),
             faults: watch::Sender::default(),
             writes: AtomicU64::new(0),
             viewers: Viewers::default(),
@@ -130,7 +131,7 @@ impl Demo {
             secret,
         });
         tokio::spawn(demo.serve(listener));
-        Ok(address)
+        Ok((address, proxy))
     }
 
     async fn serve(self: Arc<Demo>, listener: TcpListener) {
@@ -171,6 +172,7 @@ impl Demo {
                 text(StatusCode::FORBIDDEN, "open the page with the address that `dkv up` printed\n")
             }
             (&Method::PUT, "/faults") => self.set_faults(request.into_body()).await,
+            (&Method::POST, "/spare") => self.add_spare(),
             (&Method::POST, path) => match path.strip_prefix("/write/").and_then(|name| self.member(name)) {
                 Some(member) => self.write(member).await,
                 None => text(StatusCode::NOT_FOUND, "there is no such member\n"),
@@ -195,18 +197,30 @@ impl Demo {
     }
 
     fn places(&self) -> Vec<events::Place> {
-        let members = self.names.iter().zip(&self.endpoints);
-        let place = |(name, endpoint): (&String, &String)| {
-            let url = format!("http://{endpoint}");
+        let members = self.slots.iter().filter(|slot| slot.is_used());
+        let place = |Slot { ports, .. }: &Slot| {
+            let url = format!("http://{}", ports.client_address());
             let source =
                 events::Source::There { urls: Box::new(move || vec![url.clone()]), credentials: None };
-            events::Place { name: name.clone(), source }
+            events::Place { name: ports.name.clone(), source }
         };
         members.map(place).collect()
     }
 
     fn member(&self, name: &str) -> Option<usize> {
-        self.names.iter().position(|known| known == name)
+        self.slots.iter().position(|slot| slot.ports.name == name && slot.stage() != Stage::Reserved)
+    }
+
+    /// Asks for the reserved spare, and returns its name.
+    fn add_spare(&self) -> Response<Body> {
+        let Some(spare) = self.slots.iter().find(|slot| slot.stage() == Stage::Reserved) else {
+            return text(
+                StatusCode::CONFLICT,
+                "the page adds one spare in a run: restart `dkv up` for another\n",
+            );
+        };
+        spare.stage.send_replace(Stage::Wanted);
+        text(StatusCode::OK, &spare.ports.name)
     }
 
     fn faults(&self) -> Response<Body> {
@@ -220,7 +234,7 @@ impl Demo {
     fn parse_faults(&self, body: &[u8]) -> Option<Faults> {
         let faults: Faults = serde_json::from_slice(body).ok()?;
         let mut names = faults.apart.iter().chain(&faults.down).chain(&faults.slow);
-        names.all(|name| self.names.contains(name)).then_some(faults)
+        names.all(|name| self.member(name).is_some()).then_some(faults)
     }
 
     /// Applies the requested faults and removes all others.
@@ -241,8 +255,8 @@ impl Demo {
                 ..LinkFaults::default()
             })
         });
-        for (name, desired) in self.names.iter().zip(&self.desired) {
-            let wanted = if faults.down.contains(name) { Desired::Killed } else { Desired::Running };
+        for Slot { ports, desired, .. } in self.slots.iter().filter(|slot| slot.stage() == Stage::Joined) {
+            let wanted = if faults.down.contains(&ports.name) { Desired::Killed } else { Desired::Running };
             desired
                 .send_if_modified(|now| *now != Desired::Stopped && std::mem::replace(now, wanted) != wanted);
         }
@@ -254,7 +268,7 @@ impl Demo {
     async fn write(&self, member: usize) -> Response<Body> {
         let value = self.writes.fetch_add(1, Ordering::Relaxed).to_string().into_bytes();
         let request = PutRequest { key: KEY.into(), value, ..PutRequest::default() };
-        let endpoint = Endpoints::plain(vec![self.endpoints[member].clone()]);
+        let endpoint = Endpoints::plain(vec![self.slots[member].ports.client_address()]);
         match submit::<_, PutResponse>(&endpoint, "/etcdserverpb.KV/Put", request).await {
             Ok(answer) => {
                 let revision = answer.header.unwrap_or_default().revision;

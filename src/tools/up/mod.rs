@@ -1,10 +1,12 @@
 //! Runs a whole cluster on this machine for `dkv up`, with one process for each member.
 //!
 //! The [supervisor](super::supervisor) restarts a member that exits, and all members stop with this process.
-//! [`bootstrap`] keeps the cluster's size, token and ports between runs. [`demo`] serves a page that injects faults.
+//! [`bootstrap`] keeps the cluster's size, token and ports between runs. [`spares`] adds spares and notices
+//! removals. [`demo`] serves a page that injects faults.
 
 mod bootstrap;
 mod demo;
+mod spares;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,21 +14,25 @@ use std::time::Duration;
 use std::{env, fs, io, thread};
 
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::bootstrap::ClusterFile;
+use self::bootstrap::{ClusterFile, NAMES_MAX};
 pub(crate) use self::bootstrap::{DEFAULT_TOKEN, NODES_MAX, kept_in};
 use self::demo::Demo;
+use self::spares::{Keeper, Slot, Stage};
 use super::supervisor::ports::{self, MemberPorts};
 pub(crate) use super::supervisor::restart::Change;
 use super::supervisor::restart::{Desired, keep_running};
 use super::supervisor::{self, Engines, MemberFlags, Process, WrongEngineCount};
 use super::{certificates, inspect};
+use crate::api::messages::{RangeRequest, RangeResponse};
+use crate::client::{ClientTls, Endpoints, submit};
 use crate::node::EngineKind;
 use crate::node::disk::Directory;
 use crate::node::quota;
+use crate::shard::ChangeError;
 
 /// etcd's default client port.
 const DEFAULT_PORT: u16 = 2379;
@@ -39,6 +45,9 @@ const PORTS_POLL: Duration = Duration::from_millis(20);
 /// time limit, because a conversion takes as long as the data demands.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(5);
 
+/// The pause between two attempts to read from the data groups of a sharded cluster.
+const GROUPS_POLL: Duration = Duration::from_millis(50);
+
 /// The environment variables of two `dkv serve` settings. The user's own values take precedence.
 const QUOTA: &str = "DKV_QUOTA_BACKEND_BYTES";
 const LOG_LEVEL: &str = "DKV_LOG_LEVEL";
@@ -47,6 +56,12 @@ const LOG_LEVEL: &str = "DKV_LOG_LEVEL";
 pub(crate) struct Options {
     /// The size of a new cluster. An existing cluster must have this size.
     pub(crate) nodes: Option<u16>,
+    /// The number of data groups of a new cluster. An existing cluster must have started with as many.
+    pub(crate) shards: Option<u16>,
+    /// The cluster gets new spares until it has this many.
+    pub(crate) spares: u8,
+    /// Whether the peers use QUIC. Without a value, they do as in the previous run.
+    pub(crate) quic: Option<bool>,
     pub(crate) data: Option<PathBuf>,
     /// The first member's client port.
     pub(crate) first_port: Option<u16>,
@@ -76,8 +91,19 @@ pub(crate) enum Error {
         if *nodes == 1 { "" } else { "s" }
     )]
     WrongSize { path: PathBuf, nodes: u16 },
+    #[error("{} holds {}: omit --shards to restart it, or use another --data for a new cluster", path.display(), match shards {
+        Some(count) => format!("a cluster that was created with --shards {count}, whose groups `dkv shard` can change"),
+        None => "an unsharded cluster, which only `dkv snapshot restore --shards` can divide".to_owned(),
+    })]
+    WrongShards { path: PathBuf, shards: Option<u16> },
+    #[error("--shards is too large for these members: {0}")]
+    Shards(#[from] ChangeError),
+    #[error("the cluster in {} is sharded, which --demo does not support: use another --data", path.display())]
+    DemoWithShards { path: PathBuf },
     #[error("the cluster in {} uses TLS, which --demo does not support: use another --data", path.display())]
     DemoWithTls { path: PathBuf },
+    #[error("{} has had {NAMES_MAX} members, which is the limit: omit --spares, or use another --data", path.display())]
+    TooManyMembers { path: PathBuf },
     #[error("member {name} needs port {port}: use another --demo-port")]
     DemoPortTaken { name: String, port: u16 },
     #[error("cannot listen on {address}: {source}")]
@@ -119,15 +145,17 @@ pub(crate) enum Notice<'a> {
     Member { name: &'a str, change: Change },
     /// Members serve clients. Sent again if a late member joins them.
     Ready(Ready<'a>),
-    /// All members have run, but `cluster.json` could not be updated to say so.
+    /// `cluster.json` could not be updated.
     NotSaved(Error),
 }
 
 /// How clients reach the cluster.
 pub(crate) struct Ready<'a> {
     pub(crate) data: &'a Path,
-    /// The size of the cluster.
+    /// The size of the cluster, including its spares.
     pub(crate) nodes: usize,
+    pub(crate) spares: usize,
+    pub(crate) is_sharded: bool,
     /// The client addresses of the members that serve.
     pub(crate) endpoints: Vec<String>,
     /// The URL of the status page or of the demo page.
@@ -150,7 +178,7 @@ pub(crate) fn run(options: &Options, notify: &dyn Fn(Notice<'_>)) -> Result<(), 
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::Runtime)?;
     // The lock on the directory keeps a second `dkv up` from supervising the same members.
     let directory = Directory::take(&data).map_err(Error::io(&data))?;
-    let file = ClusterFile::open(&directory, &data, options.nodes, notify)?;
+    let file = ClusterFile::open(&directory, &data, options.nodes, options.shards, notify)?;
     runtime.block_on(Cluster::prepare(options, &data, file, notify)?.supervise(notify))
 }
 
@@ -159,7 +187,8 @@ struct Cluster<'a> {
     options: &'a Options,
     data: &'a Path,
     file: ClusterFile<'a>,
-    members: Vec<MemberPorts>,
+    /// The initial members, and then the spares.
+    slots: Vec<Slot>,
     certificates: Option<PathBuf>,
 }
 
@@ -171,23 +200,52 @@ impl<'a> Cluster<'a> {
         notify: &dyn Fn(Notice<'_>),
     ) -> Result<Cluster<'a>, Error> {
         options.engines.check(file.settings().nodes.into())?;
-        if options.tls {
-            file.update(|settings| settings.tls = true)?;
-        }
-        if file.settings().tls && options.demo_port.is_some() {
+        if file.settings().peers_use_tls() && options.demo_port.is_some() {
             return Err(Error::DemoWithTls { path: data.to_owned() });
+        } else if file.settings().shards.is_some() && options.demo_port.is_some() {
+            return Err(Error::DemoWithShards { path: data.to_owned() });
         }
-        let members = assign_ports(&mut file, options.first_port, notify)?;
+        // A removed member has used up a spare, or was one.
+        let wanted = usize::from(options.spares) + file.settings().removed.len();
+        let spares = if options.spares == 0 { 0 } else { u8::try_from(wanted).unwrap_or(u8::MAX) };
+        if file.settings().nodes + u16::from(spares) > NAMES_MAX {
+            return Err(Error::TooManyMembers { path: data.to_owned() });
+        }
+        file.update(|settings| {
+            settings.tls |= options.tls;
+            settings.quic = options.quic.unwrap_or(settings.quic);
+            settings.peer_tls |= settings.quic;
+            settings.spares = settings.spares.max(spares);
+        })?;
+        let mut members = assign_ports(&mut file, options.first_port, notify)?;
         if let Some(port) = options.demo_port
             && let Some(member) = members.iter().find(|member| ports::range(member.client).contains(&port))
         {
             return Err(Error::DemoPortTaken { name: member.name.clone(), port });
         }
-        let certificates = file.settings().tls.then(|| issue_certificates(&members, data)).transpose()?;
+        let settings = file.settings();
+        let certificates =
+            settings.peers_use_tls().then(|| issue_certificates(&members, data)).transpose()?;
+        if let Some(port) = options.demo_port.filter(|_| settings.names() < NAMES_MAX) {
+            members.push(ports::one_more(&members, port)?);
+        }
+        let slot = |(number, ports): (u16, MemberPorts)| {
+            let stage = match number {
+                _ if settings.removed.contains(&ports.name) => Stage::Removed,
+                _ if number < settings.nodes || bootstrap::holds_member(&data.join(&ports.name)) => {
+                    Stage::Joined
+                }
+                _ if number < settings.names() => Stage::Wanted,
+                _ => Stage::Reserved,
+            };
+            Slot::new(ports, stage)
+        };
+        let slots: Vec<_> = (0..).zip(members).map(slot).collect();
         if let Some(directory) = &options.record {
             fs::create_dir_all(directory).map_err(Error::io(directory))?;
         }
-        for (number, MemberPorts { name, .. }) in members.iter().enumerate() {
+        for (number, slot) in slots.iter().enumerate().filter(|(_, slot)| slot.is_used()) {
+            let name = &slot.ports.name;
             let (directory, to) = (data.join(name), options.engines.of(number));
             let stored = Directory::look_at(&directory).and_then(|disk| inspect::engine(&disk));
             if let Some(from) = stored.ok().filter(|from| *from != to && bootstrap::holds_member(&directory))
@@ -195,12 +253,34 @@ impl<'a> Cluster<'a> {
                 notify(Notice::Converting { name, from, to });
             }
         }
-        Ok(Cluster { options, data, file, members, certificates })
+        Ok(Cluster { options, data, file, slots, certificates })
+    }
+
+    /// The current members, including the spares that are about to be added.
+    fn members(&self) -> impl Iterator<Item = &MemberPorts> {
+        self.slots.iter().filter(|slot| slot.is_used()).map(|slot| &slot.ports)
+    }
+
+    /// The directory of the certificates, if clients need them.
+    fn client_certificates(&self) -> Option<&Path> {
+        self.certificates.as_deref().filter(|_| self.file.settings().tls)
+    }
+
+    fn client(&self, endpoints: Vec<String>) -> Endpoints {
+        let files = self.client_certificates().map(certificates::client_files);
+        Endpoints { endpoints, credentials: files.map(ClientTls::new).unwrap_or_default() }
     }
 
     fn process(&self, program: &Path, number: usize) -> Process {
-        let (member, engines) = (&self.members[number], &self.options.engines);
-        let peers = self.members.iter().map(|peer| format!("{}={}", peer.name, peer.peer_address()));
+        let (member, engines) = (&self.slots[number].ports, &self.options.engines);
+        let nodes = usize::from(self.file.settings().nodes);
+        let is_spare = number >= nodes;
+        // The names of the initial members determine the cluster's id. A spare asks the current members.
+        let is_listed = |(at, slot): &(usize, &Slot)| {
+            if is_spare { slot.is_used() || *at == number } else { *at < nodes }
+        };
+        let peers = self.slots.iter().enumerate().filter(is_listed);
+        let peers = peers.map(|(_, Slot { ports, .. })| format!("{}={}", ports.name, ports.peer_address()));
         let flags = MemberFlags {
             name: &member.name,
             client_url: &member.client_address(),
@@ -210,10 +290,18 @@ impl<'a> Cluster<'a> {
         let mut process = Process::dkv(program, &flags);
         let (command, settings) = (process.command(), self.file.settings());
         command.args(["--initial-cluster-token", &settings.token]);
-        command.args(["--initial-cluster-state", settings.initial_cluster_state(flags.data_dir)]);
+        let state = if is_spare { "existing" } else { settings.initial_cluster_state(flags.data_dir) };
+        command.args(["--initial-cluster-state", state]).args(is_spare.then_some("--spare"));
+        if settings.quic {
+            command.args(["--peer-transport", "quic"]);
+        }
+        if let Some(shards) = settings.shards.filter(|_| state == "new") {
+            command.args(["--shards", &shards.to_string()]);
+        }
         engines.configure(number, command);
         if let Some(directory) = &self.certificates {
-            command.args(certificates::settings(directory, &member.name));
+            let flags = if settings.tls { certificates::settings } else { certificates::peer_settings };
+            command.args(flags(directory, &member.name));
         }
         if let Some(directory) = &self.options.record {
             command.arg("--record").arg(directory);
@@ -223,7 +311,8 @@ impl<'a> Cluster<'a> {
         }
         // The members share this machine's memory and this terminal. Members on disk get the quota of those in memory,
         // which apply their writes too.
-        let in_memory = (0..self.members.len()).filter(|number| engines.of(*number) == EngineKind::Memory);
+        let used = (0..self.slots.len()).filter(|at| self.slots[*at].is_used() || *at == number);
+        let in_memory = used.filter(|number| engines.of(*number) == EngineKind::Memory);
         let quota = quota::default_bytes().checked_div(in_memory.count() as u64);
         let quota = quota.map(|bytes| (QUOTA, bytes.to_string()));
         for (variable, value) in quota.into_iter().chain([(LOG_LEVEL, "warn".to_owned())]) {
@@ -237,24 +326,33 @@ impl<'a> Cluster<'a> {
     async fn supervise(mut self, notify: &dyn Fn(Notice<'_>)) -> Result<(), Error> {
         let program = supervisor::current_exe()?;
         let mut terminate = signal(SignalKind::terminate()).map_err(Error::Runtime)?;
-        let desired: Vec<_> = self.members.iter().map(|_| watch::Sender::new(Desired::Running)).collect();
-        let page = match self.options.demo_port {
-            Some(port) => Some(Demo::start(&self.members, self.data, port, desired.clone()).await?),
+        let nodes = self.file.settings().nodes.into();
+        let demo = match self.options.demo_port {
+            Some(port) => Some(Demo::start(&self.slots, nodes, self.data, port).await?),
             None => None,
         };
+        let (page, proxy) = demo.unzip();
         let ((sender, changes), mut tasks) = (mpsc::unbounded_channel(), JoinSet::new());
-        for (number, desired) in desired.iter().enumerate() {
+        for (number, Slot { desired, .. }) in self.slots.iter().enumerate() {
             tasks.spawn(keep_running(self.process(&program, number), desired.subscribe(), sender.clone()));
         }
-        drop(sender);
+        let keeper = Keeper {
+            slots: self.slots.clone(),
+            nodes,
+            client: self.client(Vec::new()),
+            peers_use_tls: self.file.settings().peers_use_tls(),
+            proxy,
+            changes: sender,
+        };
         tokio::select! {
             // Ctrl-C reaches the members too, and their exits need no report.
             biased;
             _ = tokio::signal::ctrl_c() => {}
             _ = terminate.recv() => {}
             () = self.report(changes, page, notify) => return Err(Error::NoMemberLeft),
+            never = keeper.run() => match never {},
         }
-        for desired in &desired {
+        for Slot { desired, .. } in &self.slots {
             desired.send_replace(Desired::Stopped);
         }
         tasks.join_all().await;
@@ -269,7 +367,10 @@ impl<'a> Cluster<'a> {
         demo_page: Option<String>,
         notify: &dyn Fn(Notice<'_>),
     ) {
-        let mut starting: BTreeSet<_> = self.members.iter().map(|member| member.name.clone()).collect();
+        let mut starting: BTreeSet<_> = self.members().map(|member| member.name.clone()).collect();
+        let initial = starting.clone();
+        let joined = self.slots.iter().filter(|slot| slot.stage() == Stage::Joined);
+        let mut supervised: BTreeSet<_> = joined.map(|slot| slot.ports.name.clone()).collect();
         let (mut serving, mut announced) = (BTreeSet::new(), 0);
         let begun = Instant::now();
         let mut deadline = begun + ANNOUNCE_DELAY;
@@ -277,12 +378,31 @@ impl<'a> Cluster<'a> {
             let is_due = match timeout_at(deadline, changes.recv()).await {
                 Ok(None) => return,
                 Ok(Some((name, change))) => {
-                    let is_first = !matches!(change, Change::Restarting(_)) && starting.remove(&name);
-                    if matches!(change, Change::Serving { .. }) {
-                        serving.insert(name.clone());
+                    let ends_start = match change {
+                        Change::Restarting(_) | Change::NotAdded(_) => false,
+                        Change::Added => {
+                            supervised.insert(name.clone());
+                            false
+                        }
+                        Change::Serving { .. } => {
+                            // The demo page shows the spare that it has asked for, so that needs no announcement.
+                            let is_new = serving.insert(name.clone());
+                            announced += usize::from(is_new && !initial.contains(&name));
+                            true
+                        }
+                        Change::GivenUp(_) | Change::Failed(_) | Change::Removed => {
+                            supervised.remove(&name);
+                            true
+                        }
+                    };
+                    if matches!(change, Change::Added | Change::Removed) {
+                        self.save_members(notify);
                     }
+                    let is_first = ends_start && starting.remove(&name);
                     notify(Notice::Member { name: &name, change });
-                    if !is_first {
+                    if supervised.is_empty() {
+                        return;
+                    } else if !is_first {
                         continue;
                     }
                     starting.is_empty()
@@ -297,10 +417,49 @@ impl<'a> Cluster<'a> {
             };
             deadline = Instant::now() + ANNOUNCE_DELAY;
             if is_due && serving.len() > announced {
+                if self.file.settings().shards.is_some() && !self.groups_serve(&serving).await {
+                    notify(Notice::StillStarting {
+                        names: vec!["the data groups"],
+                        elapsed: begun.elapsed(),
+                    });
+                    deadline = Instant::now();
+                    continue;
+                }
                 announced = serving.len();
                 self.announce(&serving, demo_page.clone(), notify);
             }
         }
+    }
+
+    /// Records the spares and the removed members, for the next run.
+    fn save_members(&mut self, notify: &dyn Fn(Notice<'_>)) {
+        let known = || self.slots.iter().filter(|slot| slot.stage() != Stage::Reserved);
+        let saved = self.file.update(|settings| {
+            settings.spares = known().skip(settings.nodes.into()).count() as u8;
+            settings.ports.extend(known().skip(settings.ports.len()).map(|slot| slot.ports.client));
+            settings.removed =
+                known().filter(|slot| !slot.is_used()).map(|slot| slot.ports.name.clone()).collect();
+        });
+        saved.unwrap_or_else(|error| notify(Notice::NotSaved(error)));
+    }
+
+    /// Waits up to [`ANNOUNCE_DELAY`] until each of these members can read from all data groups.
+    async fn groups_serve(&self, serving: &BTreeSet<String>) -> bool {
+        // A range without a tag goes to every group.
+        let range =
+            RangeRequest { key: vec![0], range_end: vec![0, 0], count_only: true, ..RangeRequest::default() };
+        let all = async {
+            for member in self.members().filter(|member| serving.contains(&member.name)) {
+                let member = self.client(vec![member.client_address()]);
+                while submit::<_, RangeResponse>(&member, "/etcdserverpb.KV/Range", range.clone())
+                    .await
+                    .is_err()
+                {
+                    sleep(GROUPS_POLL).await;
+                }
+            }
+        };
+        timeout(ANNOUNCE_DELAY, all).await.is_ok()
     }
 
     fn announce(
@@ -309,19 +468,31 @@ impl<'a> Cluster<'a> {
         demo_page: Option<String>,
         notify: &dyn Fn(Notice<'_>),
     ) {
-        let nodes = self.members.len();
-        if serving.len() == nodes
+        let nodes = self.members().count();
+        let members = self.members().filter(|member| serving.contains(&member.name));
+        let mut endpoints: Vec<_> = members.map(MemberPorts::client_address).collect();
+        endpoints.sort();
+        if endpoints.is_empty() {
+            return;
+        } else if endpoints.len() == nodes
             && let Err(error) = self.file.update(|settings| settings.complete = true)
         {
             notify(Notice::NotSaved(error));
         }
-        let members = self.members.iter().filter(|member| serving.contains(&member.name));
-        let mut endpoints: Vec<_> = members.map(MemberPorts::client_address).collect();
-        endpoints.sort();
-        let certificates = self.certificates.as_deref();
+        let certificates = self.client_certificates();
+        let spares = nodes.saturating_sub(self.file.settings().nodes.into());
         let scheme = if certificates.is_some() { "https" } else { "http" };
         let page = demo_page.unwrap_or_else(|| format!("{scheme}://{}/", endpoints[0]));
-        notify(Notice::Ready(Ready { data: self.data, nodes, endpoints, page, certificates }));
+        let is_sharded = self.file.settings().shards.is_some();
+        notify(Notice::Ready(Ready {
+            data: self.data,
+            nodes,
+            spares,
+            is_sharded,
+            endpoints,
+            page,
+            certificates,
+        }));
     }
 }
 
@@ -340,13 +511,12 @@ fn assign_ports(
     while !previous.iter().all(|port| ports::are_free(*port)) && Instant::now() < deadline {
         thread::sleep(PORTS_POLL);
     }
-    let members = ports::assign(file.settings().nodes, &previous, first_port.unwrap_or(DEFAULT_PORT))?;
+    let members = ports::assign(file.settings().names(), &previous, first_port.unwrap_or(DEFAULT_PORT))?;
     for (member, usual) in members.iter().zip(&previous).filter(|(member, usual)| member.client != **usual) {
         notify(Notice::PortChanged { name: &member.name, usual: *usual, port: member.client });
     }
-    if previous.is_empty() {
-        file.update(|settings| settings.ports = members.iter().map(|member| member.client).collect())?;
-    }
+    let new = members.iter().skip(previous.len()).map(|member| member.client);
+    file.update(|settings| settings.ports = previous.iter().copied().chain(new).collect())?;
     Ok(members)
 }
 
@@ -370,7 +540,8 @@ mod tests {
     fn members_wait_for_their_previous_ports() {
         let path = env::temp_dir().join(format!("dkv-ports-{}", std::process::id()));
         let data = Directory::take(&path).expect("the directory is writable");
-        let mut file = ClusterFile::open(&data, &path, Some(1), &|_| ()).expect("the directory is writable");
+        let mut file =
+            ClusterFile::open(&data, &path, Some(1), None, &|_| ()).expect("the directory is writable");
         // These ports are below the ephemeral range.
         let port = (10_000..11_000).step_by(10).find(|port| ports::are_free(*port)).expect("some are free");
         file.update(|settings| settings.ports = vec![port]).expect("the directory is writable");

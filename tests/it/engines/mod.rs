@@ -22,6 +22,7 @@ use dkv::raft::{Bytes, Entry, EntryId, Payload};
 
 use crate::directory::Scratch;
 use crate::machine::TERM;
+use crate::release::program::eventually;
 
 const KINDS: [EngineKind; 3] = [EngineKind::Memory, EngineKind::Redb, EngineKind::Fjall];
 
@@ -83,6 +84,14 @@ fn store_name(disk: &impl Disk) -> String {
     name
 }
 
+/// Locks a directory that was just closed. A process that another test is starting may still hold the inherited lock.
+fn take(scratch: &Scratch) -> std::io::Result<Directory> {
+    eventually("the directory's lock", || match Directory::take(&scratch.0) {
+        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => None,
+        taken => Some(taken),
+    })
+}
+
 enum Place {
     Simulated(SimulatedDisk),
     Real(Scratch),
@@ -92,7 +101,7 @@ impl Place {
     fn open(&self, options: EngineOptions) -> std::io::Result<StoredEngine> {
         match self {
             Place::Simulated(disk) => StoredEngine::open(disk.clone(), options),
-            Place::Real(scratch) => StoredEngine::open(Directory::take(&scratch.0)?, options),
+            Place::Real(scratch) => StoredEngine::open(take(scratch)?, options),
         }
     }
 }

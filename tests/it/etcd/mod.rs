@@ -22,6 +22,7 @@ mod benchmarks;
 mod client;
 mod requests;
 pub(crate) mod servers;
+mod sharded;
 mod steps;
 mod watches;
 

@@ -20,6 +20,7 @@ use crate::server::free_port;
 pub(super) struct Server {
     program: Child,
     directory: PathBuf,
+    pub(super) port: u16,
     pub(super) channel: Channel,
 }
 
@@ -69,7 +70,7 @@ impl Server {
         Server::new(program, directory, clients)
     }
 
-    pub(super) fn dkv() -> Server {
+    pub(super) fn dkv(flags: &[&str]) -> Server {
         let (clients, peers) = (free_port(), free_port());
         let directory = new_directory("dkv");
         let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
@@ -81,7 +82,7 @@ impl Server {
             &format!("one=127.0.0.1:{peers}"),
             "--data-dir",
         ]);
-        dkv.arg(&directory).args(["--listen-client-urls", &format!("127.0.0.1:{clients}")]);
+        dkv.arg(&directory).args(["--listen-client-urls", &format!("127.0.0.1:{clients}")]).args(flags);
         let mut program =
             dkv.stdout(Stdio::piped()).spawn().unwrap_or_else(|error| panic!("{dkv:?}: {error}"));
         wait_for("serves clients on", program.stdout.take().expect("it is piped"));
@@ -91,7 +92,7 @@ impl Server {
     fn new(program: Child, directory: PathBuf, port: u16) -> Server {
         let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("it is an address");
         let channel = endpoint.tcp_nodelay(true).connect_lazy();
-        Server { program, directory, channel }
+        Server { program, directory, port, channel }
     }
 }
 

@@ -40,8 +40,10 @@ async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
 
     let mut page = TcpStream::connect(&a.clients).expect("it listens");
     page.write_all(b"GET /events HTTP/1.0\r\n\r\n").expect("it reads");
-    let mut events =
-        BufReader::new(page).lines().map_while(Result::ok).filter(|line| line.contains(r#""name":"c""#));
+    let mut events = BufReader::new(page)
+        .lines()
+        .map_while(Result::ok)
+        .filter(|line| line.starts_with(r#"data: {"name":"c""#));
     let event = events.next().expect("every member has an event");
     assert!(event.contains(r#""is_store_full":true"#), "{event}");
 

@@ -55,6 +55,41 @@ fn what_ships_keeps_its_promises() {
 }
 
 #[test]
+fn a_sharded_run_checks_transactions_while_slots_move() {
+    let scratch = Scratch::new("torture-shards");
+    let out = scratch.0.join("out");
+    let arguments = "--seed 1 --minutes 0.1 --clients 2 --nodes 4 --shards 2 --faults kill,isolate";
+    let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
+    // How much happens in that time depends on the machine.
+    let count = |name: &str| summary["shards"][name].as_u64().expect("it is a number");
+    if ["cross_group_commits", "slot_moves", "audits"].into_iter().all(|name| count(name) > 0) {
+        assert_eq!(status, Some(0), "{summary}");
+        assert!(!out.join("n1").exists(), "the directories of the groups are removed too");
+    } else {
+        assert_eq!(
+            (status, &summary["findings"][0]["what"]),
+            (Some(1), &"too little was done".into()),
+            "{summary}"
+        );
+    }
+    let history = fs::read_to_string(out.join("history.jsonl")).expect("there is a history");
+    assert_eq!(Some(history.matches("\"answer\":").count() as u64), summary["answered"].as_u64());
+}
+
+#[test]
+fn a_sharded_run_fails_if_it_ends_before_a_move_can_complete() {
+    let scratch = Scratch::new("torture-too-short");
+    let arguments =
+        ["--minutes", "0.01", "--clients", "1", "--nodes", "1", "--shards", "2", "--faults", "slow"];
+    let (status, summary) = torture(&scratch.0.join("out"), &arguments);
+    assert_eq!(
+        (status, &summary["findings"][0]["what"]),
+        (Some(1), &"too little was done".into()),
+        "{summary}"
+    );
+}
+
+#[test]
 fn storage_and_address_faults_are_injected_and_survived() {
     let run = |fault: &str| {
         let scratch = Scratch::new(fault);
@@ -86,6 +121,20 @@ fn members_on_disk_write_checkpoints_and_survive_kills() {
     assert_eq!(summary["engines"], serde_json::json!(["memory", "redb", "fjall"]));
     assert!(summary["stores"]["checkpoints"].as_u64() > Some(0), "{summary}");
     assert!(!out.join("n3").exists(), "the directory of fjall is removed too");
+}
+
+#[test]
+fn spares_replace_every_voter_over_lossy_quic() {
+    let scratch = Scratch::new("torture-spares");
+    let out = scratch.0.join("out");
+    let arguments = "--seed 1 --minutes 0.05 --clients 5 --spares 1 --dead-after 3 --faults lose-voters \
+                     --peer-transport quic --loss 5";
+    let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
+    assert_eq!((status, &summary["faults"]["lose-voters"]), (Some(0), &1.into()), "{summary}");
+    assert!(summary["datagrams"]["lost"].as_u64() > Some(0), "{summary}");
+    let history = fs::read_to_string(out.join("history.jsonl")).expect("there is a history");
+    assert!(history.contains("n1, n2, n3 are killed for good"));
+    assert!(!out.join("certs").exists(), "the certificates are removed too");
 }
 
 /// A script that holds the level stands in for release 0.1.0, which `.ci/nightly upgrade` builds.
@@ -155,6 +204,16 @@ fn a_harness_that_fails_says_so() {
         );
     }
     assert_eq!(run(&["--faults", "earthquake"]).0, Some(2));
+    for (arguments, expected) in [
+        ("--faults flap", "the fault flap needs --spares"),
+        ("--spares 1 --faults split", "the fault split cannot be used with --spares"),
+        ("--spares 1 --nodes 2", "--spares needs at least 3 --nodes"),
+        ("--loss 5", "--loss needs --peer-transport quic"),
+        ("--peer-transport quic --upgrade-from old", "release 0.1.0 has no QUIC"),
+    ] {
+        let (status, said) = run(&arguments.split(' ').collect::<Vec<_>>());
+        assert!(status == Some(2) && said.contains(expected), "{said}");
+    }
     fs::remove_dir_all(scratch.0.join("out")).expect("it was made");
     fs::create_dir_all(scratch.0.join("out/mine")).expect("there is room");
     let (status, said) = run(&[]);

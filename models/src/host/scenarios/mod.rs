@@ -2,6 +2,7 @@
 
 mod leases;
 mod levels;
+mod repairs;
 
 use std::time::Duration;
 
@@ -12,10 +13,11 @@ use dkv::sim::servers::Action::{
     Call, Copy, Crash, Cut, DiskFull, Elapse, RunOldRelease, Start, StartEmpty, StartFromCopy,
 };
 use dkv::sim::servers::Call::{AddLearner, AddVoter, Defragment, Read, Remove, Transfer, Write};
-use dkv::sim::servers::{Action, Release, Settings, Worker};
+use dkv::sim::servers::{self, Action, Release, Settings, Worker};
 
 use self::Step::{Now, WhenIdle};
 use super::admission::Situation;
+use super::seeds::Bounds;
 use super::{Cluster, State, empty_engine};
 
 const A: NodeId = NodeId(1);
@@ -42,6 +44,14 @@ pub(super) enum Step {
 const TICK_A: Step = WhenIdle(Elapse(A, HEARTBEAT));
 const TICK_B: Step = WhenIdle(Elapse(B, HEARTBEAT));
 
+/// The model that a scenario runs. Without hosts, only its name, reason and counts apply.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Subject {
+    Hosts,
+    Handshakes(Situation),
+    Seeds(Bounds),
+}
+
 /// A bounded situation that the model exhausts.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -55,6 +65,8 @@ pub struct Scenario {
     members: u64,
     /// The first release of each member, by id. Any other member is held at level 1.
     releases: &'static [Release],
+    first_spare: Option<NodeId>,
+    is_sharded: bool,
     /// Leads to the initial state. After each action, this many heartbeat intervals pass at the leader.
     setup: &'static [(Action, u8)],
     /// Follows the setup. After each action, everything happens except the work of the slow workers.
@@ -63,15 +75,24 @@ pub struct Scenario {
     pub(super) sequences: &'static [&'static [Step]],
     pub(super) drops: u8,
     pub(super) duplicates: u8,
+    /// How often gossip may change its mind, at any moment and whatever the truth is.
+    pub(super) hints: u8,
+    /// To whom gossip speaks, and about whom.
+    pub(super) hints_about: &'static [(NodeId, NodeId)],
+    /// Whether messages arrive in one fixed order, so that only the sequences and the hints interleave with them.
+    pub(super) is_in_order: bool,
     pub(super) slow_workers: &'static [(NodeId, Worker)],
+    /// The workers that never work after the prelude.
+    pub(super) hung_workers: &'static [(NodeId, Worker)],
     /// The requests that must have succeeded when nothing more can happen.
     pub(super) must_succeed: &'static [Ticket],
     /// The requests that must have been refused for lack of space by then.
     pub(super) must_lack_space: &'static [Ticket],
+    /// What must have happened by then.
+    pub(super) must_see: Option<servers::Situation>,
     /// A situation that must be reached, or the run is vacuous.
     pub(super) witness: (&'static str, fn(&State) -> bool),
-    /// If set, the model of admission runs instead of a cluster, and only the name, reason and counts apply.
-    pub(super) handshakes: Option<Situation>,
+    pub(super) subject: Subject,
 }
 
 const DEFAULT: Scenario = Scenario {
@@ -80,20 +101,27 @@ const DEFAULT: Scenario = Scenario {
     pinned: (0, 0),
     members: 2,
     releases: &[],
+    first_spare: None,
+    is_sharded: false,
     setup: &[],
     prelude: &[],
     sequences: &[],
     drops: 0,
     duplicates: 0,
+    hints: 0,
+    hints_about: &[],
+    is_in_order: false,
     slow_workers: &[],
+    hung_workers: &[],
     must_succeed: &[],
     must_lack_space: &[],
+    must_see: None,
     witness: ("request_succeeds", |state| state.has_succeeded(1)),
-    handshakes: None,
+    subject: Subject::Hosts,
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 26] = [
+pub static SCENARIOS: [Scenario; 38] = [
     Scenario {
         name: "host-restart",
         pinned: (16_985, 33_960),
@@ -312,14 +340,28 @@ pub static SCENARIOS: [Scenario; 26] = [
         name: "host-refused-start",
         pinned: (749, 1_353),
         reason: "a member starts from a stale directory that only one peer recognizes, and peers answer in any order",
-        handshakes: Some(Situation::StaleDirectory),
+        subject: Subject::Handshakes(Situation::StaleDirectory),
         ..DEFAULT
     },
     Scenario {
         name: "host-stranger",
         pinned: (360, 699),
         reason: "a member of another cluster with the same ids answers at the address of a peer",
-        handshakes: Some(Situation::Stranger),
+        subject: Subject::Handshakes(Situation::Stranger),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-seeds",
+        pinned: (16_194, 107_172),
+        reason: "three seeds bootstrap with late and repeated answers and crashes, and one directory is wiped",
+        subject: Subject::Seeds(Bounds { seeds: 3, wipes: 1 }),
+        ..DEFAULT
+    },
+    Scenario {
+        name: "host-seeds-wiped",
+        pinned: (11_076, 77_670),
+        reason: "two seeds lose two directories, so that a second cluster can start",
+        subject: Subject::Seeds(Bounds { seeds: 2, wipes: 2 }),
         ..DEFAULT
     },
     leases::RENEWAL,
@@ -331,6 +373,16 @@ pub static SCENARIOS: [Scenario; 26] = [
     levels::ROLLBACK,
     levels::STALE_VIEW,
     levels::OLD_LEADER,
+    repairs::EVICT,
+    repairs::EVICT_PAUSE,
+    repairs::EVICT_SHARDED,
+    repairs::EVICT_NEW_LEADER,
+    repairs::REPLACE,
+    repairs::FALSE_HINTS,
+    repairs::LAGGING_SPARE,
+    repairs::HUNG_SPARE,
+    repairs::FAILOVER,
+    repairs::TWO_DEAD,
 ];
 
 impl Scenario {
@@ -340,6 +392,7 @@ impl Scenario {
         settings.limits.remembered_forwards_max = 1;
         settings.ids_per_generation = 2;
         settings.initial_releases = self.releases.to_vec();
+        (settings.first_spare, settings.is_sharded) = (self.first_spare, self.is_sharded);
         let mut cluster = Cluster::new(settings, empty_engine(), FIRST_SEED);
         let mut perform = |action, held: &[(NodeId, Worker)]| {
             cluster.perform(action);

@@ -309,7 +309,13 @@ impl Tables for SharedEngine {
     }
 
     fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
-        scan(&self.layers, Space::Table(table), (Bound::Included(&from), Bound::Unbounded), true)
+        let bounds = (Bound::Included(from.as_slice()), Bound::Unbounded);
+        let (in_head, in_layers) = match table {
+            Table::Meta => (Some(self.head.meta.range(from.clone()..)), None),
+            _ => (None, Some(scan(&self.layers, Space::Table(table), bounds, true))),
+        };
+        let in_head = in_head.into_iter().flatten().map(|(key, row)| Ok((key.clone(), row.clone())));
+        in_head.chain(in_layers.into_iter().flatten())
     }
 
     fn usage(&self) -> Usage {

@@ -1,20 +1,22 @@
-//! Incoming connections: handshakes, admission, RPCs, and the packets of admitted peers.
+//! The incoming connections of one group: handshakes, admission, RPCs, and the packets of admitted peers.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::{FRAME_HEADER_BYTES, HANDSHAKE_TIMEOUT, position};
+use super::port::Opening;
+use super::{FRAME_HEADER_BYTES, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, position};
 use crate::codec::{crc32c, from_bytes};
 use crate::handoff::{Publisher, Sender, watch};
 use crate::host::Packet;
-use crate::host::admission::{Answer, Identity, LogPosition};
+use crate::host::admission::{Answer, Identity, LogPosition, PEERS_MAX};
 use crate::machine::Level;
 use crate::node::client::Client;
 use crate::node::membership::admission::{self, Command};
@@ -22,10 +24,10 @@ use crate::node::membership::wait_for_removal;
 use crate::node::monitor::metrics::Metrics;
 use crate::node::monitor::report::Reporter;
 use crate::node::transport::addresses::Advertised;
-use crate::node::transport::handshake::{HEADER_BYTES, Hello, Verdict, check_level, common_version};
-use crate::node::transport::links::{Links, TlsMismatch, send};
+use crate::node::transport::handshake::{Hello, Verdict, check_level, common_version};
+use crate::node::transport::links::{Links, send};
 use crate::node::transport::peers::Lane;
-use crate::node::transport::rpc;
+use crate::node::transport::{gossip, rpc};
 use crate::raft::NodeId;
 use crate::tls::Stream;
 
@@ -38,14 +40,8 @@ const BULK_BYTES_MAX: usize = 1 << 30;
 /// How long an RPC may take. It may have to wait for an election.
 const RPC_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How many connections may be in their handshake at once. Further ones are closed, and a member dials again.
-const HANDSHAKES_MAX: usize = 256;
-
 /// How many connections may carry packets at once. A peer that was cut off reconnects before this end notices.
-const RECEIVERS_MAX: usize = 64;
-
-/// The pause after `accept` fails, for example for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+const RECEIVERS_MAX: usize = 4 * PEERS_MAX;
 
 /// What the incoming connections of a member share.
 pub(super) struct Acceptor {
@@ -54,6 +50,8 @@ pub(super) struct Acceptor {
     pub(super) admission: Sender<Command>,
     pub(super) incoming: Sender<Packet>,
     pub(super) peer_levels: Sender<(NodeId, Level)>,
+    pub(super) gossip: mpsc::Sender<Vec<u8>>,
+    pub(super) is_sharded: bool,
     pub(super) links: Links,
     pub(super) metrics: Arc<Metrics>,
     /// Starts when a peer first asks for the status, because it has a thread.
@@ -69,31 +67,27 @@ struct Connection {
     stream: Stream,
 }
 
-/// What a new connection begins with.
-enum Opening {
-    /// A handshake, with the protocol version to speak or the reason to speak none.
-    Hello(Hello, Result<u16, Verdict>),
-    /// An RPC of this length.
-    Rpc(u32),
-}
-
 fn invalid() -> io::Error {
     io::ErrorKind::InvalidData.into()
 }
 
 impl Acceptor {
-    /// Accepts connections for ever, and publishes the addresses that peers advertise.
-    pub(super) async fn run(self, listener: TcpListener, mut publisher: Publisher<u64, Advertised>) {
+    /// Takes the group's connections from the peer port, and publishes the addresses that peers advertise.
+    pub(super) async fn run(
+        self,
+        mut connections: mpsc::Receiver<(Stream, Opening)>,
+        mut publisher: Publisher<u64, Advertised>,
+    ) {
         let (mut advertised, mut version) = (BTreeMap::new(), 0);
         let (acceptor, mut handshakes, mut receivers) = (Arc::new(self), JoinSet::new(), JoinSet::new());
         loop {
             tokio::select! {
-                accepted = listener.accept() => match accepted {
-                    Ok((stream, _)) if handshakes.len() < HANDSHAKES_MAX => {
-                        handshakes.spawn(Arc::clone(&acceptor).open(stream));
+                opened = connections.recv() => match opened {
+                    Some((stream, opening)) if handshakes.len() < HANDSHAKES_MAX => {
+                        handshakes.spawn(Arc::clone(&acceptor).open(stream, opening));
                     }
-                    Ok(_closed) => {}
-                    Err(_) => sleep(ACCEPT_PAUSE).await,
+                    Some(_closed) => {}
+                    None => return,
                 },
                 Some(opened) = handshakes.join_next() => {
                     let Ok(Ok(Some(connection))) = opened else { continue };
@@ -112,45 +106,25 @@ impl Acceptor {
     }
 
     /// Serves a new connection until it is ready for packets. Returns nothing if it carried an RPC.
-    async fn open(self: Arc<Self>, stream: TcpStream) -> io::Result<Option<Connection>> {
-        let open = async {
-            let (mut stream, tls) = self.links.accept(stream).await?;
-            if tls == Err(TlsMismatch::Unexpected) {
-                // The peer speaks TLS and cannot read a reason. Any plain bytes show it that this end does not.
-                send(&mut stream, &Verdict::Unavailable(String::new()).to_bytes()).await?;
-                return Err(invalid());
-            }
-            let opening = self.read_opening(&mut stream).await?;
-            Ok((stream, tls, opening))
-        };
-        let (mut stream, tls, opening) = timeout(HANDSHAKE_TIMEOUT, open).await??;
+    async fn open(self: Arc<Self>, mut stream: Stream, opening: Opening) -> io::Result<Option<Connection>> {
         match opening {
-            Opening::Hello(hello, version) => {
-                let version = tls.map_err(|mismatch| Verdict::Unavailable(mismatch.to_string())).and(version);
+            Opening::Hello(hello, versions, tls) => {
+                let tls = tls.map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()));
+                let version = tls.and(self.version_for(&hello, &versions));
                 timeout(HANDSHAKE_TIMEOUT, self.admit(stream, hello, version)).await?.map(Some)
             }
-            Opening::Rpc(_) if tls.is_err() => Err(invalid()),
-            Opening::Rpc(length) => timeout(
-                RPC_TIMEOUT,
-                rpc::serve(&mut stream, length, self.own, &self.client, &self.reporter, &self.admission),
-            )
-            .await?
-            .map(|()| None),
+            Opening::Rpc(request) => {
+                let own = rpc::Server { identity: self.own, is_sharded: self.is_sharded, links: &self.links };
+                let served =
+                    rpc::serve(&mut stream, request, own, &self.client, &self.reporter, &self.admission);
+                timeout(RPC_TIMEOUT, served).await?.map(|()| None)
+            }
         }
     }
 
-    /// An unknown member is not refused here: it may have joined while this one was down.
-    async fn read_opening(&self, stream: &mut Stream) -> io::Result<Opening> {
-        let mut header = [0; HEADER_BYTES];
-        stream.read_exact(&mut header).await?;
-        if let Some(length) = rpc::length(&header) {
-            return Ok(Opening::Rpc(length));
-        }
-        let (versions, length) = Hello::header(&header).ok_or_else(invalid)?;
-        let mut content = vec![0; length];
-        stream.read_exact(&mut content).await?;
-        let hello = Hello::decode(&content)?;
-        let version = if hello.cluster != self.own.cluster {
+    /// The protocol version to speak. An unknown member is not refused here: it may have joined while this one was down.
+    fn version_for(&self, hello: &Hello, versions: &RangeInclusive<u16>) -> Result<u16, Verdict> {
+        if hello.cluster != self.own.cluster {
             Err(Verdict::OtherCluster)
         } else if hello.to != self.own.member {
             Err(Verdict::Unavailable(format!(
@@ -159,10 +133,9 @@ impl Acceptor {
             )))
         } else {
             let version =
-                common_version(&versions).map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()));
+                common_version(versions).map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()));
             version.and_then(|version| check_level(version, self.client.level()))
-        };
-        Ok(Opening::Hello(hello, version))
+        }
     }
 
     /// Answers a handshake. A peer that only probes closes the connection after the verdict, and leaves no trace. One
@@ -205,7 +178,7 @@ impl Acceptor {
         let mut advertised = vec![0; usize::from(stream.read_u16_le().await?)];
         stream.read_exact(&mut advertised).await?;
         let (acknowledged, positions) = watch(LogPosition::default(), ());
-        // The bulk lane carries no acknowledgements.
+        // The other lanes carry no acknowledgements.
         let positions = Some(positions).filter(|_| hello.lane == Lane::Packets);
         let enter = |responder| Command::Enter(claim.clone(), permit, positions, responder);
         if admission::ask(&self.admission, enter).await != Some(true) {
@@ -232,9 +205,13 @@ impl Acceptor {
     async fn receive_packets(&self, connection: Connection) -> io::Result<()> {
         let Connection { hello, mut acknowledged, stream, .. } = connection;
         let (from, lane) = (hello.claim.from, hello.lane);
-        let frame_bytes_max = if lane == Lane::Bulk { BULK_BYTES_MAX } else { PACKET_BYTES_MAX };
+        let frame_bytes_max = match lane {
+            Lane::Packets => PACKET_BYTES_MAX,
+            Lane::Bulk => BULK_BYTES_MAX,
+            Lane::Gossip => gossip::MESSAGE_BYTES_MAX,
+        };
         let traffic = self.metrics.traffic_with(from);
-        let mut stream = BufReader::with_capacity(1 << 16, stream);
+        let mut stream = BufReader::with_capacity(frame_bytes_max.min(1 << 16), stream);
         let (mut bytes, mut highest) = (Vec::new(), LogPosition::default());
         let mut acknowledge = |position| {
             if position > highest {
@@ -252,6 +229,10 @@ impl Acceptor {
             (&mut stream).take(length as u64).read_to_end(&mut bytes).await?;
             if bytes.len() < length || crc32c(&bytes) != checksum {
                 return Err(invalid());
+            }
+            if lane == Lane::Gossip {
+                drop(self.gossip.try_send(bytes.clone()));
+                continue;
             }
             traffic.received_bytes.add((FRAME_HEADER_BYTES + length) as u64);
             if let Some(position) = position(&bytes) {

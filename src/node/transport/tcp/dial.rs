@@ -1,4 +1,4 @@
-//! Outgoing connections: the probes at the start, one sender per peer and lane, and the withdrawal of a refused start.
+//! Outgoing connections: the probes at the start, one sender per peer and lane, gossip, and the withdrawal of a refused start.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,10 +22,11 @@ use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::process::{Event, Process};
 use crate::node::transport::addresses::Addresses;
+use crate::node::transport::gossip::Outbox;
 use crate::node::transport::handshake::{
-    Hello, OTHER_CLUSTER, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES, Verdict, check_level,
+    GOSSIP_SINCE, Hello, OTHER_CLUSTER, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES, Verdict, check_level,
 };
-use crate::node::transport::links::{Links, send};
+use crate::node::transport::links::{Link, Links, send};
 use crate::node::transport::peers::{Lane, Outgoing};
 use crate::node::transport::rpc;
 use crate::raft::NodeId;
@@ -34,6 +35,9 @@ use crate::tls::{self, Stream};
 /// The pause after all addresses of a peer failed. It doubles each time, up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// The pause before a peer without gossip is asked again. It may have been upgraded.
+const OLD_PEER_PAUSE: Duration = Duration::from_secs(2);
 
 /// What the outgoing connections of a member share.
 pub(super) struct Dialer {
@@ -78,10 +82,11 @@ impl Dialer {
         admission::ask(&self.admission, hear).await?.then_some(error)
     }
 
-    async fn handshake(&self, address: &Address, to: NodeId, lane: Lane) -> io::Result<(Stream, Verdict)> {
+    async fn handshake(&self, address: &Address, to: NodeId, lane: Lane) -> io::Result<(Link, Verdict)> {
         let handshake = async {
-            let mut stream = self.links.connect(address.as_str()).await?;
-            send(&mut stream, &self.hello(to, lane).await?.to_bytes()).await?;
+            let mut link = self.links.open(address.as_str(), lane == Lane::Bulk).await?;
+            let stream = &mut link.stream;
+            send(stream, &self.hello(to, lane).await?.to_bytes()).await?;
             let mut header = [0; VERDICT_HEADER_BYTES];
             stream.read_exact(&mut header).await?;
             let mut text = vec![0; Verdict::text_bytes(&header)];
@@ -91,7 +96,7 @@ impl Dialer {
                     .map_or_else(|refusal| refusal, Verdict::Accepted),
                 verdict => verdict,
             };
-            Ok((stream, verdict))
+            Ok((link, verdict))
         };
         timeout(HANDSHAKE_TIMEOUT, handshake).await?
     }
@@ -136,8 +141,8 @@ impl Dialer {
     pub(super) async fn introduce(self: Arc<Self>, to: NodeId) {
         let introduce = async {
             // On the other lane this connection would replace the one whose acknowledgements the peer follows.
-            if let Some((mut stream, _)) = self.reconnect(to, Lane::Bulk, &mut None).await {
-                drop(self.send_address(&mut stream).await);
+            if let Some((mut link, _)) = self.reconnect(to, Lane::Bulk, &mut None).await {
+                drop(self.send_address(&mut link.stream).await);
             }
         };
         tokio::select! {
@@ -181,8 +186,8 @@ impl Dialer {
     pub(super) async fn send_all(self: Arc<Self>, Outgoing { to, lane, mut packets }: Outgoing) {
         let send = async {
             let mut last_address = None;
-            while let Some((stream, version)) = self.reconnect(to, lane, &mut last_address).await {
-                if self.stream_packets(stream, version, (to, lane), &mut packets).await.is_ok() {
+            while let Some((link, version)) = self.reconnect(to, lane, &mut last_address).await {
+                if self.stream_packets(link, version, (to, lane), &mut packets).await.is_ok() {
                     return;
                 }
             }
@@ -202,7 +207,7 @@ impl Dialer {
         to: NodeId,
         lane: Lane,
         last_address: &mut Option<Address>,
-    ) -> Option<(Stream, u16)> {
+    ) -> Option<(Link, u16)> {
         let (mut backoff, mut last_warning, mut found_other_cluster) = (BACKOFF_MIN, String::new(), false);
         let mut addresses: Vec<Address> = last_address.take().into_iter().collect();
         while !self.is_withdrawn.load(Ordering::SeqCst) {
@@ -214,13 +219,13 @@ impl Dialer {
             }
             for address in addresses.drain(..) {
                 let warning = match self.handshake(&address, to, lane).await {
-                    Ok((stream, Verdict::Accepted(version))) => {
+                    Ok((link, Verdict::Accepted(version))) => {
                         if found_other_cluster {
                             self.process.report(Event::OtherCluster(to, false));
                         }
                         drop(self.admission.push(Command::HearAcceptance(to)));
                         *last_address = Some(address);
-                        return Some((stream, version));
+                        return Some((link, version));
                     }
                     Ok((_, Verdict::Unavailable(reason))) => Some(reason),
                     Ok((_, Verdict::OtherCluster)) => {
@@ -240,9 +245,9 @@ impl Dialer {
                     Err(error) => tls::explain(&error),
                 };
                 // Only one lane warns, and only when the reason changes.
-                if let Some(reason) =
-                    warning.filter(|reason| *reason != last_warning && lane == Lane::Packets)
-                {
+                if let Some(reason) = warning.filter(|reason| {
+                    ![last_warning.as_str(), ""].contains(&reason.as_str()) && lane == Lane::Packets
+                }) {
                     self.process
                         .report(Event::Warning(format!("cannot connect to peer {address}: {reason}")));
                     last_warning = reason;
@@ -261,6 +266,54 @@ impl Dialer {
         None
     }
 
+    /// Sends a peer's gossip until its queue closes. This lane connects only when it has a message, and leaves warnings
+    /// and refusals to the other lanes. A peer that has moved may be at one of the `seeds`.
+    pub(super) async fn send_gossip(self: Arc<Self>, mut outbox: Outbox, seeds: Vec<Address>) {
+        while let Some(first) = outbox.messages.recv().await {
+            let mut addresses = self.addresses.of(outbox.to);
+            addresses
+                .extend(seeds.iter().filter(|seed| !addresses.contains(seed)).cloned().collect::<Vec<_>>());
+            addresses.retain(|candidate| *candidate != Address::of(&self.advertised));
+            let mut accepted = None;
+            for address in addresses {
+                if let Ok((link, Verdict::Accepted(version))) =
+                    self.handshake(&address, outbox.to, Lane::Gossip).await
+                {
+                    accepted = Some((link, version));
+                    break;
+                }
+            }
+            let is_old = accepted.as_ref().is_some_and(|(_, version)| *version < GOSSIP_SINCE);
+            outbox.is_old.store(is_old, Ordering::Relaxed);
+            match accepted {
+                Some(_) if is_old => {
+                    drop(accepted);
+                    sleep(OLD_PEER_PAUSE).await;
+                }
+                Some((link, _)) => drop(self.stream_gossip(link, first, &mut outbox).await),
+                None => {}
+            }
+            // What has waited for a failed connection is out of date.
+            while outbox.messages.try_recv().is_ok() {}
+        }
+    }
+
+    async fn stream_gossip(&self, mut link: Link, first: Vec<u8>, outbox: &mut Outbox) -> io::Result<()> {
+        self.send_address(&mut link.stream).await?;
+        let mut next = Some(first);
+        while let Some(message) = next {
+            let mut bytes = Vec::new();
+            put_frame(&mut bytes, |bytes| bytes.extend(message));
+            send(&mut link.stream, &bytes).await?;
+            self.process.metrics.gossip_sent_bytes.add(bytes.len() as u64);
+            next = tokio::select! {
+                () = link.ended() => None,
+                message = outbox.messages.recv() => message,
+            };
+        }
+        Ok(())
+    }
+
     /// Completes a handshake. The peer then records this incarnation.
     async fn send_address(&self, stream: &mut Stream) -> io::Result<()> {
         if self.is_withdrawn.load(Ordering::SeqCst) {
@@ -276,19 +329,18 @@ impl Dialer {
     /// The connection ended.
     async fn stream_packets(
         &self,
-        mut stream: Stream,
+        mut link: Link,
         version: u16,
         (to, lane): (NodeId, Lane),
         packets: &mut Receiver<Packet>,
     ) -> io::Result<()> {
-        self.send_address(&mut stream).await?;
+        self.send_address(&mut link.stream).await?;
         let traffic = self.process.metrics.traffic_with(to);
         let (mut batch, mut bytes, mut sent_position) = (Vec::new(), Vec::new(), LogPosition::default());
         loop {
             tokio::select! {
                 biased;
-                // The peer sends nothing, so a completed read means that the connection has ended.
-                _ = stream.read_u8() => return Err(io::ErrorKind::ConnectionAborted.into()),
+                () = link.ended() => return Err(io::ErrorKind::ConnectionAborted.into()),
                 taken = packets.take(&mut batch) => if taken.is_err() { return Ok(()) },
             }
             bytes.clear();
@@ -305,7 +357,7 @@ impl Dialer {
                     put_frame(&mut bytes, |bytes| packet.encode(bytes));
                 }
             }
-            send(&mut stream, &bytes).await?;
+            send(&mut link.stream, &bytes).await?;
             traffic.sent_bytes.add(bytes.len() as u64);
         }
     }

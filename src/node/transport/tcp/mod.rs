@@ -1,56 +1,63 @@
-//! The TCP transport.
+//! The network transport, over TCP or QUIC.
 //!
 //! Each member dials every peer once per lane, and sends on those connections. Nothing comes back
-//! but the reply to the handshake. [`Links`] decides whether connections are encrypted.
+//! but the reply to the handshake. [`Links`] decides what carries a connection, and whether it is encrypted.
 //!
 //! ```text
 //! frame   length u32  crc32c u32 of the content  content
 //! ```
 //!
-//! The content is a packet, or a leader's durable position: `0xff  term u64  index u64`. A bad frame closes the
-//! connection. Memory grows with the bytes that arrive, not with the length that a frame claims.
+//! The content is a packet, or a leader's durable position: `0xff  term u64  index u64`. On the gossip lane it is a
+//! gossip message. A bad frame closes the connection. Memory grows with the bytes that arrive, not with the length that a frame claims.
 
 mod accept;
 mod dial;
+mod port;
 
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, mpsc};
 
 use self::accept::Acceptor;
 use self::dial::Dialer;
+pub(crate) use self::port::PeerPort;
+pub(super) use self::port::{Opening, read_opening};
 use super::addresses::{Addresses, Advertised};
+use super::gossip::{self, Gossip};
 use super::links::Links;
 use super::{Context, FetchCall, ForwardedChange, GroupQueues, Transport, for_each, rpc};
 use crate::codec::{Reader, Writer, crc32c};
 use crate::handoff::{Receiver, watch};
 use crate::host::admission::{Identity, LogPosition};
+use crate::node::client::Client;
 use crate::node::error::ServerError;
 use crate::node::membership::admission::{Command, ask};
 use crate::raft::{Index, Term};
 
-const FRAME_HEADER_BYTES: usize = 8;
+pub(super) const FRAME_HEADER_BYTES: usize = 8;
 
 /// The first byte of a frame that holds a position. No packet begins with it.
 const POSITION: u8 = 0xff;
 
 /// How long a handshake may take.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A [`Transport`] over TCP, with optional TLS.
+/// How many connections may be in their handshake at once. Further ones are closed, and a member dials again.
+pub(super) const HANDSHAKES_MAX: usize = 256;
+
+/// A [`Transport`] over TCP, with optional TLS, or over [QUIC](Links::with_quic).
 pub struct Tcp {
-    listener: TcpListener,
-    links: Links,
+    port: PeerPort,
 }
 
 impl Tcp {
     /// Creates a transport that accepts peers on `listener`.
     #[must_use]
     pub fn new(listener: TcpListener, links: Links) -> Tcp {
-        Tcp { listener, links }
+        PeerPort::new(listener, links, None).transport()
     }
 }
 
@@ -65,14 +72,23 @@ impl Transport for Tcp {
         } = member;
         let GroupQueues { incoming, peer_levels, outgoing, changes, fetches, leader_position } =
             member.queues;
-        let Tcp { listener, links } = self;
+        let links = self.port.links.clone();
         // It has never run, and was not asked to join a cluster.
         let bootstraps = incarnation.generation == 1
             && position == LogPosition::default()
             && !client.initial_members.is_empty();
         let (publish_advertised, advertised) = watch(0, Advertised::default());
-        let addresses =
-            Addresses { advertised, roster: client.roster.clone(), initial: Arc::new(member.peers) };
+        let (publish_gossiped, gossiped) = watch(0, Advertised::default());
+        let addresses = Addresses {
+            advertised,
+            gossiped,
+            roster: client.roster.clone(),
+            initial: Arc::new(member.peers),
+            of_first_group: self.port.first_addresses.get().cloned(),
+        };
+        // The first group speaks for the process. The data groups of a sharded cluster do not gossip.
+        let gossips = self.port.first_addresses.set(Arc::new(addresses.clone())).is_ok();
+        let (gossip, heard) = mpsc::channel(gossip::INCOMING_MAX);
         // Members that start together probe each other, so each must answer first.
         let metrics = Arc::clone(&process.metrics);
         let acceptor = Acceptor {
@@ -81,11 +97,13 @@ impl Transport for Tcp {
             peer_levels,
             admission: admission.clone(),
             incoming,
+            gossip,
+            is_sharded: self.port.calls.is_some(),
             links: links.clone(),
             metrics,
             reporter: OnceLock::new(),
         };
-        tokio::spawn(acceptor.run(listener, publish_advertised));
+        spawn_for(&client, acceptor.run(self.port.register(own.cluster), publish_advertised));
 
         let dialer = Arc::new(Dialer {
             links,
@@ -110,7 +128,18 @@ impl Transport for Tcp {
         // No peer may record a new directory before it is confirmed, because the next start would replace it.
         ask(&dialer.admission, Command::Confirm).await.ok_or(ServerError::WorkerEnded)?;
         for peer in dialer.addresses.initial.keys() {
-            tokio::spawn(Arc::clone(&dialer).introduce(*peer));
+            spawn_for(&dialer.client, Arc::clone(&dialer).introduce(*peer));
+        }
+        if gossips {
+            let (sender, seeds) = (Arc::clone(&dialer), self.port.seeds);
+            let connect = move |outbox| {
+                spawn_for(&sender.client, Arc::clone(&sender).send_gossip(outbox, seeds.clone()))
+            };
+            let own = (incarnation, dialer.advertised.as_str());
+            spawn_for(
+                &dialer.client,
+                Gossip::new(dialer.client.clone(), own, publish_gossiped, connect).run(heard),
+            );
         }
         let (withdrawer, mut withdrawals) = (Arc::clone(&dialer), member.withdrawals);
         tokio::spawn(async move {
@@ -122,7 +151,7 @@ impl Transport for Tcp {
         });
         let sender = Arc::clone(&dialer);
         tokio::spawn(for_each(outgoing, move |queue| {
-            drop(tokio::spawn(Arc::clone(&sender).send_all(queue)))
+            spawn_for(&sender.client, Arc::clone(&sender).send_all(queue))
         }));
         tokio::spawn(fetch_all(Arc::clone(&dialer), own, fetches, connect_timeout));
         tokio::spawn(for_each(changes, move |ForwardedChange { leader, changes, responder }| {
@@ -136,6 +165,19 @@ impl Transport for Tcp {
         }));
         Ok(())
     }
+}
+
+/// Spawns a task that ends with its group at the latest. The process may go on with other groups.
+fn spawn_for(group: &Client, task: impl Future<Output = ()> + Send + 'static) {
+    let stopped = group.stopped();
+    tokio::spawn(async move {
+        tokio::select! {
+            // The last packets of a group go out first.
+            biased;
+            () = task => {}
+            () = stopped => {}
+        }
+    });
 }
 
 /// Carries the fetches of a copy. It keeps the donor's address for as long as that answers.
@@ -168,7 +210,7 @@ async fn fetch_all(
 }
 
 /// Appends a frame whose content `write` produces.
-fn put_frame(bytes: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn put_frame(bytes: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = bytes.len();
     bytes.resize(start + FRAME_HEADER_BYTES, 0);
     write(bytes);

@@ -19,6 +19,7 @@ use crate::machine::{self, Level, Machine, TableEngine};
 use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, RequestId};
 use crate::replica::{Forward, Replica};
 use crate::sim::servers::checker::{Checker, Property, Violation};
+use crate::sim::servers::repairs::Observer;
 use crate::sim::servers::server::{Directory, Process, Server, level_2_command, load, meta};
 use crate::sim::servers::snapshots::SnapshotFaults;
 use crate::sim::servers::{Action, Release, Situation};
@@ -43,6 +44,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             engine,
             servers: BTreeMap::new(),
             retired: BTreeSet::new(),
+            dismissed: BTreeSet::new(),
             links: BTreeMap::new(),
             cuts: BTreeSet::new(),
             forwarded: BTreeMap::new(),
@@ -110,7 +112,16 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             self.initial_members().filter(|_| is_initial).map(|id| (id, metadata(id))).collect();
         let config = Config::new(timeouts, incarnation.generation, random, metadata(id));
         let max_level = release.max_level();
-        let config = Config { initial_members, ids_per_generation, max_level, retention, ..config };
+        let (is_spare, is_sharded) = (self.settings.is_spare(id) && !is_old, self.settings.is_sharded);
+        let config = Config {
+            initial_members,
+            ids_per_generation,
+            max_level,
+            retention,
+            is_spare,
+            is_sharded,
+            ..config
+        };
         let mut output = Output::default();
         let process = Process {
             host: Host::start(Duration::ZERO, config, replica, roster.clone(), &mut output),
@@ -130,6 +141,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             snapshot_faults: SnapshotFaults::default(),
             connections: BTreeSet::new(),
             seen: BTreeMap::new(),
+            observer: Observer::default(),
         };
         directory.runs += 1;
         let server = self.server_mut(id).expect("it was inserted");
@@ -276,7 +288,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         true
     }
 
-    /// Stops a removed member for good.
+    /// Stops a member for good.
     pub(super) fn retire(&mut self, id: NodeId) {
         self.crash(id, 0);
         self.servers.remove(&id);

@@ -2,6 +2,7 @@
 
 mod lifecycle;
 mod releases;
+mod repairs;
 mod watches;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -15,7 +16,7 @@ use core::time::Duration;
 use self::watches::Watch;
 use super::checker::{Checked, Checker, Property, Violation};
 use super::server::{Process, Server, SnapshotJob, Worker, awaits_sweep, content, level_2_command, meta};
-use super::{Action, Release, Situation, WatchClient};
+use super::{Action, Call, Release, Situation, WatchClient};
 use crate::cluster::disk::FaithfulDisk;
 use crate::cluster::links::Link;
 use crate::host::admission::LogPosition;
@@ -23,7 +24,9 @@ use crate::host::{Effect, Host, Input, Outcome, Packet, Request, Retention, Rule
 use crate::kv::LeaseId;
 use crate::machine::watch::StreamId;
 use crate::machine::{self, Command, Level, TableEngine};
-use crate::raft::{Bytes, Index, Limits, MemberChange, NodeId, Payload, Raft, RequestId, Write};
+use crate::raft::{
+    Bytes, Configuration, Index, Limits, MemberChange, NodeId, Payload, Raft, RequestId, Write,
+};
 use crate::replica::SnapshotPolicy;
 
 /// What stays fixed during a run.
@@ -46,6 +49,10 @@ pub struct Settings {
     pub initial_releases: Vec<Release>,
     /// How much history leaders keep.
     pub retention: Retention,
+    /// The members from this id on offer themselves as spares.
+    pub first_spare: Option<NodeId>,
+    /// See [`Config::is_sharded`](crate::host::Config::is_sharded). Only the meta group is simulated.
+    pub is_sharded: bool,
 }
 
 impl Settings {
@@ -61,7 +68,13 @@ impl Settings {
             release: Release::Held,
             initial_releases: Vec::new(),
             retention: Retention::default(),
+            first_spare: None,
+            is_sharded: false,
         }
+    }
+
+    fn is_spare(&self, id: NodeId) -> bool {
+        self.first_spare.is_some_and(|first| id >= first)
     }
 }
 
@@ -92,8 +105,10 @@ pub struct Cluster<E, H, M = machine::Shipped> {
     engine: E,
     /// Shared, so that a model copies only the servers that a step changes.
     servers: BTreeMap<NodeId, Arc<Server<E, H, M>>>,
-    /// The members that have learned of their removal and stopped for good.
+    /// The members that have stopped for good: they were destroyed, or have learned of their removal.
     retired: BTreeSet<NodeId>,
+    /// The members whose removal an operator has asked for.
+    dismissed: BTreeSet<NodeId>,
     /// No queue is empty.
     links: BTreeMap<Link, VecDeque<Message>>,
     cuts: BTreeSet<Link>,
@@ -232,6 +247,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             }
             Action::Call(at, ticket, call) => {
                 let Some(now) = self.process(at).map(|process| process.clock) else { return Ok(false) };
+                self.dismissed.extend(if let Call::Remove(id) = call { Some(id) } else { None });
                 self.checker.begin(ticket, at, call, now + self.settings.timeouts.patience);
                 self.step(at, Input::Requests(vec![(ticket, call.request(ticket))]))?;
             }
@@ -265,6 +281,9 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             Action::Watch(client, at) => return Ok(self.watch(client, at)),
             Action::ReadStream(client) => return self.read_stream(client),
             Action::RequestProgress(client) => return Ok(self.request_progress(client)),
+            Action::Hint(at, id, is_dead) => return self.hint(at, id, is_dead),
+            Action::Released(at, id, is_released) => return self.release(at, id, is_released),
+            Action::Destroy(id) => self.retire(id),
         }
         Ok(true)
     }
@@ -352,10 +371,14 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     }
 
     fn elapse(&mut self, id: NodeId, duration: Duration) -> Result<bool, Violation> {
+        let election = self.settings.timeouts.election;
         let Some(process) = self.process_mut(id) else { return Ok(false) };
         process.clock += duration;
         let now = process.clock;
-        self.checker.leases.elapse(id, duration, self.settings.timeouts.election);
+        if duration > election {
+            process.observer.discount_silence(now, process.host.replica().node());
+        }
+        self.checker.leases.elapse(id, duration, election);
         let sample = self.server_mut(id).expect("it runs").sample();
         self.step(id, sample)?;
         if self.host(id).and_then(Host::deadline).is_some_and(|deadline| deadline <= now) {
@@ -367,6 +390,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     fn step(&mut self, id: NodeId, input: Input) -> Checked {
         let process = self.process_mut(id).expect("only a running member steps");
         let protected = process.protected_snapshot(&input);
+        process.observer.watch(process.clock, process.host.replica().node(), &input);
         let effects = process.host.step(process.clock, input);
         process.check_transfer(protected)?;
         self.execute(id, effects)
@@ -383,13 +407,26 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
                 Effect::Write(write) => {
                     check_write(process, &write, self.settings.timeouts.election)?;
                     let raise = appended_raise(&process.host, &write);
+                    let change = appended_change(&process.host, &write);
                     directory.disk.write::<FaithfulDisk>(write);
                     raise.into_iter().for_each(|index| self.note_raise(id, index));
+                    change.map_or(Ok(()), |(previous, next)| self.check_removals(id, &previous, &next))?;
                 }
                 Effect::Send(packet) => self.send_packet(packet),
                 Effect::Apply(work) => process.apply.push_back(work),
                 Effect::Snapshot(work) => process.snapshots.push_back(SnapshotJob::Host(work)),
                 Effect::Stalled(..) => {}
+                Effect::Dead(members) => {
+                    for dead in &members {
+                        process.observer.check_dead(process.clock, *dead)?;
+                    }
+                    self.checker.seen.extend(members.first().map(|_| Situation::MemberDeclaredDead));
+                }
+                Effect::Repaired(repair) => {
+                    self.checker
+                        .seen
+                        .push(repair.spare.map_or(Situation::LearnerEvicted, |_| Situation::VoterReplaced));
+                }
                 Effect::Copy(_) => unreachable!("simulated members are in memory, and take no checkpoints"),
                 Effect::SnapshotFailed(..) | Effect::SnapshotRecovered(_) => {}
                 Effect::ReserveGeneration(generation) => process.reservation = Some(generation),
@@ -465,6 +502,22 @@ fn appended_raise<H: Rules>(host: &Host<Raft, H>, write: &Write<Bytes>) -> Optio
     let mut own = write.entries.iter().filter(|entry| node.is_leader() && entry.id.term == node.term());
     own.find(|entry| matches!(level_2_command(entry), Some(Command::Raise { .. })))
         .map(|entry| entry.id.index)
+}
+
+/// The configurations before and after the change that a leader appends with this write, if it has one.
+fn appended_change<H: Rules>(
+    host: &Host<Raft, H>,
+    write: &Write<Bytes>,
+) -> Option<(Configuration, Configuration)> {
+    let node = host.replica().node();
+    let mut own = write.entries.iter().filter(|entry| node.is_leader() && entry.id.term == node.term());
+    own.find_map(|entry| {
+        let Payload::Configuration(next) = &entry.payload else { return None };
+        Some((
+            Configuration::clone(node.log().configuration_at(Index(entry.id.index.0 - 1))),
+            Configuration::clone(next),
+        ))
+    })
 }
 
 /// Checks the entries that a leader appends of its own accord.

@@ -3,9 +3,11 @@
 //! A run is a series of rounds. Each has a fault phase, whose rates are drawn anew and are often zero (swarm testing),
 //! and a recovery phase without faults. After the recovery, a write and a read must succeed at every member.
 //!
-//! Every fourth seed stays at level 1. The others add the events and checks of `features`.
+//! Every fourth seed stays at level 1. The others add the events and checks of `features`, and a third of them
+//! also those of `repairs`.
 
 mod features;
+mod repairs;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -128,6 +130,8 @@ pub struct Run<E, H, M = machine::Shipped> {
     has_small_window: bool,
     /// Whether the level may rise.
     has_features: bool,
+    /// Whether the cluster replaces dead members by itself.
+    has_repairs: bool,
     /// The tickets of the latest grants, the newest first.
     leases: Vec<Ticket>,
     report: Report,
@@ -152,6 +156,10 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
         if has_features {
             features::draw_settings(&mut random, &mut settings);
         }
+        let has_repairs = seed % 4 == 3;
+        if has_repairs {
+            repairs::draw_settings(&mut random, &mut settings);
+        }
         let cluster = Cluster::new(settings, engine, random.next_u64());
         let (added, stalled, report) = (Vec::new(), BTreeSet::new(), Report::default());
         Run {
@@ -162,6 +170,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
             stalled,
             has_small_window,
             has_features,
+            has_repairs,
             leases: Vec::new(),
             report,
             trace: None,
@@ -187,11 +196,19 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
 
     /// Runs one round. Returns whether all properties still hold.
     pub fn round(&mut self) -> bool {
+        let repair_rates = self.has_repairs.then(|| draw_rates(&mut self.random, repairs::RATES));
+        if self.has_repairs {
+            self.await_quiescence(0);
+            self.enable_repairs();
+        }
         let rates = draw_rates(&mut self.random, RATES);
         let feature_rates = self.has_features.then(|| draw_rates(&mut self.random, features::RATES));
         for _ in 0..self.random.between(FAULT_STEPS_MAX / 10, FAULT_STEPS_MAX) {
             if let Some(event) = feature_rates.and_then(|rates| draw_event(&mut self.random, &rates)) {
                 self.use_feature(event);
+            }
+            if let Some(event) = repair_rates.and_then(|rates| draw_event(&mut self.random, &rates)) {
+                self.disturb_steward(event);
             }
             match draw_event(&mut self.random, &rates) {
                 Some(event) => self.happen(event),
@@ -205,6 +222,9 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
         if self.random.chance(300) {
             self.stall_leader();
             self.recover();
+        }
+        if self.has_repairs && self.random.chance(500) {
+            self.lose_member();
         }
         self.probe();
         self.report.rounds += 1;
@@ -404,6 +424,10 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
             self.start(id);
             self.perform(Action::DiskFull(id, false));
             self.perform(Action::FailSnapshotWrites(id, false));
+            self.cluster
+                .hints(id)
+                .into_iter()
+                .for_each(|hinted| self.perform(Action::Hint(id, hinted, false)));
         }
         self.pass(TIMEOUTS.heartbeat);
         self.await_quiescence(QUIET_HEARTBEATS - 1);

@@ -7,7 +7,11 @@
 //! which differs in two ways that matter here: it ends with `# EOF`, and it declares a counter without the
 //! `_total` of its samples. So the end marker is omitted, and [`Exporter::family`] keeps counter names whole.
 //!
+//! In a sharded cluster, each replica on this member has the metrics of a group, with the label `group`.
+//!
 //! Left out: request latencies, which the [request log](super::log) has.
+
+mod groups;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -23,15 +27,17 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use tonic::Code;
 
+use self::groups::{GroupMetrics, sharding};
 use super::errors::code_name;
-use super::watch::WatchStats;
+use super::watch::{WATCHERS_MAX, WatchStats};
 use super::{Api, ETCD_VERSION};
-use crate::kv::View;
-use crate::machine::{Meta, Tables};
+use crate::node::Liveness;
 use crate::node::client::Client;
+use crate::node::links::Links;
 use crate::node::metrics::{Counter, DROPPED_LOG_LINES, Times};
-use crate::node::quota::db_sizes;
+use crate::node::shards::Shards;
 use crate::raft::NodeId;
+use crate::shard::GroupId;
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -121,17 +127,40 @@ impl Api {
             client: self.client.clone(),
             calls: Arc::clone(&self.intake.calls),
             watches: self.watch_stats(),
+            shards: self.shards.clone(),
+            links: self.links.clone(),
+            sharded_watchers: (WATCHERS_MAX - self.sharded_watchers.available_permits()) as u64,
         };
-        let scrape = tokio::task::spawn_blocking(move || (render(Box::new(metrics)), turn));
+        let groups = self.local_groups();
+        let scrape = tokio::task::spawn_blocking(move || {
+            let groups =
+                groups.into_iter().map(|(group, client)| render(group, Box::new(GroupMetrics { client })));
+            (merge(&Vec::from_iter([render(None, Box::new(metrics))].into_iter().chain(groups))), turn)
+        });
         scrape.await.map(|(body, _turn)| body).unwrap_or_default()
     }
 }
 
-fn render(collector: Box<dyn Collector>) -> String {
-    let (mut registry, mut body) = (Registry::default(), String::new());
+fn render(group: Option<GroupId>, collector: Box<dyn Collector>) -> String {
+    let label = group.map(|group| ("group".into(), group.to_string().into()));
+    let (mut registry, mut body) = (Registry::with_labels(label.into_iter()), String::new());
     registry.register_collector(collector);
     text::encode_registry(&mut body, &registry).expect("writing to a string cannot fail");
     body
+}
+
+/// Joins bodies. The format allows a metric one description, which all its samples must follow.
+fn merge(bodies: &[String]) -> String {
+    let (mut families, mut positions) = (Vec::<String>::new(), BTreeMap::new());
+    for family in bodies.iter().flat_map(|body| body.split("# HELP ").skip(1)) {
+        let mut lines = family.splitn(3, '\n');
+        let (help, samples) = (lines.next(), lines.nth(1).unwrap_or_default());
+        match *positions.entry(help).or_insert(families.len()) {
+            at if at < families.len() => families[at].push_str(samples),
+            _ => families.push(format!("# HELP {family}")),
+        }
+    }
+    families.concat()
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -199,11 +228,14 @@ impl Exporter<'_> {
     }
 }
 
-/// Collects the metrics of one member.
+/// Collects the metrics that a member has once.
 struct MemberMetrics {
     client: Client,
     calls: Arc<Calls>,
     watches: WatchStats,
+    shards: Option<Arc<Shards>>,
+    links: Option<Links>,
+    sharded_watchers: u64,
 }
 
 impl fmt::Debug for MemberMetrics {
@@ -215,114 +247,30 @@ impl fmt::Debug for MemberMetrics {
 impl Collector for MemberMetrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let out = &mut Exporter(encoder);
-        self.consensus(out)?;
-        self.storage(out)?;
-        self.engine(out)?;
-        self.history(out)?;
+        self.identity(out)?;
         self.watches(out)?;
         self.leases(out)?;
-        self.peers(out)?;
+        self.repair(out)?;
+        self.quic(out)?;
+        self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.standing().id))?;
         self.grpc(out)?;
         process(out, self.calls.start)
     }
 }
 
 impl MemberMetrics {
-    fn consensus(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (status, metrics) = (self.client.standing(), self.client.metrics());
-        let (id, leader) = (status.id, status.leader);
-        out.info("etcd_server_id", "The id of this member.", member_label("server_id", id))?;
+    fn identity(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let id = member_label("server_id", self.client.standing().id);
+        out.info("etcd_server_id", "The id of this member.", id)?;
         let version = vec![("server_version", ETCD_VERSION.into())];
         out.info("etcd_server_version", "The etcd API version that this member serves.", version)?;
-        let version = vec![("version", env!("CARGO_PKG_VERSION").into())];
-        out.info("dkv_build_info", "The version of dkv.", version)?;
-        out.gauge("etcd_server_has_leader", "Whether a leader is known.", u64::from(leader.is_some()))?;
-        out.gauge(
-            "etcd_server_is_leader",
-            "Whether this member is the leader.",
-            u64::from(leader == Some(id)),
-        )?;
-        let is_learner = !status.configuration.is_voter(id);
-        out.gauge("etcd_server_is_learner", "Whether this member is a learner.", u64::from(is_learner))?;
-        let changes = metrics.leader_changes.get();
-        out.counter("etcd_server_leader_changes_seen_total", "Leader changes seen.", changes)?;
-        out.gauge("dkv_raft_term", "The current term.", status.term.0)?;
-        out.gauge("etcd_server_proposals_committed_total", "The commit index.", status.commit.0)?;
-        let applied = self.client.view().position().applied.index;
-        out.gauge("etcd_server_proposals_applied_total", "The applied index.", applied.0)?;
-        let ended = metrics.proposals_ended.get();
-        let pending = metrics.proposals.get().saturating_sub(ended);
-        out.gauge("etcd_server_proposals_pending", "Client proposals in progress.", pending)?;
-        out.counter(
-            "etcd_server_proposals_failed_total",
-            "Client proposals that failed or whose outcome is unknown.",
-            metrics.proposals_failed.get(),
-        )
-    }
-
-    fn storage(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (client, view) = (&self.client, self.client.view());
-        let revision = view.position().revision;
-        out.gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", revision.0)?;
-        let [size, size_in_use] = db_sizes(client, &view);
-        out.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory or disk space of the store.", size)?;
-        let help = "The content of the store; in memory, without history that is compacted automatically.";
-        out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, size_in_use)?;
-        out.gauge("etcd_server_quota_backend_bytes", "The quota for the store.", client.quota_bytes())?;
-        out.gauge(
-            "dkv_disk_has_room",
-            "Whether the disk has free space for writes.",
-            u64::from(client.has_room()),
-        )?;
-        let failures = client.metrics().snapshot_faults.counts();
-        out.family(
-            MetricType::Counter,
-            "dkv_snapshot_failures_total",
-            "Failures to write, read, receive or send a snapshot.",
-            failures.map(|(operation, count)| (vec![("operation", operation.to_owned())], count)).into(),
-        )?;
-        out.histograms(
-            "etcd_disk_wal_fsync_duration_seconds",
-            "The latency of one fsync of the write-ahead log.",
-            vec![(Labels::new(), &client.metrics().log_syncs)],
-        )
-    }
-
-    fn engine(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (kind, monitor) = (self.client.engine().kind, self.client.engine_monitor());
-        out.info("dkv_engine_info", "The storage engine.", vec![("engine", kind.to_string())])?;
-        let disk_bytes = monitor.disk_bytes.load(Ordering::Relaxed);
-        out.gauge("dkv_engine_disk_bytes", "The disk space of the store.", disk_bytes)?;
-        let [hits, misses] = monitor.cache_reads.each_ref().map(|count| count.load(Ordering::Relaxed));
-        out.counter("dkv_engine_cache_hits_total", "Blocks read from the store's cache.", hits)?;
-        out.counter("dkv_engine_cache_misses_total", "Blocks read from the store's files.", misses)?;
-        let unflushed = self.client.view().unflushed_bytes();
-        out.gauge("dkv_engine_unflushed_bytes", "Changes that wait for the next flush.", unflushed)?;
-        let flushes = vec![(Labels::new(), &monitor.flushes)];
-        out.histograms("dkv_engine_flush_duration_seconds", "The latency of one flush.", flushes)?;
-        out.counter(
-            "dkv_engine_flush_waits_total",
-            "Times that entries waited for a flush.",
-            monitor.waits.get(),
-        )?;
-        out.counter("dkv_engine_rewrites_total", "Rewrites of the store.", monitor.rewrites.get())?;
-        let copied = monitor.copied_bytes.get();
-        out.counter("dkv_engine_copied_bytes_total", "Bytes copied from the stores of leaders.", copied)
-    }
-
-    fn history(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let view = self.client.view();
-        let meta = Meta::of(&view).map_err(|_| fmt::Error)?;
-        out.gauge("dkv_feature_level", "The cluster's feature level.", u64::from(meta.level.number()))?;
-        let highest = u64::from(self.client.max_level().number());
-        out.gauge("dkv_max_feature_level", "The highest feature level that this member agrees to.", highest)?;
-        out.gauge("etcd_debugging_mvcc_keys_total", "Live keys.", view.key_count() as u64)?;
-        let compacted = meta.compacted.map_or(0, |revision| revision.0);
-        out.gauge("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction.", compacted)?;
-        out.gauge("dkv_history_bytes", "The size of the history.", view.usage().history_bytes)
+        out.info("dkv_build_info", "The version of dkv.", vec![("version", env!("CARGO_PKG_VERSION").into())])
     }
 
     fn watches(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        if self.shards.is_some() {
+            return out.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", self.sharded_watchers);
+        }
         let WatchStats { streams, watchers, slow_watchers, events_total } = self.watches;
         out.gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", streams)?;
         out.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watchers)?;
@@ -343,42 +291,42 @@ impl MemberMetrics {
         out.counter("etcd_debugging_server_lease_expired_total", "Leases expired.", counts.expired.get())
     }
 
-    fn peers(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (status, traffic) = (self.client.standing(), self.client.metrics().traffic());
+    fn repair(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let (members, counts) = (self.client.liveness(), self.client.metrics());
+        let states = [Liveness::Alive, Liveness::Suspect, Liveness::Dead, Liveness::Unknown].map(|state| {
+            (
+                vec![("state", state.to_string())],
+                members.values().filter(|found| **found == state).count() as u64,
+            )
+        });
+        out.family(
+            MetricType::Gauge,
+            "dkv_gossip_members",
+            "Members by their state in gossip.",
+            states.into(),
+        )?;
+        out.counter("dkv_gossip_sent_bytes_total", "Bytes of gossip sent.", counts.gossip_sent_bytes.get())?;
+        out.counter("dkv_replacements_total", "Dead voters replaced by spares.", counts.replacements.get())?;
+        out.counter("dkv_evictions_total", "Dead learners removed.", counts.evictions.get())
+    }
+
+    /// Without QUIC, all counters are 0.
+    fn quic(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let counts = self.links.as_ref().and_then(Links::quic_counters).map(|all| {
+            [&all.stray, &all.oversized, &all.foreign, &all.failed_handshakes, &all.fallbacks]
+                .map(Counter::get)
+        });
+        let [stray, oversized, foreign, failed_handshakes, fallbacks] = counts.unwrap_or_default();
+        let dropped = [("stray", stray), ("oversized", oversized), ("foreign", foreign)];
+        let dropped = dropped.map(|(reason, count)| (vec![("reason", reason.to_owned())], count));
         out.family(
             MetricType::Counter,
-            "etcd_network_peer_sent_bytes_total",
-            "Bytes sent to a peer.",
-            traffic.iter().map(|(id, peer)| (member_label("To", *id), peer.sent_bytes.get())).collect(),
+            "dkv_quic_dropped_datagrams_total",
+            "Datagrams dropped.",
+            dropped.into(),
         )?;
-        out.family(
-            MetricType::Counter,
-            "etcd_network_peer_received_bytes_total",
-            "Bytes received from a peer.",
-            traffic.iter().map(|(id, peer)| (member_label("From", *id), peer.received_bytes.get())).collect(),
-        )?;
-        let others = status.configuration.members().filter(|id| *id != status.id);
-        out.family(
-            MetricType::Counter,
-            "etcd_network_peer_sent_failures_total",
-            "Failed attempts to reach a peer.",
-            others.map(|id| (member_label("To", id), self.client.metrics().send_failures(id))).collect(),
-        )?;
-        if status.leader == Some(status.id) {
-            let is_silent = |id| traffic.get(&id).is_some_and(|peer| peer.is_silent.load(Ordering::Relaxed));
-            let peers = status.configuration.members().filter(|id| *id != status.id);
-            out.family(
-                MetricType::Gauge,
-                "dkv_peer_answers",
-                "Whether a peer is responding. Only the leader reports this.",
-                peers.map(|id| (member_label("To", id), u64::from(!is_silent(id)))).collect(),
-            )?;
-        }
-        out.histograms(
-            "etcd_network_peer_round_trip_time_seconds",
-            "Heartbeat round-trip times, measured by the leader.",
-            traffic.iter().map(|(id, peer)| (member_label("To", *id), &peer.round_trips)).collect(),
-        )
+        out.counter("dkv_quic_failed_handshakes_total", "QUIC handshakes that failed.", failed_handshakes)?;
+        out.counter("dkv_quic_fallbacks_total", "Fallbacks from QUIC to TCP.", fallbacks)
     }
 
     fn grpc(&self, out: &mut Exporter<'_>) -> fmt::Result {
@@ -460,22 +408,43 @@ mod tests {
 
     #[test]
     fn samples_have_the_declared_name_and_no_end_marker_follows() {
-        let body = render(Box::new(Sample(|out| {
-            out.family(MetricType::Counter, "a_total", "A.", vec![(member_label("To", NodeId(26)), 1u64)])?;
-            out.gauge("b_total", "B.", 2.5)
-        })));
+        let body = render(
+            None,
+            Box::new(Sample(|out| {
+                out.family(
+                    MetricType::Counter,
+                    "a_total",
+                    "A.",
+                    vec![(member_label("To", NodeId(26)), 1u64)],
+                )?;
+                out.gauge("b_total", "B.", 2.5)
+            })),
+        );
         let expected = "# HELP a_total A.\n# TYPE a_total counter\na_total{To=\"1a\"} 1\n\
                         # HELP b_total B.\n# TYPE b_total gauge\nb_total 2.5\n";
         assert_eq!(body, expected);
     }
 
     #[test]
+    fn groups_share_the_description_of_a_metric() {
+        let both =
+            |out: &mut Exporter<'_>| out.gauge("a", "A.", 1u64).and_then(|()| out.gauge("b", "B.", 2u64));
+        let bodies = [0, 7].map(|group| render(Some(GroupId(group)), Box::new(Sample(both))));
+        let expected = "# HELP a A.\n# TYPE a gauge\na{group=\"0\"} 1\na{group=\"7\"} 1\n\
+                        # HELP b B.\n# TYPE b gauge\nb{group=\"0\"} 2\nb{group=\"7\"} 2\n";
+        assert_eq!(merge(&bodies), expected);
+    }
+
+    #[test]
     fn buckets_are_cumulative_and_have_the_bounds_of_etcd() {
-        let body = render(Box::new(Sample(|out| {
-            let times = Traffic::default().round_trips;
-            [100, 300, 4_000_000].into_iter().for_each(|micros| times.add(Duration::from_micros(micros)));
-            out.histograms("h", "H.", vec![(Labels::new(), &times)])
-        })));
+        let body = render(
+            None,
+            Box::new(Sample(|out| {
+                let times = Traffic::default().round_trips;
+                [100, 300, 4_000_000].into_iter().for_each(|micros| times.add(Duration::from_micros(micros)));
+                out.histograms("h", "H.", vec![(Labels::new(), &times)])
+            })),
+        );
         let lines: Vec<_> = body.lines().collect();
         assert_eq!(lines[1..4], ["# TYPE h histogram", "h_sum 4.0004", "h_count 3"]);
         let bucket = |bound, count| format!("h_bucket{{le=\"{bound}\"}} {count}");

@@ -1,45 +1,40 @@
 //! `dkv serve`: validates the configuration of one member and runs it.
 
+mod join;
+mod ports;
+mod run;
+
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
-use tokio::sync::oneshot;
-use tokio::time::timeout;
-use tracing::Level;
-
+use self::join::{JoinFlags, JoinFlagsError, Joining};
+use self::ports::{CLIENT_ADDRESS, Ports};
+use self::run::{ServeError, TRANSFER_ELECTIONS, serve};
 use super::credentials::{MemberTls, TlsFlagsError};
 use super::engine_flags::{EngineFlags, NoDirectIo};
 use super::history_flags::{HistoryFlags, RetentionIsTime};
 use super::initial_cluster::{InitialClusterError, Url, alone, id, identity, members};
-use super::service::{self, Signals, Stop};
+use super::service::Signals;
 use super::settings::SettingsError;
-use super::{FAILED, USAGE, fail, log, print, settings};
-use crate::api::{self, Api, Port};
+use super::{FAILED, USAGE, fail, log, settings};
+use crate::machine::Level;
 use crate::node::Pace;
 use crate::node::disk::{Directory, Disk};
-use crate::node::founding;
 use crate::node::links::Links;
-use crate::node::member::Record;
 use crate::node::notes::Note;
 use crate::node::quota;
 use crate::node::recorder;
-use crate::node::server::{Extras, Server, ServerError, Settings};
-use crate::node::storage::engine::forbid_reads_on_this_thread;
-use crate::node::tcp::Tcp;
-use crate::node::transport::rpc::{Introduction, JoinError, try_join};
+use crate::node::server::{Extras, Settings};
 use crate::node::wal::SEGMENT_BYTES;
 use crate::raft::Raft;
 use crate::replica::{Rules, SnapshotPolicy};
+use crate::shard::{ChangeError, GROUPS_MAX, Map};
 use crate::tls::Credentials;
 use crate::tools::doctor;
-use crate::tools::supervisor::Event;
 pub(super) use crate::tools::up::DEFAULT_TOKEN;
 
 /// How many entries behind a snapshot stay in the log, for members that lag a little; as many as etcd keeps.
@@ -51,20 +46,11 @@ const LOG_BYTES: u64 = 64 << 20;
 /// The same for an engine on disk, whose checkpoints are cheap.
 const LOG_BYTES_ON_DISK: u64 = 32 << 20;
 
-/// How many election timeouts a stopping leader spends on transferring leadership.
-const TRANSFER_ELECTIONS: u32 = 3;
-
-/// How long a stopping member waits for standard output to accept its startup line.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The stack of the thread that serves clients. Nested transactions need as much as a main thread has.
-const CLIENT_STACK_BYTES: usize = 8 << 20;
-
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct Arguments {
-    /// Name of this member in --initial-cluster
-    #[arg(long, default_value = "default")]
-    name: String,
+    /// Name of this member; with --join, an unnamed one is called member-ID [default: default]
+    #[arg(long)]
+    name: Option<String>,
     /// Data directory [default: NAME.dkv]
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
@@ -78,8 +64,14 @@ pub(super) struct Arguments {
     /// Bootstrap a cluster (new), or join a running one after `dkv member add` (existing)
     #[arg(long, value_name = "STATE", default_value = "new", value_parser = ["new", "existing"])]
     initial_cluster_state: String,
-    /// Addresses to listen on for clients
-    #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', default_value = "127.0.0.1:2379")]
+    /// Bootstrap a sharded cluster with this many data groups; pass the same number to all initial members [default:
+    /// not sharded]
+    #[arg(long, value_name = "GROUPS", value_parser = clap::value_parser!(u16).range(1..=i64::from(GROUPS_MAX)))]
+    shards: Option<u16>,
+    #[command(flatten)]
+    join: JoinFlags,
+    /// Addresses to listen on for clients [default: 127.0.0.1:2379]
+    #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     listen_client_urls: Vec<String>,
     /// Client addresses to publish in the member list [default: same as --listen-client-urls]
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
@@ -87,9 +79,12 @@ pub(super) struct Arguments {
     /// Address to listen on for peers [default: this member's address in --initial-cluster]
     #[arg(long, value_name = "ADDRESS")]
     listen_peer_urls: Option<String>,
-    /// This member's peer address; optional, and must match its entry in --initial-cluster
+    /// This member's peer address; optional, and must match its entry in --initial-cluster if it has one
     #[arg(long, value_name = "ADDRESS")]
     initial_advertise_peer_urls: Option<String>,
+    /// Transport between members; quic needs peer certificates, and falls back to TCP for a peer without it
+    #[arg(long, value_name = "TRANSPORT", default_value = "tcp", value_parser = ["tcp", "quic"])]
+    peer_transport: String,
     /// Time between the leader's heartbeats, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     heartbeat_interval: u64,
@@ -143,6 +138,15 @@ enum ConfigError {
     Retention(#[from] RetentionIsTime),
     #[error(transparent)]
     Engine(#[from] NoDirectIo),
+    #[error(transparent)]
+    Join(#[from] JoinFlagsError),
+    #[error(
+        "--peer-transport quic needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file: `dkv cert` \
+         issues them"
+    )]
+    QuicNeedsCertificates,
+    #[error("--spare needs --join, or --initial-cluster-state existing: the initial members are voters")]
+    InitialSpare,
     #[error("--initial-cluster-state existing needs --initial-cluster, with at least one running member")]
     NothingToJoin,
     #[error("--initial-advertise-peer-urls is {advertised}, but --initial-cluster has {listed} for {name}")]
@@ -155,26 +159,10 @@ enum ConfigError {
     MissingCertificate(Url),
     #[error("{0}: Unix sockets are not supported: use a TCP address such as http://127.0.0.1:2379")]
     UnixSocket(String),
-}
-
-/// Why a member cannot start or continue. The exit status is [`FAILED`].
-#[derive(Debug, thiserror::Error)]
-enum ServeError {
-    #[error(transparent)]
-    Runtime(io::Error),
-    #[error("cannot listen on {address}: {source}")]
-    Listen { address: String, source: io::Error },
-    #[error("{}: {source}", directory.display())]
-    Open { directory: PathBuf, source: io::Error },
-    #[error("{} is not a dkv data directory (it contains {file:?}): set --data-dir to an empty or new \
-             directory", directory.display())]
-    ForeignDirectory { directory: PathBuf, file: String },
-    #[error("{} belongs to a cluster with several members: pass --initial-cluster, as at the first start", .0.display())]
-    MissingInitialCluster(PathBuf),
-    #[error("{}: {name} cannot join through any member in --initial-cluster: {reasons}", directory.display())]
-    Join { directory: PathBuf, name: String, reasons: JoinError },
-    #[error("stopping: {0}")]
-    Stopped(ServerError),
+    #[error("--shards: {0}")]
+    Shards(#[from] ChangeError),
+    #[error("--shards needs feature level 2: omit --max-level")]
+    ShardsNeedHistory,
 }
 
 /// The validated configuration of a member.
@@ -182,11 +170,16 @@ struct Plan {
     name: String,
     settings: Settings,
     extras: Extras,
+    /// The number of data groups that a new cluster gets.
+    shards: Option<u16>,
     progress_interval: Option<Duration>,
     /// Where it listens for other members.
     peers: String,
     /// How it connects with them.
     links: Links,
+    uses_quic: bool,
+    joining: Option<Joining>,
+    ports: Ports,
     /// Where it listens for clients.
     clients: Vec<Url>,
     /// Where it listens for those who watch it.
@@ -259,21 +252,47 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
     }
     // As in etcd, `--listen-metrics-urls=` is an empty list.
     arguments.listen_metrics_urls.retain(|url| !url.is_empty());
-    let Arguments { name, initial_cluster_token: token, .. } = arguments;
+    let token = arguments.initial_cluster_token;
     let peer_credentials = arguments.credentials.for_members()?;
     let speak_tls = peer_credentials.is_some();
-    let is_founder = arguments.initial_cluster_state == "new";
-    let is_alone = arguments.initial_cluster.is_empty();
+    let uses_quic = arguments.peer_transport == "quic";
+    if uses_quic && !speak_tls {
+        return Err(ConfigError::QuicNeedsCertificates);
+    }
+    let listen =
+        arguments.listen_peer_urls.map(|url| Url::parse_peer_listener(&url, speak_tls)).transpose()?;
+    let name = arguments.name.clone().unwrap_or_else(|| "default".to_owned());
+    let directory = arguments.data_dir.unwrap_or_else(|| format!("{name}.dkv").into());
+    let (has_clients, mut ports) = (!arguments.listen_client_urls.is_empty(), Ports::default());
+    let addresses = (arguments.initial_advertise_peer_urls.as_deref(), listen.as_ref(), has_clients);
+    let joining =
+        arguments.join.plan((arguments.name.as_deref(), &directory), addresses, speak_tls, &mut ports)?;
+    let is_founder = arguments.initial_cluster_state == "new" && joining.is_none();
+    let is_alone = arguments.initial_cluster.is_empty() && joining.is_none();
     if is_alone && !is_founder {
         return Err(ConfigError::NothingToJoin);
+    } else if is_founder && arguments.join.spare {
+        return Err(ConfigError::InitialSpare);
     }
-    let list = if is_alone {
+    if !has_clients {
+        let chosen = joining.as_ref().and_then(|joining| joining.clients.clone());
+        arguments.listen_client_urls.push(chosen.unwrap_or_else(|| CLIENT_ADDRESS.to_string()));
+    }
+    let list = if let Some(joining) = &joining {
+        alone(&name, Some(&joining.own.to_string()))
+    } else if is_alone {
         alone(&name, arguments.initial_advertise_peer_urls.as_deref())
     } else {
         arguments.initial_cluster
     };
     let members = members(&list, speak_tls, is_founder)?;
+    // Initial members that disagree on the number of groups do not accept each other.
+    let token = arguments.shards.iter().fold(token, |token, groups| format!("{token}\0{groups} shards"));
     let identity = identity(&name, &members, &token)?;
+    let seeds = joining.as_ref().filter(|joining| joining.bootstraps).map(|joining| joining.seeds.len());
+    if let Some((groups, count)) = arguments.shards.zip(is_founder.then_some(members.len()).or(seeds)) {
+        Map::new(groups, &Vec::from_iter((0..count).map(id)))?;
+    }
     let own = &members[&name];
     if let Some(url) = arguments.initial_advertise_peer_urls
         && Url::parse(&url, speak_tls)? != *own
@@ -324,21 +343,25 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         told: url.to_string(),
         ..Note::default()
     };
-    let extras = arguments.engine.apply(arguments.history.extras()?)?;
+    let extras = arguments.engine.apply(arguments.history.extras()?)?.spare(arguments.join.spare);
+    if arguments.shards.is_some() && extras.max_level < Level::HISTORY {
+        return Err(ConfigError::ShardsNeedHistory);
+    }
     let is_on_disk = extras.engine.is_on_disk();
     let founders = members.iter().enumerate().filter(|_| is_founder);
     Ok(Plan {
-        peers: arguments
-            .listen_peer_urls
-            .map_or_else(|| Ok(own.clone()), |url| Url::parse_peer_listener(&url, speak_tls))?
-            .address,
+        peers: listen.unwrap_or_else(|| own.clone()).address,
         links: Links::new(peer_credentials),
+        uses_quic,
+        joining,
+        ports,
         clients,
         watchers,
         credentials,
         warnings,
         log: arguments.log,
         extras,
+        shards: arguments.shards,
         progress_interval: arguments.history.progress_interval(),
         settings: Settings {
             // One that joins does not know yet who it is.
@@ -346,7 +369,7 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
             members: founders.map(|(at, member)| (id(at), note(member))).collect(),
             is_founder,
             note: Note { client_urls: told.iter().map(Url::to_string).collect(), ..note((&name, own)) },
-            directory: arguments.data_dir.unwrap_or_else(|| format!("{name}.dkv").into()),
+            directory,
             pace: Pace::new(
                 Duration::from_millis(arguments.heartbeat_interval),
                 Duration::from_millis(arguments.election_timeout),
@@ -377,159 +400,4 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         is_alone,
         name,
     })
-}
-
-/// Determines the member's identity. The data directory decides if it has one. Otherwise the member bootstraps
-/// a cluster, or gets its identity from the cluster that it joins.
-async fn resolve_identity(
-    settings: &mut Settings,
-    links: &Links,
-    disk: &Directory,
-    is_alone: bool,
-) -> Result<(), ServeError> {
-    let directory = settings.directory.clone();
-    let record =
-        Record::read(disk).map_err(|source| ServeError::Open { directory: directory.clone(), source })?;
-    if let Some(Record { identity, others, .. }) = record {
-        // It would tell the others that it is where nobody said that it should be.
-        let has_others = others.keys().any(|other| *other != identity.member);
-        if is_alone && has_others && identity != settings.identity {
-            return Err(ServeError::MissingInitialCluster(directory));
-        }
-        // The members that are listed now may be others than those with which it began.
-        settings.is_founder &= identity == settings.identity;
-        settings.identity = identity;
-        return Ok(());
-    }
-    if settings.is_founder {
-        return Ok(());
-    }
-    let (name, own) = (&settings.note.name, &settings.note.told);
-    let others = settings.addresses.iter().filter(|(other, _)| *other != name);
-    let others: Vec<_> = others.map(|(_, address)| address.clone()).collect();
-    let Introduction { identity, members } = try_join(links, own, &others, 2 * settings.pace.patience)
-        .await
-        .map_err(|reasons| ServeError::Join { directory, name: name.clone(), reasons })?;
-    settings.identity = identity;
-    settings.members = members;
-    Ok(())
-}
-
-/// Listens on `address`, and reports a failure to the supervisor.
-async fn listen(address: &str, configured: &[SocketAddr]) -> Result<Vec<TcpListener>, ServeError> {
-    super::listen::listen(address, configured).await.map_err(|source| {
-        Event::ListenFailed { address: address.to_owned() }.report();
-        ServeError::Listen { address: address.to_owned(), source }
-    })
-}
-
-/// Serves clients on this thread, or on another if their reads may block on the disk. That thread ends with the result.
-fn serve_clients(
-    listeners: Vec<(TcpListener, Port)>,
-    api: &Arc<Api>,
-    is_on_disk: bool,
-) -> io::Result<Option<oneshot::Sender<()>>> {
-    if !is_on_disk {
-        listeners
-            .into_iter()
-            .for_each(|(listener, port)| drop(tokio::spawn(api::serve(listener, port, Arc::clone(api)))));
-        return Ok(None);
-    }
-    forbid_reads_on_this_thread();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (handle, (running, stopped)) = (runtime.handle().clone(), oneshot::channel());
-    std::thread::Builder::new()
-        .name("clients".to_owned())
-        .stack_size(CLIENT_STACK_BYTES)
-        .spawn(move || runtime.block_on(stopped))?;
-    let _context = handle.enter();
-    for (listener, port) in listeners {
-        handle.spawn(api::serve(TcpListener::from_std(listener.into_std()?)?, port, Arc::clone(api)));
-    }
-    Ok(Some(running))
-}
-
-async fn serve<R: Rules, D>(
-    plan: Plan,
-    signals: &Signals,
-    disk: impl FnOnce(Directory) -> D,
-) -> Result<(), ServeError>
-where
-    D: Disk<File: Send> + Send + Sync + 'static,
-{
-    // With huge pages, memory that the allocator reuses is zeroed 2 MiB at a time (decision 0022). Where
-    // the system does not offer this, the server is as correct.
-    #[cfg(target_os = "linux")]
-    nix::sys::prctl::set_thp_disable(true).ok();
-    let Plan { name, mut settings, peers, links, clients, until_input_ends, credentials, is_alone, .. } =
-        plan;
-    // The transport takes one listener. That suffices, because a peer tries every address of a name.
-    let transport = Tcp::new(listen(&peers, &[]).await?.swap_remove(0), links.clone());
-    let configured: Vec<_> =
-        clients.iter().chain(&plan.watchers).filter_map(|url| url.address.parse().ok()).collect();
-    let mut listeners = Vec::new();
-    let watchers = plan.watchers.iter().map(|url| (url, true));
-    for (url, is_for_watching) in clients.iter().map(|url| (url, false)).chain(watchers) {
-        let credentials = credentials.clone().filter(|_| url.uses_tls);
-        let port = Port { credentials, is_for_watching };
-        listeners.extend(listen(&url.address, &configured).await?.into_iter().map(|one| (one, port.clone())));
-    }
-    let place = settings.directory.display().to_string();
-    let path = settings.directory.clone();
-    let failed = |source| ServeError::Open { directory: path.clone(), source };
-    if let Ok(there) = Directory::look_at(&settings.directory)
-        && let Some(file) = founding::stranger(&there).map_err(failed)?
-    {
-        return Err(ServeError::ForeignDirectory { directory: path, file });
-    }
-    let directory = Directory::take(&settings.directory).map_err(failed)?;
-    founding::finish(&directory).map_err(failed)?;
-    // Others may take their time to answer.
-    let begin = async {
-        resolve_identity(&mut settings, &links, &directory, is_alone).await?;
-        Server::<R>::start_on_with(disk(directory), &settings, &plan.extras, transport).await.map_err(failed)
-    };
-    let server = tokio::select! {
-        server = begin => server?,
-        _ = signals.received() => return Ok(()),
-    };
-    let api = Api::new(server.client.clone(), settings.identity.cluster)
-        .with_credentials(credentials)
-        .with_links(links);
-    let api = Arc::new(match plan.progress_interval {
-        Some(interval) => api.with_progress_interval(interval),
-        None => api,
-    });
-    let _client_thread =
-        serve_clients(listeners, &api, plan.extras.engine.is_on_disk()).map_err(ServeError::Runtime)?;
-    let clients = clients.iter().map(|url| if url.uses_tls { url.to_string() } else { url.address.clone() });
-    let (clients, process) = (clients.collect::<Vec<_>>().join(","), std::process::id());
-    signals.set_serving();
-    let begins = format!("serves clients on {clients}, data directory {place}, pid {process}");
-    let is_json = plan.log.is_json();
-    if is_json {
-        tracing::info!("{begins}");
-    }
-    let announced = tokio::task::spawn_blocking(move || {
-        service::notify_ready();
-        let is_reported = Event::Serving { message: format!("{name} {begins}") }.report();
-        if !is_reported && (!is_json || until_input_ends) {
-            print(&format!("{name} {begins}\n")).ok();
-        }
-    });
-    let client = server.client.clone();
-    let stops = async {
-        if signals.received().await == Stop::Graceful {
-            tracing::info!("received SIGTERM; shutting down");
-            client.hand_over(TRANSFER_ELECTIONS * settings.pace.election).await;
-            drop(timeout(settings.pace.election, api.close()).await);
-        }
-    };
-    let tell = |level, line: &str| match level {
-        Level::INFO => tracing::info!("{line}"),
-        _ => tracing::warn!("{line}"),
-    };
-    let outcome = server.try_run(tell, stops).await;
-    drop(timeout(ANNOUNCE_TIMEOUT, announced).await);
-    outcome.map_err(ServeError::Stopped)
 }

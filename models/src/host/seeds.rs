@@ -1,0 +1,237 @@
+//! A model of the production [`Bootstrap`] alone: each seed listens, records a list and starts, and may lose its directory.
+//!
+//! Every answer that a seed has ever given can arrive at any seed, at any time and any number of times. A seed can therefore
+//! hear again whatever it has forgotten. So the model keeps the memory of only one seed, and a step of another seed is a
+//! crash of that one. This includes a crash between the decision to record a list and its write.
+
+use std::collections::BTreeSet;
+
+use dkv::host::seeds::{self, Answer, Candidate, Next, Terms, cluster_id};
+use dkv::sim::servers::Property::{OneCluster, Progress};
+use stateright::{Model, Property};
+
+use super::bugs::{HostBug, Injected, with_bug};
+use crate::checker::exhaust::{Counters, Explored};
+
+type Bootstrap = seeds::Bootstrap<Injected>;
+type List = Vec<Candidate>;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    pub(super) seeds: usize,
+    /// How many directories may be wiped in all.
+    pub(super) wipes: u8,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Phase {
+    Waiting,
+    Started,
+    Joining,
+}
+
+/// A directory, and the answers that were given at its address.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Seed {
+    number: u64,
+    recorded: Option<List>,
+    phase: Phase,
+    answers: Vec<Answer>,
+}
+
+/// What the seed that took the latest step has in memory.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Listener {
+    seed: usize,
+    bootstrap: Bootstrap,
+    unwritten: Option<List>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct State {
+    seeds: Vec<Seed>,
+    listener: Option<Listener>,
+    wipes: u8,
+    /// The lists with which any seed has ever started.
+    clusters: BTreeSet<List>,
+    violation: Option<&'static str>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Seed `at` hears the answer with this position among those of seed `from`.
+    Hear {
+        at: usize,
+        from: usize,
+        answer: usize,
+    },
+    /// The listener's list becomes durable.
+    Write,
+    Crash,
+    Wipe(usize),
+}
+
+impl Seed {
+    fn give(&mut self, answer: Answer) {
+        if !self.answers.contains(&answer) {
+            self.answers.push(answer);
+        }
+    }
+}
+
+impl State {
+    /// The bootstrap of a seed that starts from its directory.
+    fn resume(&self, seed: usize) -> Bootstrap {
+        let Seed { number, recorded, .. } = &self.seeds[seed];
+        let terms = Terms::new((0..self.seeds.len()).map(|seed| format!("seed-{seed}:1")).collect(), 0);
+        Bootstrap::new(Candidate::new(*number, String::new(), String::new()), terms, recorded.clone())
+    }
+
+    fn open_directory(&mut self, seed: usize) {
+        let answer = self.resume(seed).answer();
+        self.seeds[seed].give(answer);
+    }
+
+    fn step(&mut self, step: Step) {
+        match (step, self.listener.take()) {
+            (Step::Hear { at, from, answer }, listener) => {
+                let listener =
+                    listener.filter(|listener| listener.seed == at && listener.unwritten.is_none());
+                let mut bootstrap = listener.map_or_else(|| self.resume(at), |listener| listener.bootstrap);
+                let unwritten = match bootstrap.hear(from, self.seeds[from].answers[answer].clone()) {
+                    Next::Start(list) => return self.start(at, list),
+                    Next::Join => return self.seeds[at].phase = Phase::Joining,
+                    Next::Record(list) => Some(list),
+                    _ => None,
+                };
+                self.listener = Some(Listener { seed: at, bootstrap, unwritten });
+            }
+            (Step::Write, Some(mut listener)) => {
+                if let Some(list) = listener.unwritten.take() {
+                    self.seeds[listener.seed].recorded = Some(list);
+                    self.seeds[listener.seed].give(listener.bootstrap.answer());
+                }
+                self.listener = Some(listener);
+            }
+            (Step::Wipe(seed), _) => {
+                let next_number = self.seeds.len() as u64;
+                let Seed { number, recorded, phase, .. } = &mut self.seeds[seed];
+                (*number, *recorded, *phase) = (*number + next_number, None, Phase::Waiting);
+                self.wipes += 1;
+                self.open_directory(seed);
+            }
+            (Step::Write | Step::Crash, _) => {}
+        }
+    }
+
+    fn start(&mut self, seed: usize, list: List) {
+        let has = |list: &List, number| list.iter().any(|candidate| candidate.number == number);
+        if !has(&list, self.seeds[seed].number) {
+            self.violation = Some("a seed starts a cluster that does not list it");
+        }
+        for other in self.clusters.iter().filter(|other| **other != list) {
+            if cluster_id(other) == cluster_id(&list) {
+                self.violation = Some("two lists have the same cluster id");
+            } else if list.iter().any(|candidate| has(other, candidate.number)) {
+                self.violation = Some("two clusters share a directory");
+            } else if self.seeds.iter().any(|seed| has(other, seed.number)) {
+                self.violation = Some("a cluster starts while a directory of another one survives");
+            }
+        }
+        self.seeds[seed].phase = Phase::Started;
+        self.seeds[seed].give(Answer::Running(cluster_id(&list)));
+        self.clusters.insert(list);
+    }
+
+    fn all_have_started(&self) -> bool {
+        self.seeds.iter().all(|seed| seed.phase == Phase::Started)
+    }
+
+    /// Whether all seeds start if each hears the latest answers twice.
+    fn can_finish(&self) -> bool {
+        let (mut state, count) = (self.clone(), self.seeds.len());
+        let first = self.listener.as_ref().map_or(0, |listener| listener.seed);
+        for at in (first..first + 2 * count).map(|turn| turn % count) {
+            for from in 0..count {
+                state.step(Step::Write);
+                if state.seeds[at].phase == Phase::Waiting {
+                    state.step(Step::Hear { at, from, answer: state.seeds[from].answers.len() - 1 });
+                }
+            }
+            state.step(Step::Write);
+        }
+        state.all_have_started() && state.clusters.len() == 1
+    }
+}
+
+pub(super) struct SeedsModel {
+    pub(super) bounds: Bounds,
+    pub(super) bug: Option<HostBug>,
+    pub(super) counters: Counters,
+}
+
+impl Model for SeedsModel {
+    type State = State;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<State> {
+        let seed = |number| Seed { number, recorded: None, phase: Phase::Waiting, answers: Vec::new() };
+        let seeds = (1..=self.bounds.seeds as u64).map(seed).collect();
+        let mut state = State { seeds, listener: None, wipes: 0, clusters: BTreeSet::new(), violation: None };
+        (0..self.bounds.seeds).for_each(|seed| state.open_directory(seed));
+        vec![state]
+    }
+
+    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        if !self.counters.expand() || state.violation.is_some() {
+            return;
+        }
+        steps.extend([Step::Write, Step::Crash]);
+        for (at, seed) in state.seeds.iter().enumerate() {
+            steps.extend((state.wipes < self.bounds.wipes).then_some(Step::Wipe(at)));
+            // One seed's turn follows another's through a crash, which keeps the number of transitions low.
+            let has_turn = |listener: &Listener| listener.seed == at && listener.unwritten.is_none();
+            if seed.phase == Phase::Waiting && state.listener.as_ref().is_none_or(has_turn) {
+                for (from, other) in state.seeds.iter().enumerate() {
+                    steps.extend((0..other.answers.len()).map(|answer| Step::Hear { at, from, answer }));
+                }
+            }
+        }
+    }
+
+    fn next_state(&self, state: &State, step: Step) -> Option<State> {
+        let mut next = state.clone();
+        with_bug(self.bug, || next.step(step));
+        (next != *state).then(|| self.counters.count(0)).map(|()| next)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        let mut properties = vec![
+            Property::always(OneCluster.name(), |_, state: &State| state.violation.is_none()),
+            Property::always(Progress.name(), |model: &Self, state: &State| {
+                state.wipes > 0 || with_bug(model.bug, || state.can_finish())
+            }),
+            Property::sometimes("all_start", |_, state: &State| state.all_have_started()),
+            Property::sometimes("wiped_seed_joins", |_, state: &State| {
+                state.seeds.iter().any(|seed| seed.phase == Phase::Joining)
+            }),
+        ];
+        if usize::from(self.bounds.wipes) >= self.bounds.seeds {
+            properties
+                .push(Property::sometimes("second_cluster", |_, state: &State| state.clusters.len() > 1));
+        }
+        properties
+    }
+}
+
+impl Explored for SeedsModel {
+    const KINDS: &'static [&'static str] = &["bootstrap"];
+
+    fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    fn wrong(&self, state: &State) -> Option<String> {
+        state.violation.map(String::from)
+    }
+}

@@ -1,0 +1,280 @@
+//! The meta group and two data groups, their invariants, and the fair run that ends all open work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dkv::kv::{Key, KeyRange, KeyValue, Revision, View};
+use dkv::machine::{Machine, ReferenceEngine, Snapshot, Table, Tables, Txn};
+use dkv::raft::{EntryId, Index, NodeId, Term};
+use dkv::shard::{
+    self, Call, Change, Command, Coordinator, GroupId, Map, Mover, Next, Procedure, Recovery, Reply, Request,
+    Slots, TxnId, Vote, slot_of,
+};
+
+use super::bugs::Injected;
+use super::history::{IN_MEMORY, clear_revisions};
+use crate::properties::Broken;
+use crate::support::cache::Remembered;
+use crate::support::hashed::Hashed;
+
+pub(super) const DATA_GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
+
+/// A procedure that runs alone and without faults takes fewer steps than this.
+const FAIR_STEPS_MAX: usize = 50;
+
+/// How often the fair run looks for open work. Each pass completes one move.
+const FAIR_PASSES: usize = 3;
+
+/// One group. Only `machine` affects its replies. The other fields describe it and its past.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct Group {
+    machine: Machine<ReferenceEngine, Injected>,
+    pub(super) served: Slots,
+    /// All keys, including the hidden ones of other slots.
+    pub(super) keys: Vec<KeyValue>,
+    /// The transactions that have a lock or a record.
+    pub(super) open: Vec<TxnId>,
+    /// The entry that took each lock that is held.
+    pub(super) locks: BTreeMap<TxnId, Index>,
+    /// The entries whose lock an abort has released.
+    pub(super) aborted: BTreeSet<Index>,
+    /// Every record that the group has written.
+    pub(super) decisions: Vec<(TxnId, Vec<Vote>)>,
+    /// Every version of the map, oldest first.
+    maps: Vec<Hashed<Map>>,
+}
+
+impl Group {
+    pub(super) fn revision(&self) -> Revision {
+        self.machine.engine().position().revision
+    }
+
+    pub(super) fn serves(&self, kv: &KeyValue) -> bool {
+        self.served.contains(slot_of(&kv.key))
+    }
+
+    fn observe(&mut self) {
+        let engine = self.machine.engine();
+        self.served = shard::served_slots(engine).expect(IN_MEMORY).unwrap_or_default();
+        self.keys = engine.range(&KeyRange::all()).collect::<Result<_, _>>().expect(IN_MEMORY);
+        self.open = shard::open_transactions(engine).expect(IN_MEMORY);
+        self.locks.retain(|txn, _| self.open.contains(txn));
+        let map = shard::read_map(engine).expect(IN_MEMORY).map(Hashed::from);
+        self.maps.extend(map.filter(|map| self.maps.last() != Some(map)));
+    }
+
+    /// Whether the stores differ in more than the last applied entry. The history changes only with the revision.
+    fn differs_from(&self, other: &Group) -> bool {
+        let [rows, others] = [self, other].map(|it| it.machine.engine().rows(Table::Meta, Key::from("")));
+        self.revision() != other.revision() || self.keys != other.keys || !rows.flatten().eq(others.flatten())
+    }
+
+    /// Returns the reply, and the next state. A command that changes nothing takes no log index, so that its
+    /// repetitions lead to no new states.
+    fn applied(&self, command: &Command) -> (Reply, Option<Group>) {
+        let (mut next, id) = (self.clone(), EntryId::new(Term(1), self.machine.applied().index.next()));
+        let reply = shard::apply::<Injected, _, _>(&mut next.machine, id, command).expect(IN_MEMORY);
+        match (command, &reply) {
+            (Command::Prepare { txn, .. }, Reply::Prepared { index, .. }) => {
+                next.locks.insert(*txn, *index);
+            }
+            (Command::Abort(txn), Reply::Done) => next.aborted.extend(next.locks.remove(txn)),
+            (Command::Decide { txn, record }, Reply::Finished { .. } | Reply::Committed(_)) => {
+                next.locks.remove(txn);
+                next.decisions.push((*txn, record.clone()));
+            }
+            _ => {}
+        }
+        next.observe();
+        (reply, next.differs_from(self).then_some(next))
+    }
+
+    fn restarted(&self) -> Group {
+        let snapshot = Snapshot::from_bytes(&self.machine.snapshot().expect(IN_MEMORY));
+        let mut next = Group { machine: Machine::default(), ..self.clone() };
+        next.machine.restore(snapshot.expect("a snapshot is valid")).expect(IN_MEMORY);
+        next.observe();
+        next
+    }
+}
+
+/// The results of the groups' steps. Many states share each of them.
+pub(super) struct Steps {
+    calls: Remembered<(Hashed<Reply>, Option<Hashed<Group>>)>,
+    restarts: Remembered<Hashed<Group>>,
+}
+
+impl Steps {
+    pub(super) fn new() -> Steps {
+        Steps { calls: Remembered::everything(), restarts: Remembered::everything() }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct Cluster {
+    groups: [Hashed<Group>; 3],
+    /// For each key, the record with the highest revision that any group has served.
+    newest: Hashed<BTreeMap<Key, KeyValue>>,
+}
+
+impl Cluster {
+    pub(super) fn new(prefix: &[Txn], steps: &Steps) -> Cluster {
+        let groups = [(); 3].map(|()| Group::default().into());
+        let mut cluster = Cluster { groups, newest: BTreeMap::new().into() };
+        let found = Change::Found { groups: DATA_GROUPS.len() as u16, members: vec![NodeId(1)] };
+        cluster.propose(GroupId::META, Command::Map(found), steps);
+        for group in DATA_GROUPS {
+            cluster.propose(group, Command::Found(cluster.map().initial_slots(group)), steps);
+        }
+        for txn in prefix {
+            cluster.run(&mut Coordinator::<Injected>::new(txn.clone(), 0), steps);
+        }
+        cluster
+    }
+
+    pub(super) fn group(&self, group: GroupId) -> &Group {
+        &self.groups[usize::from(group.0)]
+    }
+
+    pub(super) fn data_groups(&self) -> impl Iterator<Item = (GroupId, &Group)> {
+        DATA_GROUPS.into_iter().map(|id| (id, self.group(id)))
+    }
+
+    /// Every version of the map, oldest first.
+    pub(super) fn maps(&self) -> &[Hashed<Map>] {
+        &self.group(GroupId::META).maps
+    }
+
+    pub(super) fn map(&self) -> &Hashed<Map> {
+        self.maps().last().expect("the cluster is founded")
+    }
+
+    pub(super) fn open_transactions(&self) -> impl Iterator<Item = (TxnId, GroupId)> {
+        self.data_groups().flat_map(|(id, group)| group.open.iter().map(move |txn| (*txn, id)))
+    }
+
+    pub(super) fn call(&mut self, call: &Hashed<Call>, steps: &Steps) -> Hashed<Reply> {
+        let group = &mut self.groups[usize::from(call.0.0)];
+        let (reply, next) = steps.calls.of(&(&*group, call), || {
+            let (reply, next) = match &call.1 {
+                Request::Propose(command) => group.applied(command),
+                Request::Read(query) => {
+                    (shard::answer::<Injected>(group.machine.engine(), query).expect(IN_MEMORY), None)
+                }
+                request => unreachable!("no client asks for a stale read, as in {request:?}"),
+            };
+            (reply.into(), next.map(Hashed::from))
+        });
+        if let Some(next) = next {
+            *group = next;
+            for kv in group.keys.iter().filter(|kv| group.serves(kv)) {
+                if self.newest.get(&kv.key).is_none_or(|it| it.record.mod_revision < kv.record.mod_revision) {
+                    self.newest = self.newest.changed(|newest| _ = newest.insert(kv.key.clone(), kv.clone()));
+                }
+            }
+        }
+        reply
+    }
+
+    pub(super) fn propose(&mut self, group: GroupId, command: Command, steps: &Steps) {
+        self.call(&(group, Request::Propose(command)).into(), steps);
+    }
+
+    /// Replaces a group's store with what its snapshot holds.
+    pub(super) fn restart(&mut self, group: GroupId, steps: &Steps) {
+        let group = &mut self.groups[usize::from(group.0)];
+        *group = steps.restarts.of(&*group, || group.restarted().into());
+    }
+
+    /// Runs a procedure alone and without faults.
+    fn run<T>(&mut self, procedure: &mut dyn Procedure<Output = T>, steps: &Steps) {
+        let mut replies = Vec::new();
+        for _ in 0..FAIR_STEPS_MAX {
+            let step = procedure.step(self.map(), std::mem::take(&mut replies));
+            let mut send = |call: Call| Reply::clone(&self.call(&call.into(), steps));
+            step.background.into_iter().for_each(|call| drop(send(call)));
+            match step.next {
+                Next::Round(calls) => replies.extend(calls.into_iter().map(send)),
+                Next::Done(_) => return,
+                _ => {}
+            }
+        }
+    }
+
+    /// The cluster after a fair run: every procedure crashes, every request in flight is lost, and new procedures end the
+    /// open transactions and moves.
+    pub(super) fn settled(mut self, steps: &Steps) -> Cluster {
+        for _ in 0..FAIR_PASSES {
+            for (txn, group) in self.open_transactions().collect::<Vec<_>>() {
+                self.run(&mut Recovery::<Injected>::new(txn, group), steps);
+            }
+            if let Some(intent) = self.map().moves.first() {
+                self.run(&mut Mover::new(intent.clone()), steps);
+            }
+        }
+        self
+    }
+
+    /// The keys that the groups serve, without their revisions.
+    pub(super) fn content(&self) -> Vec<KeyValue> {
+        let served =
+            self.data_groups().flat_map(|(_, group)| group.keys.iter().filter(|kv| group.serves(kv)));
+        let mut content: Vec<KeyValue> = served.cloned().collect();
+        content.sort_by(|a, b| a.key.cmp(&b.key));
+        clear_revisions(&mut content);
+        content
+    }
+
+    pub(super) fn check_clean(&self) -> Result<(), Broken> {
+        let left = |what| {
+            Err(Broken { property: "fair_run_ends_clean", detail: format!("a fair run leaves {what}") })
+        };
+        if let Some(intent) = self.map().moves.first() {
+            return left(format!("the move of epoch {}", intent.epoch));
+        }
+        for (id, group) in self.data_groups() {
+            if let Some(txn) = group.open.first() {
+                return left(format!("a lock or a record of {txn:?} in {id:?}"));
+            } else if group.served != self.map().groups[&id].slots {
+                return left(format!("{id:?} with other slots than the map gives it"));
+            } else if let Some(kv) = group.keys.iter().find(|kv| !group.serves(kv)) {
+                return left(format!("a hidden copy of {:?} in {id:?}", kv.key));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_owners(&self) -> Result<(), Broken> {
+        let [first, second] = DATA_GROUPS.map(|id| &self.group(id).served);
+        if first.intersects(second) {
+            let detail = format!("both groups serve the slots {}", first.intersection(second));
+            return Err(Broken { property: "one_owner", detail });
+        }
+        Ok(())
+    }
+
+    /// A transaction commits at most once, and no abort releases a lock that its record names.
+    pub(super) fn check_decisions(&self) -> Result<(), Broken> {
+        let mut committed = BTreeSet::new();
+        for (txn, record) in self.data_groups().flat_map(|(_, group)| &group.decisions) {
+            let detail = match record.iter().find(|it| self.group(it.group).aborted.contains(&it.prepared)) {
+                Some(vote) => format!("{txn:?} has committed, and {:?} has aborted it", vote.group),
+                None if committed.insert(txn) => continue,
+                None => format!("{txn:?} has committed twice"),
+            };
+            return Err(Broken { property: "one_decision", detail });
+        }
+        Ok(())
+    }
+
+    /// A key's record changes only to one with a higher revision.
+    pub(super) fn check_revisions(&self) -> Result<(), Broken> {
+        for (id, group) in self.data_groups() {
+            if let Some(kv) = group.keys.iter().find(|kv| group.serves(kv) && self.newest[&kv.key] != **kv) {
+                let [now, before] = [kv, &self.newest[&kv.key]].map(|kv| kv.record.mod_revision.0);
+                let detail = format!("{id:?} serves {:?} at revision {now} after revision {before}", kv.key);
+                return Err(Broken { property: "revisions_grow", detail });
+            }
+        }
+        Ok(())
+    }
+}

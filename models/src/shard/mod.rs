@@ -1,0 +1,57 @@
+//! A stateright model of [sharding](dkv::shard): `cargo model shard`.
+//!
+//! It runs the production coordinator, recovery, mover, participant and map. Raft is left out: each group is one state
+//! machine, and a request is answered, fails without effect, or times out and may apply later.
+//!
+//! | file | content |
+//! |---|---|
+//! | `model`, `scenarios` | the actions and witnesses, and their bounds |
+//! | `cluster` | the groups, their invariants, and the fair run |
+//! | `task` | a procedure, and the calls of its current round |
+//! | `history` | what the clients ask and learn, and the comparison with one store |
+//! | `display` | states and actions as text |
+//! | [`bugs`] | the injected bugs |
+
+pub mod bugs;
+mod cluster;
+mod display;
+mod history;
+mod model;
+mod scenarios;
+mod task;
+
+use self::bugs::ShardBug;
+use self::model::ShardModel;
+pub use self::scenarios::{SCENARIOS, Scenario};
+use crate::checker::exhaust::watched;
+use crate::checker::injection::Finding;
+use crate::checker::report::Report;
+use crate::search::progress::Watch;
+
+impl Scenario {
+    /// The scenario with this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<&'static Scenario> {
+        SCENARIOS.iter().find(|scenario| scenario.name == name)
+    }
+
+    pub(crate) fn model(&'static self, bug: Option<ShardBug>) -> ShardModel {
+        ShardModel::new(&self.setup, bug)
+    }
+
+    /// Visits every reachable state, with this bug or none. Without a bug, other counts than the pinned ones fail.
+    #[must_use]
+    pub fn check(&'static self, bug: Option<ShardBug>, watch: &Watch) -> Report {
+        watched(self.name, Some(self.pinned.0), None, watch, &|| self.model(bug))
+            .pinned(bug.is_none().then_some(self.pinned))
+    }
+}
+
+impl ShardBug {
+    /// Looks for the bug in its scenario. Only a property that it is meant to break counts.
+    #[must_use]
+    pub fn find(self, watch: &Watch) -> Option<Finding> {
+        let report = Scenario::named(self.scenario())?.check(Some(self), watch);
+        Finding::of(report).filter(|found| self.breaks().contains(&found.property))
+    }
+}

@@ -1,0 +1,206 @@
+//! The bounds of the shard model, with their pinned counts. Group 1 starts with the slots of `a` and `b`, and group 2 with
+//! that of `x`.
+
+use dkv::shard::GroupId;
+
+use super::model::{Budget, Setup};
+
+/// The model with its bounds.
+#[derive(Debug)]
+pub struct Scenario {
+    /// Its name on the command line.
+    pub name: &'static str,
+    /// Whether only the nightly run checks it.
+    pub is_deep: bool,
+    /// The distinct states and the transitions.
+    pub pinned: (usize, usize),
+    pub(super) setup: Setup,
+}
+
+const NOTHING: Budget =
+    Budget { retries: 0, faults: 0, recoveries: 0, crashes: 0, movers: 0, compactions: 0 };
+
+/// One transaction meets faults and recoveries at every step.
+const COMMIT_FAULTS: Setup = Setup {
+    prefix: &["put a", "put x"],
+    requests: &["put a, put x"],
+    moves: &[],
+    has_restarts: false,
+    budget: Budget { retries: 1, faults: 2, recoveries: 1, ..NOTHING },
+    witnesses: &[
+        "everything_completes",
+        "half_finished",
+        "late_prepare_locks_again",
+        "unknown_and_committed",
+        "unknown_and_aborted",
+    ],
+};
+
+/// The coordinator crashes, two recoveries compete, and groups restart. The answer needs the results of both groups.
+const COMMIT_CRASH: Setup = Setup {
+    requests: &["put a, delete x"],
+    has_restarts: true,
+    budget: Budget { faults: 2, recoveries: 2, crashes: 1, ..NOTHING },
+    ..COMMIT_FAULTS
+};
+
+/// Each transaction writes the key that the other compares.
+const WRITE_SKEW: Setup = Setup {
+    requests: &["if a=0 then put x", "if x=0 then put a"],
+    budget: Budget { retries: 1, faults: 1, recoveries: 1, ..NOTHING },
+    witnesses: &["everything_completes", "conflict", "half_finished"],
+    ..COMMIT_FAULTS
+};
+
+/// Each transaction creates a key in the range that the other compares.
+const PHANTOM: Setup =
+    Setup { prefix: &["put a"], requests: &["if *=0 then put b", "if *=0 then put x"], ..WRITE_SKEW };
+
+/// A plain put changes a key that a transaction compares.
+const PLAIN_WRITE: Setup =
+    Setup { requests: &["if x=0 then put a, put x", "put x"], budget: COMMIT_FAULTS.budget, ..WRITE_SKEW };
+
+/// Plain reads of both keys surround a transaction that takes its second branch.
+const PLAIN_READS: Setup = Setup {
+    requests: &["if a=9 then get a else put a, put x", "get a", "get x"],
+    budget: Budget { faults: 1, recoveries: 1, ..NOTHING },
+    ..WRITE_SKEW
+};
+
+/// A read over both groups makes two passes, and then takes locks.
+const WIDE_READ: Setup = Setup {
+    requests: &["put a, put x", "get *"],
+    budget: Budget { retries: 2, faults: 1, recoveries: 1, ..NOTHING },
+    witnesses: &["everything_completes", "conflict", "reader_is_queued"],
+    ..COMMIT_FAULTS
+};
+
+/// Plain requests change the keys on both sides of the cursor. The source's revision is ahead of the target's.
+const MOVE_WRITES: Setup = Setup {
+    prefix: &["put b", "put b", "put b", "put a"],
+    requests: &["put a", "delete b", "get a"],
+    moves: &[(&["a", "b"], GroupId(2))],
+    has_restarts: false,
+    budget: Budget { retries: 2, faults: 1, ..NOTHING },
+    witnesses: &["everything_completes", "map_is_stale", "request_meets_move", "last_page_has_changes"],
+};
+
+/// The mover meets faults, crashes and is replaced.
+const MOVE_FAULTS: Setup = Setup {
+    prefix: &["put a"],
+    requests: &["put a"],
+    moves: &[(&["a"], GroupId(2))],
+    budget: Budget { faults: 1, crashes: 1, movers: 1, ..NOTHING },
+    witnesses: &["everything_completes", "last_page_has_changes", "mover_outlives_its_move"],
+    ..MOVE_WRITES
+};
+
+/// A key is deleted at the source and created again at the target.
+const MOVE_DELETED_KEY: Setup = Setup {
+    prefix: &["put a", "put a", "put a", "delete a"],
+    budget: Budget { retries: 1, faults: 1, ..NOTHING },
+    witnesses: &["everything_completes", "map_is_stale"],
+    ..MOVE_FAULTS
+};
+
+/// The source compacts changes that the target still needs, and groups restart.
+const MOVE_COMPACTION: Setup = Setup {
+    requests: &["delete a", "put b"],
+    prefix: &["put a"],
+    has_restarts: true,
+    budget: Budget { retries: 1, compactions: 2, ..NOTHING },
+    witnesses: &["everything_completes", "copy_starts_again"],
+    ..MOVE_WRITES
+};
+
+/// A slot moves away and back, while the steps of the first move are still in the network.
+const MOVE_BACK: Setup = Setup {
+    moves: &[(&["a"], GroupId(2)), (&["a"], GroupId(1))],
+    budget: Budget { retries: 1, faults: 1, movers: 1, ..NOTHING },
+    witnesses: &["everything_completes", "map_is_stale"],
+    ..MOVE_FAULTS
+};
+
+/// A key moves away from the home group of its transaction.
+const MOVE_TRANSACTION: Setup = Setup {
+    prefix: &["put a", "put x"],
+    requests: &["put a, put x"],
+    budget: Budget { retries: 1, faults: 1, recoveries: 1, ..NOTHING },
+    witnesses: &["everything_completes", "request_meets_move", "freeze_meets_lock", "last_page_has_changes"],
+    ..MOVE_FAULTS
+};
+
+/// A read over both groups meets the hidden copies of a key.
+const MOVE_READ: Setup = Setup {
+    requests: &["put a, put x", "get *"],
+    budget: Budget { retries: 2, ..NOTHING },
+    witnesses: &["everything_completes", "request_meets_move", "conflict"],
+    ..MOVE_TRANSACTION
+};
+
+/// Two transactions and a plain put.
+const THREE_CLIENTS: &[&str] = &["if a=0 then put x", "if x=0 then put a", "put a"];
+
+const fn quick(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
+    Scenario { name, is_deep: false, pinned, setup }
+}
+
+const fn deep(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
+    Scenario { name, is_deep: true, pinned, setup }
+}
+
+/// All scenarios.
+pub static SCENARIOS: &[Scenario] = &[
+    quick("commit-faults", (17_025, 47_792), COMMIT_FAULTS),
+    quick("commit-crash", (33_596, 197_818), COMMIT_CRASH),
+    quick("write-skew", (225_353, 621_766), WRITE_SKEW),
+    quick("phantom", (225_353, 621_766), PHANTOM),
+    quick("plain-write", (120_707, 370_962), PLAIN_WRITE),
+    quick("plain-reads", (19_509, 54_786), PLAIN_READS),
+    quick("wide-read", (342_738, 1_012_924), WIDE_READ),
+    quick("move-writes", (220_687, 797_961), MOVE_WRITES),
+    quick("move-faults", (33_317, 121_453), MOVE_FAULTS),
+    quick("move-deleted-key", (1_146, 2_649), MOVE_DELETED_KEY),
+    quick("move-compaction", (19_186, 86_516), MOVE_COMPACTION),
+    quick("move-back", (119_073, 412_995), MOVE_BACK),
+    quick("move-transaction", (163_490, 489_207), MOVE_TRANSACTION),
+    quick("move-read", (83_258, 214_027), MOVE_READ),
+    quick(
+        "move-clients",
+        (287_088, 682_865),
+        Setup { requests: THREE_CLIENTS, budget: Budget { retries: 1, ..NOTHING }, ..MOVE_READ },
+    ),
+    deep(
+        "commit-faults-deep",
+        (1_079_902, 4_903_920),
+        Setup {
+            budget: Budget { retries: 1, faults: 3, recoveries: 2, crashes: 1, ..NOTHING },
+            ..COMMIT_FAULTS
+        },
+    ),
+    deep("three-clients-deep", (1_763_470, 5_191_721), Setup { requests: THREE_CLIENTS, ..WRITE_SKEW }),
+    deep(
+        "wide-read-deep",
+        (2_772_995, 8_933_837),
+        Setup { requests: &["put a, put x", "get *", "delete x"], ..WIDE_READ },
+    ),
+    deep(
+        "move-back-deep",
+        (1_755_473, 7_700_236),
+        Setup { budget: Budget { faults: 2, ..MOVE_BACK.budget }, ..MOVE_BACK },
+    ),
+    deep(
+        "move-read-deep",
+        (318_642, 999_786),
+        Setup { budget: Budget { retries: 1, recoveries: 1, ..NOTHING }, ..MOVE_READ },
+    ),
+    deep(
+        "move-back-writes-deep",
+        (363_385, 1_181_637),
+        Setup {
+            requests: &["put a", "delete a"],
+            budget: Budget { retries: 1, faults: 1, compactions: 1, ..NOTHING },
+            ..MOVE_BACK
+        },
+    ),
+];

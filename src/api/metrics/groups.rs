@@ -1,0 +1,212 @@
+//! The metrics of one Raft group, and those that only a sharded cluster has.
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
+
+use super::{Exporter, Labels, member_label};
+use crate::kv::View;
+use crate::machine::{Meta, Tables};
+use crate::node::client::Client;
+use crate::node::quota::db_sizes;
+use crate::node::shards::Shards;
+use crate::node::shards::report::ReplicaState;
+use crate::raft::NodeId;
+
+/// Collects the metrics of one Raft group.
+pub(super) struct GroupMetrics {
+    pub(super) client: Client,
+}
+
+impl fmt::Debug for GroupMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GroupMetrics").finish_non_exhaustive()
+    }
+}
+
+impl Collector for GroupMetrics {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let out = &mut Exporter(encoder);
+        self.consensus(out)?;
+        self.storage(out)?;
+        self.engine(out)?;
+        self.history(out)?;
+        self.peers(out)
+    }
+}
+
+impl GroupMetrics {
+    fn consensus(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let (status, metrics) = (self.client.standing(), self.client.metrics());
+        let (id, leader) = (status.id, status.leader);
+        out.gauge("etcd_server_has_leader", "Whether a leader is known.", u64::from(leader.is_some()))?;
+        out.gauge(
+            "etcd_server_is_leader",
+            "Whether this member is the leader.",
+            u64::from(leader == Some(id)),
+        )?;
+        let is_learner = !status.configuration.is_voter(id);
+        out.gauge("etcd_server_is_learner", "Whether this member is a learner.", u64::from(is_learner))?;
+        let changes = metrics.leader_changes.get();
+        out.counter("etcd_server_leader_changes_seen_total", "Leader changes seen.", changes)?;
+        out.gauge("dkv_raft_term", "The current term.", status.term.0)?;
+        out.gauge("etcd_server_proposals_committed_total", "The commit index.", status.commit.0)?;
+        let applied = self.client.view().position().applied.index;
+        out.gauge("etcd_server_proposals_applied_total", "The applied index.", applied.0)?;
+        let ended = metrics.proposals_ended.get();
+        let pending = metrics.proposals.get().saturating_sub(ended);
+        out.gauge("etcd_server_proposals_pending", "Client proposals in progress.", pending)?;
+        out.counter(
+            "etcd_server_proposals_failed_total",
+            "Client proposals that failed or whose outcome is unknown.",
+            metrics.proposals_failed.get(),
+        )
+    }
+
+    fn storage(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let (client, view) = (&self.client, self.client.view());
+        let revision = view.position().revision;
+        out.gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", revision.0)?;
+        let [size, size_in_use] = db_sizes(client, &view);
+        out.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory or disk space of the store.", size)?;
+        let help = "The content of the store; in memory, without history that is compacted automatically.";
+        out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, size_in_use)?;
+        out.gauge("etcd_server_quota_backend_bytes", "The quota for the store.", client.quota_bytes())?;
+        out.gauge(
+            "dkv_disk_has_room",
+            "Whether the disk has free space for writes.",
+            u64::from(client.has_room()),
+        )?;
+        let failures = client.metrics().snapshot_faults.counts();
+        out.family(
+            MetricType::Counter,
+            "dkv_snapshot_failures_total",
+            "Failures to write, read, receive or send a snapshot.",
+            failures.map(|(operation, count)| (vec![("operation", operation.to_owned())], count)).into(),
+        )?;
+        out.histograms(
+            "etcd_disk_wal_fsync_duration_seconds",
+            "The latency of one fsync of the write-ahead log.",
+            vec![(Labels::new(), &client.metrics().log_syncs)],
+        )
+    }
+
+    fn engine(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let (kind, monitor) = (self.client.engine().kind, self.client.engine_monitor());
+        out.info("dkv_engine_info", "The storage engine.", vec![("engine", kind.to_string())])?;
+        let disk_bytes = monitor.disk_bytes.load(Ordering::Relaxed);
+        out.gauge("dkv_engine_disk_bytes", "The disk space of the store.", disk_bytes)?;
+        let [hits, misses] = monitor.cache_reads.each_ref().map(|count| count.load(Ordering::Relaxed));
+        out.counter("dkv_engine_cache_hits_total", "Blocks read from the store's cache.", hits)?;
+        out.counter("dkv_engine_cache_misses_total", "Blocks read from the store's files.", misses)?;
+        let unflushed = self.client.view().unflushed_bytes();
+        out.gauge("dkv_engine_unflushed_bytes", "Changes that wait for the next flush.", unflushed)?;
+        let flushes = vec![(Labels::new(), &monitor.flushes)];
+        out.histograms("dkv_engine_flush_duration_seconds", "The latency of one flush.", flushes)?;
+        out.counter(
+            "dkv_engine_flush_waits_total",
+            "Times that entries waited for a flush.",
+            monitor.waits.get(),
+        )?;
+        out.counter("dkv_engine_rewrites_total", "Rewrites of the store.", monitor.rewrites.get())?;
+        let copied = monitor.copied_bytes.get();
+        out.counter("dkv_engine_copied_bytes_total", "Bytes copied from the stores of leaders.", copied)
+    }
+
+    fn history(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let view = self.client.view();
+        let meta = Meta::of(&view).map_err(|_| fmt::Error)?;
+        out.gauge("dkv_feature_level", "The cluster's feature level.", u64::from(meta.level.number()))?;
+        let highest = u64::from(self.client.max_level().number());
+        out.gauge("dkv_max_feature_level", "The highest feature level that this member agrees to.", highest)?;
+        out.gauge("etcd_debugging_mvcc_keys_total", "Live keys.", view.key_count() as u64)?;
+        let compacted = meta.compacted.map_or(0, |revision| revision.0);
+        out.gauge("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction.", compacted)?;
+        out.gauge("dkv_history_bytes", "The size of the history.", view.usage().history_bytes)
+    }
+
+    fn peers(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let (status, traffic) = (self.client.standing(), self.client.metrics().traffic());
+        out.family(
+            MetricType::Counter,
+            "etcd_network_peer_sent_bytes_total",
+            "Bytes sent to a peer.",
+            traffic.iter().map(|(id, peer)| (member_label("To", *id), peer.sent_bytes.get())).collect(),
+        )?;
+        out.family(
+            MetricType::Counter,
+            "etcd_network_peer_received_bytes_total",
+            "Bytes received from a peer.",
+            traffic.iter().map(|(id, peer)| (member_label("From", *id), peer.received_bytes.get())).collect(),
+        )?;
+        let others = status.configuration.members().filter(|id| *id != status.id);
+        out.family(
+            MetricType::Counter,
+            "etcd_network_peer_sent_failures_total",
+            "Failed attempts to reach a peer.",
+            others.map(|id| (member_label("To", id), self.client.metrics().send_failures(id))).collect(),
+        )?;
+        if status.leader == Some(status.id) {
+            let is_silent = |id| traffic.get(&id).is_some_and(|peer| peer.is_silent.load(Ordering::Relaxed));
+            let peers = status.configuration.members().filter(|id| *id != status.id);
+            out.family(
+                MetricType::Gauge,
+                "dkv_peer_answers",
+                "Whether a peer is responding. Only the leader reports this.",
+                peers.map(|id| (member_label("To", id), u64::from(!is_silent(id)))).collect(),
+            )?;
+        }
+        out.histograms(
+            "etcd_network_peer_round_trip_time_seconds",
+            "Heartbeat round-trip times, measured by the leader.",
+            traffic.iter().map(|(id, peer)| (member_label("To", *id), &peer.round_trips)).collect(),
+        )
+    }
+}
+
+/// Exports the map, the transactions in this member's replicas, and its work as a coordinator.
+pub(super) fn sharding(out: &mut Exporter<'_>, shards: &Shards, member: NodeId) -> fmt::Result {
+    let label = |group: u32| vec![("group", group.to_string())];
+    if let Some(map) = shards.map() {
+        out.gauge("dkv_shard_map_version", "The version of the shard map.", map.version)?;
+        out.gauge(
+            "dkv_shard_moves_pending",
+            "Moves of slots that are not complete.",
+            map.moves.len() as u64,
+        )?;
+        let slots = map.groups.iter().map(|(group, found)| (label(group.0.into()), found.slots.len() as u64));
+        out.family(MetricType::Gauge, "dkv_shard_slots", "The slots of a group.", slots.collect())?;
+        let running = shards.replicas();
+        let stopped = map.groups_at(member).filter(|group| !running.contains_key(group)).count();
+        out.gauge("dkv_shard_replicas_stopped", "Replicas of this member that do not run.", stopped as u64)?;
+    }
+    let states = shards.local_states();
+    let mut of_replicas = |name, help, value: fn(&ReplicaState) -> u64| {
+        let samples = states.iter().map(|state| (label(state.group), value(state)));
+        out.family(MetricType::Gauge, name, help, samples.collect())
+    };
+    of_replicas("dkv_shard_locks", "Transactions that hold a lock.", |state| state.locks)?;
+    of_replicas("dkv_shard_records", "Committed transactions that are not finished.", |state| state.records)?;
+    let counters = &shards.counters;
+    [
+        (
+            "dkv_shard_cross_group_requests_total",
+            "Requests answered from several groups.",
+            &counters.cross_group,
+        ),
+        ("dkv_shard_retries_total", "Pauses of requests for a lock, a move or a group.", &counters.retries),
+        (
+            "dkv_shard_contended_total",
+            "Requests that failed because they kept meeting locks.",
+            &counters.contended,
+        ),
+        ("dkv_shard_unknown_outcomes_total", "Requests whose outcome is unknown.", &counters.unknown),
+        ("dkv_shard_recoveries_total", "Recoveries of abandoned transactions.", &counters.recoveries),
+        ("dkv_shard_routed_total", "Requests to a group that went to another member.", &counters.routed),
+    ]
+    .into_iter()
+    .try_for_each(|(name, help, counter)| out.counter(name, help, counter.get()))
+}

@@ -1,0 +1,47 @@
+//! `dkv bench shards`: prints what sharding costs.
+
+use std::time::Duration;
+
+use super::LocalArguments;
+use crate::tools::bench::shards::{self, Costs, GROUPS, IDLE_GROUPS, Size};
+use crate::tools::bench::{Error, MEMBERS};
+use crate::tools::json;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Arguments {
+    /// Duration of each load
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+    #[command(flatten)]
+    local: LocalArguments,
+}
+
+pub(super) async fn run(Arguments { seconds, local }: &Arguments) -> Result<String, Error> {
+    let costs = shards::run(local.setup(), Duration::from_secs(*seconds)).await?;
+    if local.json {
+        return Ok(json::line(&costs));
+    }
+    let Costs { unsharded_puts, sharded_puts, single_put, two_groups, before_move, during_move, .. } = &costs;
+    let (sharded, unsharded) = (sharded_puts.per_second, unsharded_puts.per_second);
+    let (two, one) = (two_groups.p50_ms, single_put.p50_ms);
+    let mut text = format!(
+        "{MEMBERS} members with {GROUPS} groups on this machine, engine {}\n\
+         puts from 64 clients: {sharded:.0} per second, {:.2} times the unsharded {unsharded:.0}\n\
+         transaction over two groups: {two:.2} ms, {:.1} times a put's {one:.2} ms (medians)\n\
+         slowest put while a group is added: {:.0} ms, and {:.0} ms without a move\n\
+         idle member with {IDLE_GROUPS} groups: {:.1} % of a core\n\n\
+         members and groups  puts per second  CPU per put: all members  busiest member\n",
+        local.engine,
+        sharded / unsharded,
+        two / one,
+        during_move.max_ms,
+        before_move.max_ms,
+        costs.idle_cpu_percent,
+    );
+    for Size { members, puts_per_second, total_micros, busiest_micros } in &costs.sizes {
+        text += &format!(
+            "{members:>18}{puts_per_second:>17.0}{total_micros:>23.0} µs{busiest_micros:>13.1} µs\n"
+        );
+    }
+    Ok(text)
+}

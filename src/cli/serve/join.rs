@@ -1,0 +1,218 @@
+//! `--join` and `--bootstrap-expect`: their flags, and the identity that they lead to.
+
+use std::io;
+use std::path::Path;
+
+use super::ports::Ports;
+use crate::cli::initial_cluster::{InitialClusterError, Url, check_name, id};
+use crate::node::Address;
+use crate::node::disk::Directory;
+use crate::node::links::Links;
+use crate::node::member::Identity;
+use crate::node::notes::Note;
+use crate::node::server::Settings;
+use crate::node::transport::discovery::{
+    self, Application, Ballot, Candidate, NAME_BYTES_MAX, NotJoined, SEEDS_MAX, Terms, URL_BYTES_MAX,
+    cluster_id,
+};
+use crate::node::transport::rpc::Introduction;
+use crate::raft::NodeId;
+
+#[derive(clap::Args, Debug, Clone)]
+pub(super) struct JoinFlags {
+    /// Peer addresses of members; a new process asks them to add it, and needs no --initial-cluster
+    #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', conflicts_with = "initial_cluster")]
+    join: Vec<String>,
+    /// Bootstrap a cluster of this many members; --join lists the same addresses, one for each, on all of them
+    #[arg(long, value_name = "MEMBERS", value_parser = clap::value_parser!(u8).range(1..=i64::from(SEEDS_MAX)))]
+    bootstrap_expect: Option<u8>,
+    /// With --join, stay a learner
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL")]
+    learner: bool,
+    /// Stay a learner until the leader needs a replacement for a dead voter
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL")]
+    pub(super) spare: bool,
+}
+
+/// Why the flags for joining are invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JoinFlagsError {
+    #[error(transparent)]
+    Address(#[from] InitialClusterError),
+    #[error("--bootstrap-expect {0} needs --join with {0} different addresses, one for each initial member")]
+    SeedCount(u8),
+    #[error("--join is empty: pass the peer address of a member")]
+    NoSeed,
+    #[error("--join has the wildcard address {0}: pass an address at which other machines reach that member")]
+    Wildcard(Url),
+    #[error("--learner needs --join. For `dkv member add`, pass --learner to that command")]
+    LearnerWithoutJoin,
+    #[error("the initial members of a cluster are voters: omit --learner and --spare, or --bootstrap-expect")]
+    InitialLearner,
+    #[error("--join has {0}, but --peer-cert-file is {state}", state = if .0.uses_tls { "not set" } else { "set, so peers use TLS" })]
+    SchemeMismatch(Url),
+    #[error("with --join, a name can have at most {NAME_BYTES_MAX} bytes and a peer URL {URL_BYTES_MAX}")]
+    TooLong,
+    #[error("cannot find the local address that routes to {0} ({1}): set --initial-advertise-peer-urls")]
+    NoOwnAddress(Url, io::Error),
+}
+
+/// How a process finds its cluster.
+pub(super) struct Joining {
+    pub(super) seeds: Vec<String>,
+    pub(super) bootstraps: bool,
+    is_learner: bool,
+    /// Whether the member is named after its id.
+    is_unnamed: bool,
+    /// The peer URL that it advertises.
+    pub(super) own: Url,
+    /// The client address, if it has chosen one.
+    pub(super) clients: Option<String>,
+}
+
+impl JoinFlags {
+    /// Validates the flags. Returns nothing without `--join`.
+    pub(super) fn plan(
+        &self,
+        (name, directory): (Option<&str>, &Path),
+        (advertise, listen, has_clients): (Option<&str>, Option<&Url>, bool),
+        uses_tls: bool,
+        ports: &mut Ports,
+    ) -> Result<Option<Joining>, JoinFlagsError> {
+        let mut seeds: Vec<Url> = Vec::new();
+        for seed in self.join.iter().map(|seed| seed.trim()).filter(|seed| !seed.is_empty()) {
+            match Url::parse(seed, uses_tls)? {
+                seed if seed.uses_tls != uses_tls => return Err(JoinFlagsError::SchemeMismatch(seed)),
+                seed if seed.parsed().is_wildcard() => return Err(JoinFlagsError::Wildcard(seed)),
+                seed if !seeds.contains(&seed) => seeds.push(seed),
+                _ => {}
+            }
+        }
+        let is_learner = self.learner || self.spare;
+        match self.bootstrap_expect {
+            Some(count) if seeds.len() != usize::from(count) => return Err(JoinFlagsError::SeedCount(count)),
+            Some(_) if is_learner => return Err(JoinFlagsError::InitialLearner),
+            None if seeds.is_empty() && !self.join.is_empty() => return Err(JoinFlagsError::NoSeed),
+            None if seeds.is_empty() && self.learner => return Err(JoinFlagsError::LearnerWithoutJoin),
+            None if seeds.is_empty() => return Ok(None),
+            _ => {}
+        }
+        name.map(check_name).transpose()?;
+        let bootstraps = self.bootstrap_expect.is_some();
+        // A file that cannot be read is reported when the directory is opened.
+        let last = Directory::look_at(directory).and_then(|disk| Ballot::read(&disk)).ok().flatten();
+        let (last_peer, last_clients) = last.map_or((None, None), |last| (Some(last.peer), last.clients));
+        let clients = (!has_clients).then(|| ports.for_clients(last_clients));
+        let own = match advertise {
+            Some(url) => Url::parse(url, uses_tls)?,
+            None => match ports.for_peers((&seeds, bootstraps), listen, last_peer) {
+                Ok(address) => Url { address, uses_tls },
+                Err(error) => return Err(JoinFlagsError::NoOwnAddress(seeds.swap_remove(0), error)),
+            },
+        };
+        if name.is_some_and(|name| name.len() > NAME_BYTES_MAX) || own.to_string().len() > URL_BYTES_MAX {
+            return Err(JoinFlagsError::TooLong);
+        }
+        let seeds = seeds.into_iter().map(|seed| seed.address).collect();
+        Ok(Some(Joining { seeds, bootstraps, is_learner, is_unnamed: name.is_none(), own, clients }))
+    }
+}
+
+/// Why a process with `--join` has no identity.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JoinError {
+    #[error(transparent)]
+    Disk(#[from] io::Error),
+    #[error("cannot join the cluster: {0}")]
+    NotJoined(#[from] NotJoined),
+    #[error("cannot join the cluster: --join has only this process's own address")]
+    OnlyItself,
+}
+
+fn default_name(id: NodeId) -> String {
+    format!("member-{id:x}")
+}
+
+/// Makes the settings those of the initial member with this number.
+fn found(settings: &mut Settings, number: u64, list: Vec<Candidate>) {
+    let own = list.iter().position(|candidate| candidate.number == number).expect("it recorded itself");
+    (settings.identity, settings.is_founder) =
+        (Identity { cluster: cluster_id(&list), member: id(own) }, true);
+    let member = |(at, Candidate { name, url, .. }): (usize, Candidate)| {
+        let name = if name.is_empty() { default_name(id(at)) } else { name };
+        (id(at), Note { name, peer_urls: vec![url.clone()], told: url, ..Note::default() })
+    };
+    settings.members = list.into_iter().enumerate().map(member).collect();
+}
+
+impl Joining {
+    /// Records the chosen addresses, and returns what the directory has recorded for a bootstrap.
+    fn remember(&self, disk: &Directory) -> io::Result<Ballot> {
+        Ballot::update(disk, self.own.address.clone(), self.clients.clone())
+    }
+
+    /// Completes the settings of a directory that has a member already.
+    pub(super) async fn resume(
+        &self,
+        settings: &mut Settings,
+        links: &Links,
+        disk: &Directory,
+    ) -> io::Result<()> {
+        match self.remember(disk)? {
+            Ballot { number, recorded: Some(list), .. } if cluster_id(&list) == settings.identity.cluster => {
+                found(settings, number, list);
+            }
+            // A member that has not caught up knows no peers from its log, and they may know only its old address.
+            _ => {
+                let others = self.others();
+                let asked = discovery::members(links, &others, settings.identity, settings.pace.election);
+                settings.members = asked.await.unwrap_or_default();
+            }
+        }
+        self.name(settings);
+        Ok(())
+    }
+
+    /// The seeds other than this process.
+    fn others(&self) -> Vec<String> {
+        self.seeds.iter().filter(|seed| Address::of(seed) != self.own.parsed()).cloned().collect()
+    }
+
+    fn name(&self, settings: &mut Settings) {
+        if self.is_unnamed {
+            settings.note.name = default_name(settings.identity.member);
+        }
+    }
+
+    /// Bootstraps a cluster or joins one, and completes the settings. Returns whether that cluster is sharded.
+    pub(super) async fn enter(
+        &self,
+        settings: &mut Settings,
+        port: (&Links, &tokio::net::TcpListener),
+        disk: &Directory,
+        shards: Option<u16>,
+    ) -> Result<bool, JoinError> {
+        let name = if self.is_unnamed { String::new() } else { settings.note.name.clone() };
+        let application = Application { is_learner: self.is_learner, name, url: self.own.to_string() };
+        let terms = Terms::new(self.seeds.clone(), shards.map_or(0, u64::from));
+        let ballot = self.remember(disk)?;
+        let is_sharded = if self.bootstraps
+            && let Some((number, list)) =
+                discovery::bootstrap(port, (disk, ballot), application.clone(), terms).await?
+        {
+            found(settings, number, list);
+            shards.is_some()
+        } else {
+            let others = self.others();
+            if others.is_empty() {
+                return Err(JoinError::OnlyItself);
+            }
+            let joined = discovery::join(port.0, &others, application, 2 * settings.pace.patience).await?;
+            let (Introduction { identity, members }, is_sharded) = joined;
+            (settings.identity, settings.members) = (identity, members);
+            is_sharded
+        };
+        self.name(settings);
+        Ok(is_sharded)
+    }
+}

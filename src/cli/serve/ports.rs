@@ -1,0 +1,92 @@
+//! Chooses the addresses that a process with `--join` was not given. It prefers those of its last run, and holds each
+//! port from the moment it chooses it, because other processes on the machine may be choosing too.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+
+use crate::cli::initial_cluster::Url;
+
+pub(super) const CLIENT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
+
+const PEER_PORT: u16 = 2380;
+
+/// The listeners on the chosen addresses.
+#[derive(Default)]
+pub(super) struct Ports(BTreeMap<String, TcpListener>);
+
+fn resolve(address: &str) -> io::Result<SocketAddr> {
+    // As a listener does, this prefers IPv4.
+    address.to_socket_addrs()?.min().ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
+/// The local address that routes to the first seed whose name resolves. Connecting a UDP socket sends nothing.
+fn route_to(seeds: &[Url]) -> io::Result<IpAddr> {
+    let seed =
+        seeds.iter().map(|seed| resolve(&seed.address)).reduce(Result::or).expect("there is a seed")?;
+    let any = if seed.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(seed).and_then(|()| socket.local_addr()).map(|address| address.ip())
+}
+
+impl Ports {
+    /// The listener on an address, if this has chosen it.
+    pub(super) fn take(&mut self, address: &str) -> Option<io::Result<tokio::net::TcpListener>> {
+        let listener = self.0.remove(address)?;
+        Some(listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener)))
+    }
+
+    /// Listens on the first of these addresses that is free. Port 0 stands for any.
+    fn hold_first(&mut self, addresses: impl IntoIterator<Item = String>) -> Option<String> {
+        addresses.into_iter().find_map(|address| {
+            let wanted = resolve(&address).ok()?;
+            let listener = TcpListener::bind(wanted).ok()?;
+            let address = if wanted.port() == 0 { listener.local_addr().ok()?.to_string() } else { address };
+            self.0.insert(address.clone(), listener);
+            Some(address)
+        })
+    }
+
+    pub(super) fn for_clients(&mut self, last: Option<String>) -> String {
+        let defaults = [CLIENT_ADDRESS, (CLIENT_ADDRESS.ip(), 0).into()].map(|address| address.to_string());
+        self.hold_first(last.into_iter().chain(defaults)).unwrap_or_else(|| CLIENT_ADDRESS.to_string())
+    }
+
+    /// The address at which peers can reach a process that listens on `listen`, or wherever it likes.
+    pub(super) fn for_peers(
+        &mut self,
+        (seeds, is_a_seed): (&[Url], bool),
+        listen: Option<&Url>,
+        last: Option<String>,
+    ) -> io::Result<String> {
+        let mut own_seeds: Vec<String> =
+            seeds.iter().filter(|_| is_a_seed).map(|seed| seed.address.clone()).collect();
+        let last_ip = last.as_deref().and_then(|last| resolve(last).ok()).map(|last| last.ip());
+        let ip = || route_to(seeds).or_else(|error| last_ip.ok_or(error));
+        let Some(listen) = listen else {
+            own_seeds.sort_by_key(|seed| Some(seed) != last.as_ref());
+            if let Some(seed) = self.hold_first(own_seeds) {
+                return Ok(seed);
+            }
+            let ip = ip()?;
+            // A seed that is down needs its port again.
+            let is_seed =
+                |at: &SocketAddr| seeds.iter().any(|seed| resolve(&seed.address).is_ok_and(|it| it == *at));
+            let defaults =
+                [PEER_PORT, 0].map(|port| SocketAddr::new(ip, port)).into_iter().filter(|at| !is_seed(at));
+            let choices =
+                last.filter(|_| last_ip == Some(ip)).into_iter().chain(defaults.map(|at| at.to_string()));
+            return self.hold_first(choices).ok_or_else(|| io::ErrorKind::AddrNotAvailable.into());
+        };
+        let own = resolve(&listen.address)?;
+        let is_local = |at: SocketAddr| UdpSocket::bind((at.ip(), 0)).is_ok();
+        let fits = |at: SocketAddr| {
+            at == own || own.ip().is_unspecified() && at.port() == own.port() && is_local(at)
+        };
+        match own_seeds.into_iter().find(|seed| resolve(seed).is_ok_and(fits)) {
+            Some(seed) => Ok(seed),
+            None if own.ip().is_unspecified() => Ok(SocketAddr::new(ip()?, own.port()).to_string()),
+            None => Ok(listen.address.clone()),
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! `dkv shard`: lists the groups of a sharded cluster, and changes them.
+//!
+//! The members carry a change out by themselves. A command only submits it and then polls its progress, so it may be
+//! interrupted at any time.
+
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::ArgGroup;
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+use super::request::{RequestOptions, block_on, run};
+use super::{FAILED, fail, print};
+use crate::api::sharded::admin::{
+    Action, CHANGE, ChangeRequest, ChangeResponse, LIST, MoveReplica, MoveSlots,
+};
+use crate::client::{ClientError, Endpoints, Failover, submit};
+use crate::node::shards::report::ClusterReport;
+use crate::shard::{Slots, slot_of};
+use crate::tools::campaign::interrupt;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The least time between two lines of progress, and the most.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Command {
+    /// List the groups with their replicas and slots, or find the group of a key
+    List {
+        /// Print only the slot and the group of this key
+        #[arg(value_name = "KEY")]
+        wanted: Option<String>,
+        #[command(flatten)]
+        options: RequestOptions,
+    },
+    /// Add a group, and move an equal share of the slots to it
+    Add(ChangeOptions),
+    /// Move the slots of a group to the other groups, and remove it
+    Remove {
+        /// The number of the group
+        group: u32,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Move slots to another group, or a replica of a group to another member
+    Move(Move),
+    /// Spread the slots evenly over the groups, and the replicas evenly over the members
+    Rebalance {
+        /// Move all replicas away from these members, given by name or id
+        #[arg(long, value_name = "MEMBER,…", value_delimiter = ',')]
+        without: Vec<String>,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Wait until all changes are complete
+    Wait(RequestOptions),
+}
+
+#[derive(clap::Args, Debug)]
+#[command(group = ArgGroup::new("subject").args(["slots", "group"]).required(true))]
+struct Move {
+    /// The slots to move, such as 0-99,200
+    #[arg(long)]
+    slots: Option<Slots>,
+    /// The group of which to move a replica
+    #[arg(long, requires = "from")]
+    group: Option<u32>,
+    /// The member that gives up the replica, by name or id
+    #[arg(long, value_name = "MEMBER", conflicts_with = "slots")]
+    from: Option<String>,
+    /// The group that gets the slots, or the member that gets the replica
+    #[arg(long, value_name = "GROUP|MEMBER")]
+    to: String,
+    #[command(flatten)]
+    options: ChangeOptions,
+}
+
+#[derive(clap::Args, Debug)]
+struct ChangeOptions {
+    /// Return once the cluster has accepted the change; `dkv shard wait` waits for it later
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    request: RequestOptions,
+}
+
+#[derive(Serialize)]
+struct KeyJson<'a> {
+    key: &'a str,
+    slot: u16,
+    group: u32,
+    replicas: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct ChangeJson {
+    /// The version of the map that has the change.
+    version: u64,
+    complete: bool,
+    /// The new group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<u32>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ListError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("the member's map has no group for slot {0}")]
+    NoOwner(u16),
+}
+
+pub(super) fn shard(Arguments { command }: &Arguments) -> ExitCode {
+    let (action, options) = match command {
+        Command::List { wanted, options } => return run(list(wanted.as_deref(), options)),
+        Command::Wait(options) => return block_on(change(None, options, true)),
+        Command::Add(options) => (Action::Add(()), options),
+        Command::Remove { group, options } => (Action::Remove(*group), options),
+        Command::Rebalance { without, options } => (Action::RebalanceWithout(without.join(",")), options),
+        Command::Move(Move { slots: Some(slots), to, options, .. }) => match to.parse() {
+            Ok(to) => (Action::MoveSlots(MoveSlots { slots: slots.to_string(), to }), options),
+            Err(_) => {
+                return fail(
+                    super::USAGE,
+                    &format_args!("slots move to a group, and {to:?} is not a number"),
+                );
+            }
+        },
+        Command::Move(Move { group, from, to, options, .. }) => {
+            let (group, from) = group.zip(from.clone()).expect("clap requires both without --slots");
+            (Action::MoveReplica(MoveReplica { group, from, to: to.clone() }), options)
+        }
+    };
+    block_on(change(Some(action), &options.request, !options.no_wait))
+}
+
+async fn list(key: Option<&str>, options: &RequestOptions) -> Result<Vec<u8>, ListError> {
+    let report: ClusterReport = submit(&options.endpoints, LIST, ()).await?;
+    let Some(key) = key else { return Ok(options.output(&report, report.to_string())) };
+    let slot = slot_of(key.as_bytes());
+    let has_slot = |slots: &str| slots.parse().is_ok_and(|slots: Slots| slots.contains(slot));
+    let owner = report.groups.iter().find(|group| has_slot(&group.slots)).ok_or(ListError::NoOwner(slot))?;
+    let (group, replicas) =
+        (owner.group, Vec::from_iter(owner.replicas.iter().map(|replica| replica.label())));
+    let text = format!("slot {slot}, group {group}, on {}\n", replicas.join(", "));
+    Ok(options.output(&KeyJson { key, slot, group, replicas }, text))
+}
+
+/// Submits `action`, if there is one, and then waits.
+async fn change(action: Option<Action>, options: &RequestOptions, waits: bool) -> ExitCode {
+    let (members, is_new) = (&options.endpoints, action.is_some());
+    let accepted = match action {
+        Some(_) => submit(members, CHANGE, ChangeRequest { action }).await,
+        None => Ok(ChangeResponse::default()),
+    };
+    let ChangeResponse { mut version, group } = match accepted {
+        Ok(accepted) => accepted,
+        Err(error) => return fail(FAILED, &error),
+    };
+    if waits {
+        let mut interrupts = match signal(SignalKind::interrupt()) {
+            Ok(interrupts) => interrupts,
+            Err(error) => return fail(FAILED, &error),
+        };
+        tokio::select! {
+            reached = wait(members, version, is_new) => match reached {
+                Ok(reached) => version = reached,
+                Err(error) => return fail(FAILED, &error),
+            },
+            _ = interrupts.recv() => {
+                let message = "stopped waiting. The cluster continues the change, and `dkv shard wait` follows it";
+                return fail(interrupt::STATUS, &message);
+            }
+        }
+    }
+    let group = (group != 0).then_some(group);
+    let text = match (group, waits) {
+        (Some(group), true) => format!("Added group {group}.\n"),
+        (Some(group), false) => {
+            format!("The cluster is adding group {group}. `dkv shard wait` follows it.\n")
+        }
+        (None, true) if is_new => "The change is complete.\n".to_owned(),
+        (None, true) => "All changes are complete.\n".to_owned(),
+        (None, false) => "The cluster has accepted the change. `dkv shard wait` follows it.\n".to_owned(),
+    };
+    let output = options.output(&ChangeJson { version, complete: waits, group }, text);
+    print(&output).err().unwrap_or(ExitCode::SUCCESS)
+}
+
+/// Prints the progress until a map of `version` or later has no change under way. Returns that map's version. If a member
+/// `has_answered` before, this outlasts an outage of all members.
+async fn wait(members: &Endpoints, mut version: u64, has_answered: bool) -> Result<u64, ClientError> {
+    let mut failover = Failover::new(members);
+    if has_answered {
+        failover.succeeded();
+    }
+    let mut printed: Option<(Vec<String>, Instant)> = None;
+    loop {
+        match failover.call::<_, ClusterReport>(LIST, ()).await {
+            // This member lags.
+            Ok(report) if report.version < version => failover.rotate(),
+            Ok(report) => {
+                let changes = report.changes();
+                if changes.is_empty() {
+                    return Ok(report.version);
+                }
+                version = report.version;
+                let is_due = |(last, at): &(Vec<String>, Instant)| {
+                    at.elapsed() >= if *last == changes { SILENCE_MAX } else { PROGRESS_INTERVAL }
+                };
+                if printed.as_ref().is_none_or(is_due) {
+                    drop(writeln!(io::stderr(), "{}", changes.join("\n")));
+                    printed = Some((changes, Instant::now()));
+                }
+            }
+            Err(error) => {
+                if let Some(error) = failover.recover(error).await? {
+                    drop(writeln!(io::stderr(), "dkv: {error}; reconnecting"));
+                }
+                continue;
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,89 @@
+//! The cluster's replicated settings, which `dkv config` changes. One row lists those that were ever set.
+//!
+//! ```text
+//! setting   0 auto-replace:flag | 1 dead-after milliseconds:8 | 2 open-join:flag
+//! ```
+
+use alloc::vec::Vec;
+use core::mem::discriminant;
+use core::time::Duration;
+
+use super::tables::{Row, RowChange, Table, Tables};
+use crate::codec::kv::wire_variants;
+use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
+use crate::kv::EngineError;
+
+pub(super) const KEY: &[u8] = b"state/settings";
+
+/// One setting with its value.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Setting {
+    /// See [`Settings::auto_replace`].
+    AutoReplace(bool),
+    /// See [`Settings::dead_after`].
+    DeadAfterMillis(u64),
+    /// See [`Settings::open_join`].
+    OpenJoin(bool),
+}
+
+wire_variants! {
+    Setting, 2, {
+        0 => AutoReplace { 0: is_on };
+        1 => DeadAfterMillis { 0: millis };
+        2 => OpenJoin { 0: is_on };
+    }
+}
+
+/// The values of all settings.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Settings {
+    /// Whether the leader replaces dead voters by spares, and evicts dead learners.
+    pub auto_replace: bool,
+    /// For how long a member must be dead before that.
+    pub dead_after: Duration,
+    /// Whether a process without a peer certificate may add itself to the cluster.
+    pub open_join: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings { auto_replace: false, dead_after: Duration::from_secs(300), open_join: false }
+    }
+}
+
+impl Settings {
+    /// Reads the settings of a view.
+    pub fn of(view: &impl Tables) -> Result<Settings, EngineError> {
+        let mut settings = Settings::default();
+        for setting in stored(view)? {
+            match setting {
+                Setting::AutoReplace(is_on) => settings.auto_replace = is_on,
+                Setting::DeadAfterMillis(millis) => settings.dead_after = Duration::from_millis(millis),
+                Setting::OpenJoin(is_on) => settings.open_join = is_on,
+            }
+        }
+        Ok(settings)
+    }
+}
+
+pub(super) fn decode(row: &Row) -> Result<Vec<Setting>, DecodeError> {
+    from_bytes(&row.bytes)
+}
+
+fn stored(view: &impl Tables) -> Result<Vec<Setting>, EngineError> {
+    let row = view.row(Table::Meta, KEY)?;
+    Ok(row.map_or(Vec::new(), |row| decode(&row).expect("the row was checked when it was loaded")))
+}
+
+impl Setting {
+    /// The change that stores this value in `view`.
+    pub(super) fn to_change(&self, view: &impl Tables) -> Result<RowChange, EngineError> {
+        let mut settings = stored(view)?;
+        settings.retain(|other| discriminant(other) != discriminant(self));
+        settings.push(self.clone());
+        let row = Row { bytes: to_bytes(&settings).into(), ..Row::default() };
+        Ok(RowChange { table: Table::Meta, key: KEY.into(), row: Some(row) })
+    }
+}

@@ -1,0 +1,108 @@
+//! Answers a request at a replica on this member.
+
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
+
+use crate::codec::from_bytes;
+use crate::kv::{KeyRange, View};
+use crate::machine::{Op, Outcome};
+use crate::node::SharedEngine;
+use crate::node::client::Client;
+use crate::raft::Refusal;
+use crate::replica::Failure;
+use crate::shard::{self, Command, Query, Reply, Request, Shipped};
+
+/// The request was not passed to the group.
+pub(super) const NO_LEADER: Reply = Reply::Failed(Failure::Refused(Refusal::NotLeader { hint: None }));
+
+/// How long a read waits here for a lock to go, before its coordinator counts a conflict.
+const LOCK_WAIT: Duration = Duration::from_millis(20);
+
+/// How long a watcher waits here for an event.
+const EVENT_WAIT: Duration = Duration::from_secs(1);
+
+pub(super) fn leads(client: &Client) -> bool {
+    client.role().is_leader
+}
+
+/// Whether a replica should get a request. One that is cut off or still catching up would only delay it.
+pub(super) fn can_answer(client: &Client, request: &Request) -> bool {
+    let role = client.role();
+    role.is_voter && (role.knows_leader || matches!(request, Request::StaleRead(Query::Run { .. })))
+}
+
+pub(super) async fn answer(client: &Client, request: &Request) -> Reply {
+    let answered = match request {
+        Request::Propose(command) => propose(client, command).await,
+        Request::Read(query) => match client.read().await {
+            Ok(view) => read(client, view, query).await,
+            Err(failure) => Err(failure),
+        },
+        Request::StaleRead(query) => read(client, client.view(), query).await,
+    };
+    answered.unwrap_or_else(Reply::Failed)
+}
+
+async fn propose(client: &Client, command: &Command) -> Result<Reply, Failure> {
+    match client.propose_bytes(command.to_entry(), command.may_grow()).await?.1.outcome {
+        Outcome::Shard(reply) => from_bytes(&reply).map_err(|_| Failure::Unknown),
+        _ => Err(Failure::Unknown),
+    }
+}
+
+/// Answers a query from `view`, or from a later one if it has to wait for a lock or an event.
+async fn read(client: &Client, mut view: SharedEngine, query: &Query) -> Result<Reply, Failure> {
+    let (begun, mut later) = (Instant::now(), None);
+    loop {
+        let (position, query) = (view.position(), later.as_ref().unwrap_or(query));
+        let reply = evaluate(view, query).await?;
+        let wait = match (query, &reply) {
+            (Query::Run { .. }, Reply::Conflict) => LOCK_WAIT,
+            (Query::Changes { keys, slot, from: Some(_), prev_kv }, Reply::Events { events, next })
+                if events.is_empty() && *next > position.revision =>
+            {
+                later = Some(Query::Changes {
+                    keys: keys.clone(),
+                    slot: *slot,
+                    from: Some(*next),
+                    prev_kv: *prev_kv,
+                });
+                EVENT_WAIT
+            }
+            _ => return Ok(reply),
+        };
+        let changed = client.view_where(|view| view.position().applied != position.applied);
+        match timeout_at(begun + wait, changed).await {
+            Ok(Some(next)) if begun.elapsed() < wait => view = next,
+            _ => return Ok(reply),
+        }
+    }
+}
+
+/// A store that cannot be read stops its server, which logs the reason.
+async fn evaluate(view: SharedEngine, query: &Query) -> Result<Reply, Failure> {
+    let answered = if is_short(query) && !view.is_on_disk() {
+        shard::answer::<Shipped>(&view, query).ok()
+    } else {
+        let query = query.clone();
+        spawn_blocking(move || shard::answer::<Shipped>(&view, &query).ok()).await.ok().flatten()
+    };
+    answered.ok_or(Failure::Lost)
+}
+
+/// Whether a query visits few keys, so that the thread which serves the peers can answer it.
+fn is_short(query: &Query) -> bool {
+    let is_single = |keys: &KeyRange| matches!(keys, KeyRange::One(_));
+    let reads_one = |op: &Op| matches!(op, Op::Range(range, _) if is_single(&range.keys));
+    let (compares, ops) = match query {
+        Query::Run { txn, .. } => (&txn.compares, [&txn.then[..], &txn.otherwise]),
+        Query::Probe(part) if part.compares.is_empty() => return true,
+        Query::Probe(part) | Query::Confirm { part, .. } => (&part.compares, [&part.ops[..], &[]]),
+        Query::Changes { slot, .. } => return slot.is_some(),
+        Query::Describe => return true,
+        Query::Export { .. } => return false,
+    };
+    compares.iter().all(|compare| is_single(&compare.keys)) && ops.into_iter().flatten().all(reads_one)
+}

@@ -1,0 +1,82 @@
+//! Creates a member of a new sharded cluster from a backup, for `dkv snapshot restore --shards`.
+//!
+//! Every member derives the same map and the same initial state of each group, so the members need not talk. A backup
+//! is read once for each group of the member, in bounded memory.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use super::backup::{Frame, Progress};
+use super::bootstrap::{NewMember, draw, found_with};
+use super::disk::{Directory, DiskFile, create_directory_for_owner, sync_parent};
+use super::engine::SharedEngine;
+use super::layout::GROUPS;
+use super::snapshots::{CHUNK_BYTES, Put};
+use crate::kv::{Key, Revision, SESSION_TTL_ENTRIES};
+use crate::machine::{Machine, Shipped, write_snapshot};
+use crate::node::membership::member_file::Identity;
+use crate::node::shards::group_cluster;
+use crate::raft::{EntryId, NodeId, Term};
+use crate::shard::{self, Change, ChangeError, Command, GroupId, Map, slot_of};
+
+/// The groups of a new sharded cluster.
+pub(crate) struct Layout {
+    map: Map,
+    /// The store of the meta group.
+    pub(crate) meta: SharedEngine,
+}
+
+/// An empty store at `revision` without history, after its first command.
+fn founded(revision: Revision, command: &Command) -> SharedEngine {
+    let empty = SharedEngine::new(SESSION_TTL_ENTRIES).skipping_revisions(revision.0 - Revision::FIRST.0);
+    let mut machine: Machine<SharedEngine> = Machine::open(empty);
+    let id = EntryId::new(Term(1), machine.applied().index.next());
+    shard::apply::<shard::Shipped, _, _>(&mut machine, id, command).expect("the store is in memory");
+    machine.engine().skipping_revisions(0)
+}
+
+impl Layout {
+    /// Places `groups` data groups on `members`.
+    pub(crate) fn new(groups: u16, members: &BTreeSet<NodeId>) -> Result<Layout, ChangeError> {
+        let members = Vec::from_iter(members.iter().copied());
+        let map = Map::new(groups, &members)?;
+        Ok(Layout { map, meta: founded(Revision::FIRST, &Command::Map(Change::Found { groups, members })) })
+    }
+
+    /// Creates the data groups of the member `meta` below `path`, with the keys of a backup at `revision`. Then streams
+    /// the snapshot of the meta group.
+    ///
+    /// This is the `content` of [`found_with`] for the meta group. So it runs after the `member` file is written and
+    /// before the log is, when no member can start from the directory.
+    pub(crate) fn write(
+        &self,
+        (path, meta): (&Path, &NewMember<'_>),
+        (file, frame, revision): (&impl DiskFile, &Frame, Revision),
+        progress: Progress<'_>,
+        put: Put<'_>,
+    ) -> io::Result<()> {
+        // The directory marks the cluster as sharded, even on a member without replicas.
+        let groups = path.join(GROUPS);
+        create_directory_for_owner(&groups)?;
+        sync_parent(&groups)?;
+        let Identity { cluster, member } = meta.identity;
+        let own: Vec<GroupId> = self.map.groups_at(member).collect();
+        for (done, &group) in (0..).zip(&own) {
+            let slots = self.map.initial_slots(group);
+            let replica = NewMember {
+                identity: Identity { cluster: group_cluster(cluster, group), member },
+                members: self.map.groups[&group].founders.iter().copied().collect(),
+                state: &founded(revision, &Command::Found(slots.clone())),
+                drawn: draw()?,
+                segment_bytes: meta.segment_bytes,
+            };
+            let is_own = |key: &Key| slots.contains(slot_of(key));
+            let mut progress = |at, size| progress(done * size + at, own.len() as u64 * size);
+            found_with(&Directory::take(&groups.join(group.to_string()))?, &replica, |put| {
+                frame.extract(file, replica.state, &is_own, &mut progress, put)
+            })?;
+        }
+        write_snapshot::<Shipped, _>(&self.meta, CHUNK_BYTES, put)
+    }
+}

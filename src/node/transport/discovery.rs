@@ -1,0 +1,385 @@
+//! Both ends of `--join` and `--bootstrap-expect`, with which a process finds its cluster from addresses alone.
+//!
+//! ```text
+//! response to a join   0 u8 text: try again | 1 u8 introduction | 2 u8 text: refused
+//! file `bootstrap`     magic "DKVSEED1"  number u64  recorded: optional list of candidates  peer address  optional client address
+//! ```
+//!
+//! [`host::seeds`](crate::host::seeds) decides the bootstrap.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval_at, sleep, timeout};
+
+use super::links::Links;
+use super::rpc::{self, Introduction, Request};
+use super::tcp::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Opening, read_opening};
+use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
+use crate::host::MembershipError;
+use crate::host::address::Address;
+use crate::host::admission::Identity;
+use crate::host::metadata::{Listed, Metadata};
+use crate::host::seeds::{Answer, Bootstrap, Conflict, Next};
+pub(crate) use crate::host::seeds::{Candidate, Terms, cluster_id};
+use crate::node::client::{Client, MEMBERS_MAX};
+use crate::node::group::random;
+use crate::node::storage::disk::Disk;
+use crate::node::storage::layout::BOOTSTRAP;
+use crate::node::storage::two_slot::TwoSlotFile;
+use crate::raft::NodeId;
+use crate::tls;
+
+const MAGIC: &[u8; 8] = b"DKVSEED1";
+
+/// The limits that let the list of a bootstrap fit into its file.
+pub(crate) const SEEDS_MAX: u8 = 9;
+pub(crate) const NAME_BYTES_MAX: usize = 96;
+pub(crate) const URL_BYTES_MAX: usize = 270;
+
+/// The pause between two requests to the same address.
+const ASK_PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a process tries to join before it gives up.
+const JOIN_PATIENCE: Duration = Duration::from_secs(30);
+
+/// How often a process logs what it waits for.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a voter may take to show that it runs.
+const VOTER_WAIT: Duration = Duration::from_secs(2);
+
+const TRY_AGAIN: u8 = 0;
+const INTRODUCED: u8 = 1;
+const REFUSED: u8 = 2;
+
+/// A request to be added to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Application {
+    pub(crate) is_learner: bool,
+    /// Empty if the member will be named after its id.
+    pub(crate) name: String,
+    pub(crate) url: String,
+}
+
+/// Why a member does not add a newcomer.
+#[derive(Debug, thiserror::Error)]
+enum Rejection {
+    #[error("the cluster has no leader")]
+    NoLeader,
+    #[error("the cluster did not complete the change of members")]
+    Unfinished,
+    #[error(
+        "the cluster does not let a process without a peer certificate join: run `dkv config set open-join on`, \
+         or add it with `dkv member add` first"
+    )]
+    Closed,
+    #[error(
+        "member {0:?} has run at that address, and this data directory is not its own: restore its directory, \
+         or remove it with `dkv member remove` and join again"
+    )]
+    AddressTaken(String),
+    #[error("the cluster already has a member named {0:?}: choose another --name, or remove that member")]
+    NameTaken(String),
+    #[error(
+        "voter {0:?} does not answer, or runs release 0.1.0, and one more voter would put the quorum at risk: \
+         start it, remove it with `dkv member remove`, or join with --spare"
+    )]
+    SilentVoter(String),
+    #[error("the name or the peer address is malformed or too long")]
+    Malformed,
+    #[error("a cluster can have at most {MEMBERS_MAX} members")]
+    Full,
+}
+
+/// The name of a voter that does not answer now. Gossip would be too late for a process that was wiped and restarted.
+async fn silent_voter(members: &[Listed], server: rpc::Server<'_>) -> Option<String> {
+    let Identity { cluster, member: own } = server.identity;
+    for Listed { id, note, .. } in members.iter().filter(|member| !member.is_learner && member.id != own) {
+        let status = rpc::member_status(server.links, note.peer_urls.clone(), cluster, *id);
+        if !matches!(timeout(VOTER_WAIT, status).await, Ok(Some(_))) {
+            return Some(note.name.clone());
+        }
+    }
+    None
+}
+
+/// Adds a newcomer, unless it is a member that has yet to start. A repeated request gets the same member.
+async fn admit(
+    application: Application,
+    server: rpc::Server<'_>,
+    client: &Client,
+) -> Result<Introduction, Rejection> {
+    let Application { is_learner, name, url } = application;
+    let is_printable = url.chars().all(|letter| letter.is_ascii_graphic());
+    if name.len() > NAME_BYTES_MAX
+        || url.len() > URL_BYTES_MAX
+        || !is_printable
+        || !Address::of(&url).is_complete()
+    {
+        return Err(Rejection::Malformed);
+    }
+    let members = client.confirmed_members().await.map_err(|_| Rejection::NoLeader)?;
+    let has_url = |urls: &[String]| urls.iter().any(|known| Address::of(known) == Address::of(&url));
+    let member = match members.iter().find(|member| has_url(&member.note.peer_urls)) {
+        None if !server.links.authenticates_peers() && !client.settings().open_join => {
+            return Err(Rejection::Closed);
+        }
+        Some(member) if !member.note.name.is_empty() => {
+            return Err(Rejection::AddressTaken(member.note.name.clone()));
+        }
+        _ if !name.is_empty() && members.iter().any(|member| member.note.name == name) => {
+            return Err(Rejection::NameTaken(name));
+        }
+        Some(member) => member.id,
+        None if members.len() >= MEMBERS_MAX => return Err(Rejection::Full),
+        None if !is_learner && let Some(name) = silent_voter(&members, server).await => {
+            return Err(Rejection::SilentVoter(name));
+        }
+        None => client
+            .add_member(vec![url], is_learner)
+            .await
+            .map_err(|_: MembershipError| Rejection::Unfinished)?,
+    };
+    let members = client.members().into_iter().map(|member| (member.id, member.note)).collect();
+    Ok(Introduction { identity: Identity { member, ..server.identity }, members })
+}
+
+pub(super) async fn answer_application(
+    application: Application,
+    server: rpc::Server<'_>,
+    client: &Client,
+) -> Vec<u8> {
+    match admit(application, server, client).await {
+        Ok(introduction) => introduction.to_response(server.is_sharded),
+        Err(rejection) => {
+            let may_pass =
+                matches!(rejection, Rejection::NoLeader | Rejection::Unfinished | Rejection::SilentVoter(_));
+            [vec![if may_pass { TRY_AGAIN } else { REFUSED }], rejection.to_string().into_bytes()].concat()
+        }
+    }
+}
+
+async fn ask(links: &Links, address: &str, request: &Request, wait: Duration) -> io::Result<Vec<u8>> {
+    let mut stream = timeout(HANDSHAKE_TIMEOUT, links.connect(Address::of(address).as_str())).await??;
+    timeout(wait, rpc::call(&mut stream, request)).await?
+}
+
+/// What an operator can do about a failed request.
+fn explain(error: &io::Error) -> String {
+    use io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
+    match tls::explain(error) {
+        Some(reason) => reason,
+        None if matches!(error.kind(), ConnectionReset | InvalidData | UnexpectedEof) => {
+            "it gave no answer: check that this is a peer address, not a client address, that both ends use peer \
+             certificates with the usage serverAuth or neither does, and that it runs this release"
+                .to_owned()
+        }
+        None => error.to_string(),
+    }
+}
+
+/// Why a process could not join, for each address that it asked.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.iter().map(|(seed, reason)| format!("{seed}: {reason}")).collect::<Vec<_>>().join("; "))]
+pub(crate) struct NotJoined(BTreeMap<String, String>);
+
+/// Asks the members at `seeds` in turn to add this process. Also returns whether their cluster is sharded.
+pub(crate) async fn join(
+    links: &Links,
+    seeds: &[String],
+    application: Application,
+    wait: Duration,
+) -> Result<(Introduction, bool), NotJoined> {
+    let (until, request, mut failures) =
+        (Instant::now() + JOIN_PATIENCE, Request::Join(application), BTreeMap::new());
+    for seed in seeds.iter().cycle().take_while(|_| Instant::now() < until) {
+        let response = ask(links, seed, &request, wait).await.map_err(|error| explain(&error));
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(char::is_control, " ");
+        let reason = match response.as_deref() {
+            Ok([INTRODUCED, bytes @ ..]) if let Ok(introduction) = Introduction::of(bytes) => {
+                return Ok(introduction);
+            }
+            Ok([REFUSED, reason @ ..]) => return Err(NotJoined([(seed.clone(), text(reason))].into())),
+            Ok([TRY_AGAIN, reason @ ..]) => text(reason),
+            Ok(_) => explain(&io::ErrorKind::InvalidData.into()),
+            Err(reason) => reason.clone(),
+        };
+        if failures.insert(seed.clone(), reason.clone()).as_ref() != Some(&reason) {
+            tracing::warn!("cannot join through {seed} yet: {reason}");
+        }
+        sleep(ASK_PAUSE).await;
+    }
+    Err(NotJoined(failures))
+}
+
+/// Asks the members at `seeds` for the member list of a cluster, and returns the first answer within `wait`.
+pub(crate) async fn members(
+    links: &Links,
+    seeds: &[String],
+    own: Identity,
+    wait: Duration,
+) -> Option<BTreeMap<NodeId, Metadata>> {
+    let ask_one = |seed: &String| {
+        let (links, seed) = (links.clone(), seed.clone());
+        timeout(wait, async move { ask(&links, &seed, &Request::Members(own.cluster), wait).await })
+    };
+    let mut calls: JoinSet<_> = seeds.iter().map(ask_one).collect();
+    while let Some(call) = calls.join_next().await {
+        if let Ok(Ok(Ok([INTRODUCED, bytes @ ..]))) =
+            call.as_ref().map(|it| it.as_ref().map(|it| it.as_deref()))
+            && let Ok((introduction, _)) = Introduction::of(bytes)
+        {
+            return Some(introduction.members);
+        }
+    }
+    None
+}
+
+/// What the directory of a process with `--join` remembers.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Ballot {
+    /// Its random number in a bootstrap.
+    pub(crate) number: u64,
+    /// The initial members, once it has agreed to them.
+    pub(crate) recorded: Option<Vec<Candidate>>,
+    /// The peer address of its last run, and the client address if it chose one.
+    pub(crate) peer: String,
+    pub(crate) clients: Option<String>,
+}
+
+impl Ballot {
+    /// Reads the file, if the directory has one.
+    pub(crate) fn read(disk: &impl Disk) -> io::Result<Option<Ballot>> {
+        let Some((_, content)) = TwoSlotFile::open(disk, BOOTSTRAP)? else { return Ok(None) };
+        let mut reader = Reader::new(content.strip_prefix(MAGIC).unwrap_or_default());
+        let text =
+            |reader: &mut Reader<'_>| reader.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+        let mut decode = || {
+            let (number, recorded) = (reader.u64()?, Wire::decode(&mut reader)?);
+            Ok(Ballot { number, recorded, peer: text(&mut reader)?, clients: reader.option(text)? })
+        };
+        let malformed = |_: DecodeError| io::Error::other(format!("the file `{BOOTSTRAP}` is malformed"));
+        decode().map(Some).map_err(malformed)
+    }
+
+    /// Durably records the addresses of this run. A new file gets a number.
+    pub(crate) fn update(disk: &impl Disk, peer: String, clients: Option<String>) -> io::Result<Ballot> {
+        let old = Ballot::read(disk)?;
+        let (number, recorded) = old.clone().map_or((random()?, None), |old| (old.number, old.recorded));
+        let new = Ballot { number, recorded, peer, clients };
+        if old.as_ref() != Some(&new) {
+            new.write(disk)?;
+        }
+        Ok(new)
+    }
+
+    fn write(&self, disk: &impl Disk) -> io::Result<()> {
+        let mut content = [&MAGIC[..], &to_bytes(&self.number), &to_bytes(&self.recorded)].concat();
+        content.put_bytes(self.peer.as_bytes());
+        content.put_bool(self.clients.is_some());
+        self.clients.iter().for_each(|address| content.put_bytes(address.as_bytes()));
+        TwoSlotFile::create(disk, BOOTSTRAP, &content).map(drop)
+    }
+}
+
+fn describe(conflict: Conflict) -> &'static str {
+    match conflict {
+        Conflict::OtherTerms => {
+            "its --join or --shards differs from this process's: use the same values on both"
+        }
+        Conflict::NotASeed => "this process is not among the seeds, and will ask to join once they run",
+        Conflict::SameProcess => "two seeds lead to the same process, or to copies of one data directory",
+        Conflict::SameName => "two seeds have the same --name",
+        Conflict::OtherList => {
+            "its data directory or this one was replaced during the bootstrap. If no seed has begun to serve, \
+             stop them all, delete their data directories, and start them again"
+        }
+    }
+}
+
+/// Answers the other seeds. All other connections are closed.
+async fn answer_seeds(links: &Links, listener: &TcpListener, answer: watch::Receiver<Answer>) -> io::Error {
+    let mut tasks = JoinSet::new();
+    loop {
+        let (arrival, links, answer) = (links.arrival(listener).await, links.clone(), answer.clone());
+        while tasks.try_join_next().is_some() {}
+        if tasks.len() < HANDSHAKES_MAX {
+            tasks.spawn(timeout(HANDSHAKE_TIMEOUT, async move {
+                let (mut stream, opening) = read_opening(&links, arrival).await?;
+                let response = match opening {
+                    Opening::Rpc(Request::Meet) => to_bytes(&*answer.borrow()),
+                    Opening::Rpc(Request::Join(_)) => {
+                        [&[TRY_AGAIN][..], b"the cluster has not formed"].concat()
+                    }
+                    _ => return Ok(()),
+                };
+                rpc::respond(&mut stream, &response).await
+            }));
+        }
+    }
+}
+
+async fn poll_seed(
+    links: Links,
+    (at, seed): (usize, String),
+    answers: mpsc::Sender<(usize, io::Result<Answer>)>,
+) {
+    loop {
+        let response = ask(&links, &seed, &Request::Meet, HANDSHAKE_TIMEOUT).await;
+        drop(answers.send((at, response.and_then(|bytes| Ok(from_bytes(&bytes)?)))).await);
+        sleep(ASK_PAUSE).await;
+    }
+}
+
+/// Agrees with the other seeds on the initial members. Returns them with this directory's number, or nothing if a
+/// cluster runs without this process.
+///
+/// # Errors
+/// The disk failed.
+pub(crate) async fn bootstrap(
+    (links, listener): (&Links, &TcpListener),
+    (disk, ballot): (&impl Disk, Ballot),
+    Application { name, url, .. }: Application,
+    terms: Terms,
+) -> io::Result<Option<(u64, Vec<Candidate>)>> {
+    let (number, seeds) = (ballot.number, terms.seeds.clone());
+    let mut bootstrap = <Bootstrap>::new(Candidate::new(number, name, url), terms, ballot.recorded.clone());
+    let (own_answer, (sender, mut answers)) = (watch::Sender::new(bootstrap.answer()), mpsc::channel(1));
+    let poll = |seed| poll_seed(links.clone(), seed, sender.clone());
+    let _polls: JoinSet<()> = seeds.iter().cloned().enumerate().map(poll).collect();
+    let decide = async {
+        let mut progress = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+        let mut obstacles: BTreeMap<&str, String> = BTreeMap::new();
+        loop {
+            let (at, answer) = tokio::select! {
+                Some(answered) = answers.recv() => answered,
+                _ = progress.tick() => {
+                    obstacles.iter().for_each(|(seed, reason)| tracing::warn!("waiting for seed {seed}: {reason}"));
+                    continue;
+                }
+            };
+            obstacles.remove(seeds[at].as_str());
+            match answer.map(|answer| bootstrap.hear(at, answer)) {
+                Ok(Next::Wait) => {}
+                Ok(Next::Record(list)) => {
+                    Ballot { recorded: Some(list), ..ballot.clone() }.write(disk)?;
+                    own_answer.send_replace(bootstrap.answer());
+                }
+                Ok(Next::Start(list)) => return Ok(Some((number, list))),
+                Ok(Next::Join) => return Ok(None),
+                Ok(Next::Stuck(conflict)) => _ = obstacles.insert(&seeds[at], describe(conflict).to_owned()),
+                Err(error) => _ = obstacles.insert(&seeds[at], explain(&error)),
+            }
+        }
+    };
+    tracing::info!("waiting for all {} seeds to agree on a new cluster", seeds.len());
+    tokio::select! {
+        decided = decide => decided,
+        never = answer_seeds(links, listener, own_answer.subscribe()) => Err(never),
+    }
+}

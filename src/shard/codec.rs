@@ -1,0 +1,171 @@
+//! The encoding of requests, replies and stored state. Fields follow each other in the order that is listed here.
+//!
+//! A command begins with the version 3, which tells it from those of the [state machine](crate::machine).
+
+use alloc::vec::Vec;
+
+use super::locks::{Footprint, Lock};
+use super::map::{Change, ChangeError, GroupId, Map, Move, Placement};
+use super::message::{Command, Cursor, Page, Part, Query, Reply, Request, Scope, Summary, TxnId, Vote};
+use super::state::{Arrival, Incoming, Outgoing, Ownership};
+use crate::codec::kv::{wire_fields, wire_variants};
+use crate::codec::{DecodeError, Reader, Wire, Writer};
+use crate::machine::Event;
+
+pub(super) const VERSION: u8 = 3;
+
+impl Command {
+    /// The bytes of the command's log entry.
+    #[must_use]
+    pub fn to_entry(&self) -> Vec<u8> {
+        let mut bytes = alloc::vec![VERSION];
+        self.encode(&mut bytes);
+        bytes
+    }
+
+    /// Decodes the bytes of a log entry.
+    pub fn of_entry(bytes: &[u8]) -> Result<Command, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        if reader.u8()? != VERSION {
+            return Err(DecodeError::new(0, "not a command of a sharded cluster"));
+        }
+        let command = Command::decode(&mut reader)?;
+        reader.finish().map(|()| command)
+    }
+}
+
+impl Wire for GroupId {
+    const MIN_BYTES: usize = 2;
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u16(self.0);
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<GroupId, DecodeError> {
+        reader.u16().map(GroupId)
+    }
+}
+
+impl Wire for Map {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.version);
+        out.put_count(self.groups.len());
+        for (group, placement) in &self.groups {
+            group.encode(out);
+            placement.encode(out);
+        }
+        self.moves.encode(out);
+        out.put_u16(self.initial_groups);
+        out.put_u16(self.last_group);
+        out.put_u64(self.last_epoch);
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Map, DecodeError> {
+        let version = reader.u64()?;
+        let groups = (0..reader.counted(Placement::MIN_BYTES)?)
+            .map(|_| Ok((GroupId::decode(reader)?, Placement::decode(reader)?)))
+            .collect::<Result<_, DecodeError>>()?;
+        let (moves, initial_groups, last_group) = (Wire::decode(reader)?, reader.u16()?, reader.u16()?);
+        Ok(Map { version, groups, moves, initial_groups, last_group, last_epoch: reader.u64()? })
+    }
+}
+
+wire_fields! {
+    Placement<>, 26, { slots, replicas, leaving, founders, unstarted, lost, unsettled, is_retiring };
+    Move<>, 16, { epoch, slots, from, to };
+    TxnId<>, 14, { home, nonce, attempt };
+    Scope<>, 12, { slots, bytes_max };
+    Footprint<>, 8, { reads, writes };
+    Part<>, 28, { scope, footprint, compares, ops };
+    Vote<>, 14, { group, prepared, chosen };
+    Page<>, 20, { from, to, puts, deletes, revision, is_caught_up, is_last };
+    Summary<>, 36, { revision, slots, locks, records, received_keys };
+    Event<>, 14, { key, revision, record, previous };
+    Lock<>, 20, { prepared, slots, footprint };
+    Arrival<>, 12, { slots, revision };
+    Incoming<>, 21, { epoch, slots, cursor, received_keys };
+    Outgoing<>, 13, { epoch, slots, frozen_at };
+    Ownership<>, 19, { slots, epoch, arrivals, incoming, outgoing, purge };
+}
+
+wire_variants! {
+    Change, 1, {
+        0 => Found { groups: groups, members: members };
+        1 => AddGroup { group: group, members: members };
+        2 => RemoveGroup { 0: group };
+        3 => MoveSlots { slots: slots, to: to };
+        4 => MoveReplica { group: group, from: from, to: to };
+        5 => Rebalance { members: members };
+        6 => Switch { 0: epoch };
+        7 => EndMove { 0: epoch };
+        8 => Settle { group: group, version: version };
+        9 => Retire { 0: group };
+        10 => Start { group: group, member: member };
+        11 => Lose { group: group, replica: replica };
+    }
+    ChangeError, 1, {
+        0 => NotFounded {};
+        1 => NoSuchGroup { 0: group };
+        2 => Busy {};
+        3 => LastGroup {};
+        4 => TooManyGroups {};
+        5 => TooFewMembers {};
+        6 => NotAReplica {};
+        7 => AlreadyAReplica {};
+    }
+    Cursor, 1, {
+        0 => Start {};
+        1 => Scan { next: next, since: since };
+        2 => Follow { revision: revision, sequence: sequence };
+    }
+    Command, 1, {
+        0 => Map { 0: change };
+        1 => Found { 0: slots };
+        2 => Run { scope: scope, txn: txn };
+        3 => Prepare { txn: txn, part: part, is_read_only: is_read_only };
+        4 => Decide { txn: txn, record: record };
+        5 => Finish { txn: txn, vote: vote };
+        6 => Abort { 0: txn };
+        7 => Forget { 0: txn };
+        8 => Receive { epoch: epoch, slots: slots };
+        9 => Import { epoch: epoch, page: page };
+        10 => Freeze { epoch: epoch, slots: slots };
+        11 => Release { 0: epoch };
+        12 => Purge {};
+        13 => Compact { 0: revision };
+    }
+    Query, 1, {
+        0 => Run { scope: scope, txn: txn };
+        1 => Probe { 0: part };
+        2 => Confirm { part: part, chosen: chosen, since: since };
+        3 => Export { epoch: epoch, slots: slots, cursor: cursor };
+        4 => Changes { keys: keys, slot: slot, from: from, prev_kv: prev_kv };
+        5 => Describe {};
+    }
+    Request, 2, {
+        0 => Propose { 0: command };
+        1 => Read { 0: query };
+        2 => StaleRead { 0: query };
+    }
+    Reply, 1, {
+        0 => Done {};
+        1 => Ran { revision: revision, outcome: outcome };
+        2 => Prepared { index: index, verdicts: verdicts };
+        3 => Probed { revision: revision, verdicts: verdicts };
+        4 => Finished { revision: revision, outcomes: outcomes };
+        5 => Committed { 0: record };
+        6 => Conflict {};
+        7 => NotOwner {};
+        8 => TooLarge {};
+        9 => Refused { 0: refusal };
+        10 => Receiving { 0: cursor };
+        11 => Purging {};
+        12 => Page { 0: page };
+        13 => Events { events: events, next: next };
+        14 => Compacted { 0: revision };
+        15 => Summary { 0: summary };
+        16 => Unchanged { 0: error };
+        17 => Removed {};
+        18 => Failed { 0: failure };
+    }
+}

@@ -1,0 +1,375 @@
+//! Runs one client request, and tries it again while it has had no effect.
+//!
+//! | request | rounds |
+//! |---|---|
+//! | within one group | `Run` |
+//! | a read over several groups | `Probe`, `Confirm` |
+//! | a read that has met several conflicts | `Prepare` until no lock is queued, `Finish` |
+//! | a write over several groups | `Prepare` at the home group, `Prepare` at the others, `Decide`, `Finish` |
+
+use alloc::vec::Vec;
+use core::marker::PhantomData;
+use core::mem::take;
+
+use super::map::{GroupId, Map};
+use super::message::{Command, Query, Reply, Request, TxnId, Verdict, Vote};
+use super::plan::{Choice, Plan, groups_of};
+use super::procedure::{Call, Next, Pause, Procedure, Step, propose};
+use super::recovery::has_finished;
+use super::rules::{Rules, Shipped};
+use crate::kv::{self, LeaseId, Revision};
+use crate::machine::{Op, Refusal, Txn, TxnOutcome, check_txn, for_each_op};
+use crate::raft::{self, Index};
+use crate::replica::Failure;
+
+/// The result of a request.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Answer {
+    /// The outcome of the transaction.
+    pub outcome: TxnOutcome,
+    /// The groups that took part, each with its revision after the request if that is known. For a read these
+    /// revisions form a consistent cut of its keys.
+    pub revisions: Vec<(GroupId, Option<Revision>)>,
+}
+
+/// Why a request has no answer. It had no effect, unless the error is `Unknown`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum TxnError {
+    /// The store refuses it.
+    Refused(Refusal),
+    /// It covers more than [`REQUEST_BYTES_MAX`](super::REQUEST_BYTES_MAX).
+    TooLarge,
+    /// It kept meeting the locks of other transactions.
+    Contended,
+    /// Its slots were moving, or their group was starting, all the time.
+    Moving,
+    /// A group did not take it.
+    Unavailable(Failure),
+    /// It names a lease.
+    HasLease,
+    /// It reads at a revision without being pinned to a group.
+    NeedsGroup,
+    /// It is pinned to a group, and has a key of this other one.
+    OtherGroup(GroupId),
+    /// It may or may not take effect.
+    Unknown,
+}
+
+type Output = Result<Answer, TxnError>;
+
+/// The round whose replies the coordinator waits for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+enum Phase {
+    #[default]
+    Idle,
+    Running(GroupId),
+    Probing,
+    /// The second pass of a read, or its `Finish`.
+    Reading(Choice),
+    Preparing,
+    /// A reader pauses before it asks again for its queued locks.
+    Queued,
+    Deciding(Choice),
+    /// The outcome of `Decide` is unknown, so the home group is asked.
+    Asking(Choice),
+    /// Holds the reply of the home group.
+    Finishing(Choice, Reply),
+}
+
+/// A lock in one group, with its verdicts unless it is queued.
+type Held = (Index, Option<Vec<Verdict>>);
+
+/// The procedure for one client request.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Coordinator<R = Shipped> {
+    txn: Txn,
+    is_read_only: bool,
+    pinned: Option<GroupId>,
+    may_be_stale: bool,
+    nonce: u64,
+    attempt: u32,
+    conflicts: u32,
+    /// What ended the last attempt.
+    obstacle: TxnError,
+    phase: Phase,
+    plan: Plan,
+    /// For each group of the plan.
+    locks: Vec<Option<Held>>,
+    rules: PhantomData<R>,
+}
+
+impl<R: Rules> Coordinator<R> {
+    /// A coordinator for a transaction. No other coordinator may have the same `nonce`.
+    #[must_use]
+    pub fn new(txn: Txn, nonce: u64) -> Coordinator<R> {
+        let mut is_read_only = true;
+        for_each_op(&txn, &mut |op| is_read_only &= matches!(op, Op::Range(..) | Op::Txn(_)));
+        Coordinator {
+            txn,
+            is_read_only,
+            pinned: None,
+            may_be_stale: false,
+            nonce,
+            attempt: 0,
+            conflicts: 0,
+            obstacle: TxnError::Contended,
+            phase: Phase::Idle,
+            plan: Plan::default(),
+            locks: Vec::new(),
+            rules: PhantomData,
+        }
+    }
+
+    /// Limits the request to one group. Its ranges then cover only that group's keys, and may name its revisions.
+    #[must_use]
+    pub fn pinned(self, pinned: Option<GroupId>) -> Coordinator<R> {
+        Coordinator { pinned, ..self }
+    }
+
+    /// Lets a read within one group see any replica's state.
+    #[must_use]
+    pub fn may_be_stale(self, may_be_stale: bool) -> Coordinator<R> {
+        Coordinator { may_be_stale, ..self }
+    }
+
+    fn id(&self) -> TxnId {
+        TxnId { home: self.plan.scopes[0].0, nonce: self.nonce, attempt: self.attempt }
+    }
+
+    fn check(&self) -> Result<(), TxnError> {
+        let mut checked = check_txn(&self.txn).map_err(|refusal| TxnError::Refused(Refusal::Store(refusal)));
+        for_each_op(&self.txn, &mut |op| match op {
+            Op::Put(put) if put.lease != LeaseId::NONE => checked = Err(TxnError::HasLease),
+            Op::Range(_, Some(_)) if self.pinned.is_none() => checked = Err(TxnError::NeedsGroup),
+            _ => {}
+        });
+        checked
+    }
+
+    fn round(&mut self, phase: Phase, calls: Vec<Call>) -> Step<Output> {
+        self.phase = phase;
+        Next::Round(calls).into()
+    }
+
+    fn begin(&mut self, map: &Map) -> Step<Output> {
+        if let Err(error) = self.check() {
+            return Next::Done(Err(error)).into();
+        }
+        let mut scopes = groups_of(&self.txn, map, self.pinned);
+        if let Some(other) = scopes.keys().find(|group| self.pinned.is_some_and(|pinned| pinned != **group)) {
+            return Next::Done(Err(TxnError::OtherGroup(*other))).into();
+        }
+        let needs_locks = self.is_read_only && self.conflicts >= R::reads_before_locking();
+        if scopes.len() == 1
+            && !needs_locks
+            && let Some((group, scope)) = scopes.pop_first()
+        {
+            let txn = self.txn.clone();
+            let request = match (self.is_read_only, self.may_be_stale && self.attempt == 0) {
+                (false, _) => Request::Propose(Command::Run { scope, txn }),
+                (true, false) => Request::Read(Query::Run { scope, txn }),
+                (true, true) => Request::StaleRead(Query::Run { scope, txn }),
+            };
+            return self.round(Phase::Running(group), alloc::vec![(group, request)]);
+        }
+        self.plan = Plan::new(&self.txn, scopes);
+        if self.is_read_only && !needs_locks {
+            let parts = self.plan.parts::<R>(&self.txn);
+            let calls = parts.map(|(group, part)| (group, Request::Read(Query::Probe(part)))).collect();
+            return self.round(Phase::Probing, calls);
+        }
+        self.locks = alloc::vec![None; self.plan.scopes.len()];
+        self.prepare()
+    }
+
+    /// Whether the next round of `Prepare` includes each group.
+    fn unprepared(&self) -> Vec<bool> {
+        let is_home_first = !self.is_read_only && self.locks[0].is_none() && !R::prepares_beside_home();
+        let lacks = |(at, lock): (usize, &Option<Held>)| {
+            !matches!(lock, Some((_, Some(_)))) && (at == 0 || !is_home_first)
+        };
+        self.locks.iter().enumerate().map(lacks).collect()
+    }
+
+    fn prepare(&mut self) -> Step<Output> {
+        let (txn, is_read_only) = (self.id(), self.is_read_only);
+        let parts = self.plan.parts::<R>(&self.txn).zip(self.unprepared()).filter(|(_, is_due)| *is_due);
+        let calls =
+            parts.map(|((group, part), _)| propose(group, Command::Prepare { txn, part, is_read_only }));
+        let calls = calls.collect();
+        self.round(Phase::Preparing, calls)
+    }
+
+    fn prepared(&mut self, replies: Vec<Reply>) -> Step<Output> {
+        let asked = self.unprepared().into_iter().enumerate().filter(|(_, is_asked)| *is_asked);
+        let (count, mut refusals) = (replies.len(), Vec::new());
+        for ((at, _), reply) in asked.zip(replies) {
+            self.locks[at] = match reply {
+                Reply::Prepared { index, verdicts } => Some((index, verdicts)),
+                refusal => {
+                    // The group may hold a lock all the same, and then it must be told of the abort.
+                    let may_hold = self.locks[at].is_some() || refusal == Reply::Failed(Failure::Unknown);
+                    refusals.push(refusal);
+                    may_hold.then_some((Index::ZERO, None))
+                }
+            };
+        }
+        if !R::may_commit(count - refusals.len(), count) || self.locks[0].is_none() {
+            return self.fail(refusals.first());
+        } else if refusals.is_empty() && self.locks.iter().any(Option::is_none) {
+            return self.prepare();
+        } else if refusals.is_empty() && self.unprepared().contains(&true) {
+            (self.phase, self.obstacle) = (Phase::Queued, TxnError::Contended);
+            return Next::Pause(Pause::Conflict).into();
+        }
+        let verdicts = self.locks.iter().map(|lock| lock.as_ref().and_then(|(_, found)| found.as_deref()));
+        let Some(choice) = self.plan.choose(&self.txn, verdicts.map(Option::unwrap_or_default)) else {
+            return self.fail(Some(&Reply::Refused(Refusal::Store(kv::Refusal::KeyNotFound))));
+        };
+        let (txn, record) = (self.id(), self.record(&choice));
+        if self.is_read_only {
+            let calls = record.into_iter().map(|vote| propose(vote.group, Command::Finish { txn, vote }));
+            return self.round(Phase::Reading(choice), calls.collect());
+        }
+        let decide = alloc::vec![propose(txn.home, Command::Decide { txn, record })];
+        if R::answers_before_decision()
+            && let Some(answer) = self.answer(&choice, alloc::vec![Reply::Done; self.locks.len()])
+        {
+            return Step { background: decide, next: Next::Done(Ok(answer)) };
+        }
+        self.round(Phase::Deciding(choice), decide)
+    }
+
+    fn record(&self, choice: &Choice) -> Vec<Vote> {
+        let votes = self.plan.scopes.iter().zip(&self.locks).map(|((group, scope), lock)| Vote {
+            group: *group,
+            prepared: lock.as_ref().map_or(Index::ZERO, |(index, _)| *index),
+            chosen: self.plan.chosen(scope, choice),
+        });
+        votes.collect()
+    }
+
+    fn probed(&mut self, replies: &[Reply]) -> Step<Output> {
+        let mut probes = Vec::new();
+        for reply in replies {
+            let Reply::Probed { revision, verdicts } = reply else { return self.fail(Some(reply)) };
+            probes.push((*revision, &verdicts[..]));
+        }
+        let choice = self.plan.choose(&self.txn, probes.iter().map(|(_, verdicts)| *verdicts));
+        let choice = choice.expect("only a put can be invalid");
+        let calls = self.plan.parts::<R>(&self.txn).zip(probes).map(|((group, part), (since, _))| {
+            let chosen = self.plan.chosen(&part.scope, &choice);
+            (group, Request::Read(Query::Confirm { part, chosen, since }))
+        });
+        let calls = calls.collect();
+        self.round(Phase::Reading(choice), calls)
+    }
+
+    fn read(&mut self, choice: &Choice, replies: Vec<Reply>) -> Step<Output> {
+        match replies.iter().find(|reply| !matches!(reply, Reply::Finished { .. })) {
+            Some(refusal) => self.fail(Some(refusal)),
+            None => Next::Done(self.answer(choice, replies).ok_or(TxnError::Unknown)).into(),
+        }
+    }
+
+    fn decided(&mut self, choice: Choice, reply: Reply, may_ask: bool) -> Step<Output> {
+        let txn = self.id();
+        match reply {
+            Reply::Finished { .. } | Reply::Committed(_) => {
+                let others = self.record(&choice).into_iter().skip(1);
+                let calls = others.map(|vote| propose(vote.group, Command::Finish { txn, vote })).collect();
+                self.round(Phase::Finishing(choice, reply), calls)
+            }
+            Reply::Failed(Failure::Unknown) if may_ask => {
+                self.round(Phase::Asking(choice), alloc::vec![propose(txn.home, Command::Abort(txn))])
+            }
+            Reply::Failed(_) if may_ask => self.fail(Some(&reply)),
+            Reply::Done | Reply::Removed if R::missing_record_means_aborted() => self.fail(None),
+            // Either another member has aborted the transaction, or it has finished it and deleted the record.
+            Reply::Done | Reply::Removed => {
+                Step { background: self.aborts(), next: Next::Done(Err(TxnError::Unknown)) }
+            }
+            _ => Next::Done(Err(TxnError::Unknown)).into(),
+        }
+    }
+
+    /// The transaction has committed. A group that has not answered keeps its lock until recovery finishes it.
+    fn finished(&self, choice: &Choice, at_home: Reply, mut replies: Vec<Reply>) -> Step<Output> {
+        let (txn, may_forget) = (self.id(), R::may_forget(replies.iter().all(has_finished)));
+        replies.insert(0, at_home);
+        Step {
+            background: Vec::from_iter(may_forget.then(|| propose(txn.home, Command::Forget(txn)))),
+            next: Next::Done(self.answer(choice, replies).ok_or(TxnError::Unknown)),
+        }
+    }
+
+    fn answer(&self, choice: &Choice, replies: Vec<Reply>) -> Option<Answer> {
+        let results = self.plan.scopes.iter().zip(replies).map(|((group, _), reply)| match reply {
+            Reply::Finished { revision, outcomes } => ((*group, Some(revision)), Some(outcomes)),
+            _ => ((*group, None), None),
+        });
+        let (revisions, outcomes): (Vec<_>, Vec<_>) = results.unzip();
+        Some(Answer { outcome: self.plan.join(&self.txn, choice, outcomes.into_iter())?, revisions })
+    }
+
+    fn aborts(&self) -> Vec<Call> {
+        let held = self.plan.scopes.iter().zip(&self.locks).filter(|(_, lock)| lock.is_some());
+        held.map(|((group, _), _)| propose(*group, Command::Abort(self.id()))).collect()
+    }
+
+    /// Ends an attempt that can never commit, and tries again if that may help.
+    fn fail(&mut self, reply: Option<&Reply>) -> Step<Output> {
+        let (obstacle, pause) = match reply {
+            Some(Reply::Refused(refusal)) => (TxnError::Refused(*refusal), None),
+            Some(Reply::TooLarge) => (TxnError::TooLarge, None),
+            Some(Reply::NotOwner | Reply::Removed) => (TxnError::Moving, Some(Pause::Moved)),
+            Some(Reply::Failed(failure @ Failure::Refused(raft::Refusal::Busy | raft::Refusal::NoRoom))) => {
+                (TxnError::Unavailable(*failure), None)
+            }
+            Some(Reply::Failed(Failure::Unknown)) => {
+                (TxnError::Unavailable(Failure::Lost), Some(Pause::Unavailable))
+            }
+            Some(Reply::Failed(failure)) => (TxnError::Unavailable(*failure), Some(Pause::Unavailable)),
+            _ => (TxnError::Contended, Some(Pause::Conflict)),
+        };
+        let background = self.aborts();
+        (self.plan, self.locks, self.obstacle) = (Plan::default(), Vec::new(), obstacle);
+        self.attempt += 1;
+        self.conflicts += u32::from(obstacle == TxnError::Contended);
+        Step { background, next: pause.map_or(Next::Done(Err(obstacle)), Next::Pause) }
+    }
+}
+
+impl<R: Rules> Procedure for Coordinator<R> {
+    type Output = Output;
+
+    fn step(&mut self, map: &Map, mut replies: Vec<Reply>) -> Step<Output> {
+        let mut only = || replies.pop().expect("the round had one call");
+        match take(&mut self.phase) {
+            Phase::Idle => self.begin(map),
+            Phase::Running(group) => match only() {
+                Reply::Ran { revision, outcome } => {
+                    Next::Done(Ok(Answer { outcome, revisions: alloc::vec![(group, Some(revision))] })).into()
+                }
+                Reply::Failed(Failure::Unknown) if !self.is_read_only => {
+                    Next::Done(Err(TxnError::Unknown)).into()
+                }
+                refusal => self.fail(Some(&refusal)),
+            },
+            Phase::Probing => self.probed(&replies),
+            Phase::Reading(choice) => self.read(&choice, replies),
+            Phase::Preparing => self.prepared(replies),
+            Phase::Queued => self.prepare(),
+            Phase::Deciding(choice) => self.decided(choice, only(), true),
+            Phase::Asking(choice) => self.decided(choice, only(), false),
+            Phase::Finishing(choice, at_home) => self.finished(&choice, at_home, replies),
+        }
+    }
+
+    /// A reader that gives up while it is queued leaves its locks to recovery.
+    fn give_up(&self) -> Output {
+        Err(self.obstacle)
+    }
+}

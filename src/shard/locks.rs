@@ -1,0 +1,150 @@
+//! Locks on keys and ranges. A writer never waits for a lock while it holds one, so there are no deadlocks.
+
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use super::message::TxnId;
+use super::rules::Rules;
+use super::slots::Slots;
+use super::state;
+use crate::kv::{EngineError, KeyRange};
+use crate::machine::{Op, Tables, Txn};
+use crate::raft::Index;
+
+/// How many transactions may hold a lock in one group. Every write is checked against each of them.
+pub const LOCKS_MAX: usize = 256;
+
+/// The keys that a transaction may read and write, in any of its branches. Each list is sorted by its first keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Footprint {
+    pub(super) reads: Vec<KeyRange>,
+    pub(super) writes: Vec<KeyRange>,
+}
+
+/// A prepared part of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Lock {
+    pub(super) prepared: Index,
+    pub(super) slots: Slots,
+    pub(super) footprint: Footprint,
+}
+
+/// The keys that an operation names. A nested transaction names none itself.
+pub(super) fn keys_of(op: &Op) -> Option<KeyRange> {
+    match op {
+        Op::Range(range, _) => Some(range.keys.clone()),
+        Op::Put(put) => Some(KeyRange::One(put.key.clone())),
+        Op::Delete(delete) => Some(delete.keys.clone()),
+        Op::Txn(_) => None,
+    }
+}
+
+fn first_key(keys: &KeyRange) -> &[u8] {
+    let (KeyRange::One(first) | KeyRange::Between(first, _) | KeyRange::From(first)) = keys;
+    first
+}
+
+fn ends_before(keys: &KeyRange, key: &[u8]) -> bool {
+    match keys.bounds().1 {
+        Bound::Included(last) => last < key,
+        Bound::Excluded(end) => end <= key,
+        Bound::Unbounded => false,
+    }
+}
+
+/// Whether two sorted lists share a key.
+fn overlap(mut left: &[KeyRange], mut right: &[KeyRange]) -> bool {
+    while let ([a, ..], [b, ..]) = (left, right) {
+        if ends_before(a, first_key(b)) {
+            left = &left[1..];
+        } else if ends_before(b, first_key(a)) {
+            right = &right[1..];
+        } else {
+            return true;
+        }
+    }
+    false
+}
+
+impl Footprint {
+    pub(super) fn of<R: Rules>(txn: &Txn) -> Footprint {
+        let mut footprint = Footprint::default();
+        footprint.add::<R>(txn);
+        for list in [&mut footprint.reads, &mut footprint.writes] {
+            list.retain(|keys| !ends_before(keys, first_key(keys)));
+            list.retain(|keys| R::locks_ranges() || matches!(keys, KeyRange::One(_)));
+            list.sort_by(|a, b| first_key(a).cmp(first_key(b)));
+            list.dedup();
+        }
+        footprint
+    }
+
+    fn add<R: Rules>(&mut self, txn: &Txn) {
+        self.reads.extend(txn.compares.iter().map(|compare| compare.keys.clone()));
+        for op in txn.then.iter().chain(txn.otherwise.iter().filter(|_| R::locks_both_branches())) {
+            match op {
+                // History does not change.
+                Op::Range(_, Some(_)) => {}
+                Op::Range(..) => self.reads.extend(keys_of(op)),
+                Op::Put(_) | Op::Delete(_) => self.writes.extend(keys_of(op)),
+                Op::Txn(nested) => self.add::<R>(nested),
+            }
+        }
+    }
+
+    pub(super) fn filtered(&self, keeps: impl Fn(&KeyRange) -> bool) -> Footprint {
+        let filtered = |list: &[KeyRange]| list.iter().filter(|keys| keeps(keys)).cloned().collect();
+        Footprint { reads: filtered(&self.reads), writes: filtered(&self.writes) }
+    }
+
+    pub(super) fn reads_key(&self, key: &[u8]) -> bool {
+        self.reads.iter().any(|keys| keys.contains(key))
+    }
+
+    fn conflicts_with(&self, other: &Footprint) -> bool {
+        overlap(&self.writes, &other.writes)
+            || overlap(&self.writes, &other.reads)
+            || overlap(&self.reads, &other.writes)
+    }
+}
+
+/// Whether a transaction other than `own` holds a conflicting lock. The footprint is computed only if any lock exists.
+pub(super) fn is_locked(
+    view: &impl Tables,
+    own: Option<TxnId>,
+    footprint: impl FnOnce() -> Footprint,
+) -> Result<bool, EngineError> {
+    let footprint = core::cell::LazyCell::new(footprint);
+    for found in state::locks(view) {
+        let (txn, lock) = found?;
+        if Some(txn) != own && lock.footprint.conflicts_with(&footprint) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_overlap_if_they_share_a_key() {
+        let keys = ["a", "b", "c", "d"];
+        let between = |from| keys.map(|until| KeyRange::Between(<&str>::into(from), until.into()));
+        let mut all: Vec<_> = keys.into_iter().flat_map(between).collect();
+        all.retain(|keys| !ends_before(keys, first_key(keys)));
+        all.extend(keys.into_iter().flat_map(|key| [KeyRange::One(key.into()), KeyRange::From(key.into())]));
+        all.sort_by(|a, b| first_key(a).cmp(first_key(b)));
+        for (at, first) in all.iter().enumerate() {
+            for list in all[at..].iter().map(|second| [first.clone(), second.clone()]) {
+                for other in &all {
+                    let is_shared =
+                        |key: &[u8]| other.contains(key) && list.iter().any(|keys| keys.contains(key));
+                    let expected = keys.iter().any(|key| is_shared(key.as_bytes()));
+                    assert_eq!(overlap(&list, core::slice::from_ref(other)), expected, "{list:?} {other:?}");
+                }
+            }
+        }
+    }
+}

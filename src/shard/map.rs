@@ -1,0 +1,401 @@
+//! The state of the meta group: the slots and the replicas of each data group, and the queue of moves.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::fmt;
+
+use super::balance;
+use super::slots::{SLOTS, Slots};
+use crate::raft::NodeId;
+
+/// How many data groups a cluster can have.
+pub const GROUPS_MAX: u16 = 256;
+
+/// How many replicas one member can hold. Each has its own threads, log and connections.
+pub const GROUPS_PER_MEMBER_MAX: usize = 64;
+
+/// How many replicas a group has, if the cluster has that many members.
+pub const REPLICAS: usize = 3;
+
+/// A Raft group. The id of a removed group is never used again.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct GroupId(pub u16);
+
+impl GroupId {
+    /// The group that holds the [`Map`] and the member list. It holds no keys.
+    pub const META: GroupId = GroupId(0);
+}
+
+impl fmt::Display for GroupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl fmt::Debug for GroupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "g{}", self.0)
+    }
+}
+
+/// What the map knows of one data group. Members are named by their ids in the meta group.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Placement {
+    /// The slots that it serves.
+    pub slots: Slots,
+    /// The members that should hold a replica.
+    pub replicas: Vec<NodeId>,
+    /// The members that must keep their replica until the group has removed it.
+    pub leaving: Vec<NodeId>,
+    /// The initial voters.
+    pub founders: Vec<NodeId>,
+    /// The founders that have not created their directory yet. Only they may bootstrap the group. Otherwise founders
+    /// that have lost their directories would replace it with an empty one.
+    pub unstarted: Vec<NodeId>,
+    /// The replicas whose directories are lost, by their ids in the data group. The group replaces them.
+    pub lost: Vec<NodeId>,
+    /// The map's version at the last change of `replicas` or `lost`, until the group reports that it has these voters.
+    pub unsettled: Option<u64>,
+    /// Whether the group is being removed.
+    pub is_retiring: bool,
+}
+
+impl Placement {
+    /// The members that hold a replica, or are about to.
+    pub fn holders(&self) -> impl Iterator<Item = NodeId> {
+        self.replicas.iter().chain(&self.leaving).copied()
+    }
+
+    fn set_replicas(&mut self, replicas: Vec<NodeId>, version: u64) {
+        if replicas != self.replicas {
+            self.leaving = self.holders().filter(|member| !replicas.contains(member)).collect();
+            self.unstarted.retain(|member| replicas.contains(member));
+            (self.replicas, self.unsettled) = (replicas, Some(version));
+        }
+    }
+}
+
+/// A move of slots from one group to another.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Move {
+    /// Moves run one at a time, in the order of their epochs.
+    pub epoch: u64,
+    /// The slots.
+    pub slots: Slots,
+    /// The source.
+    pub from: GroupId,
+    /// The target.
+    pub to: GroupId,
+}
+
+/// Which group serves each slot, and which members hold each group.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Map {
+    /// Grows with every change.
+    pub version: u64,
+    /// The data groups.
+    pub groups: BTreeMap<GroupId, Placement>,
+    /// The moves that are not complete. The first one is under way.
+    pub moves: Vec<Move>,
+    pub(super) initial_groups: u16,
+    pub(super) last_group: u16,
+    pub(super) last_epoch: u64,
+}
+
+/// A change of the map. `members` lists the members that may get replicas.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Change {
+    /// Creates the map, unless it exists.
+    Found { groups: u16, members: Vec<NodeId> },
+    /// Adds the [next group](Map::next_group), and moves an equal share of the slots to it.
+    AddGroup { group: GroupId, members: Vec<NodeId> },
+    /// Moves a group's slots to the other groups, and then removes it.
+    RemoveGroup(GroupId),
+    /// Moves slots.
+    MoveSlots { slots: Slots, to: GroupId },
+    /// Moves one replica of a group to another member.
+    MoveReplica { group: GroupId, from: NodeId, to: NodeId },
+    /// Spreads the slots evenly over the groups, and the replicas evenly over these members.
+    Rebalance { members: Vec<NodeId> },
+    /// The target of the move with this epoch serves its slots.
+    Switch(u64),
+    /// The source of the move with this epoch has deleted its copy.
+    EndMove(u64),
+    /// A group's voters are the replicas of this version.
+    Settle { group: GroupId, version: u64 },
+    /// A retiring group holds no slot and no transaction.
+    Retire(GroupId),
+    /// A founder has created its directory. It votes in its group only after this.
+    Start { group: GroupId, member: NodeId },
+    /// The directory of the replica with this id in the data group is lost.
+    Lose { group: GroupId, replica: NodeId },
+}
+
+/// Why the map was not changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum ChangeError {
+    /// The map does not exist yet.
+    NotFounded,
+    /// The map has no such data group.
+    NoSuchGroup(GroupId),
+    /// Slots are still moving, or a group is being removed.
+    Busy,
+    /// The only group cannot be removed.
+    LastGroup,
+    /// The cluster or one of its members would have too many groups.
+    TooManyGroups,
+    /// A group would have fewer replicas than now.
+    TooFewMembers,
+    /// The source of a replica holds none of that group.
+    NotAReplica,
+    /// The target of a replica already holds one of that group.
+    AlreadyAReplica,
+}
+
+impl fmt::Display for ChangeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ChangeError::NotFounded => f.write_str("the cluster has no shard map yet"),
+            ChangeError::NoSuchGroup(group) => write!(f, "the cluster has no data group {group}"),
+            ChangeError::Busy => {
+                f.write_str("an earlier change of slots is not complete: `dkv shard list` shows its progress")
+            }
+            ChangeError::LastGroup => f.write_str("the only data group cannot be removed"),
+            ChangeError::TooManyGroups => write!(
+                f,
+                "a cluster can have at most {GROUPS_MAX} data groups, and a member can hold at most \
+                 {GROUPS_PER_MEMBER_MAX}"
+            ),
+            ChangeError::TooFewMembers => {
+                f.write_str("too few members would remain to keep the replicas of each group")
+            }
+            ChangeError::NotAReplica => f.write_str("the source holds no replica of that group"),
+            ChangeError::AlreadyAReplica => f.write_str("the target already holds a replica of that group"),
+        }
+    }
+}
+
+impl core::error::Error for ChangeError {}
+
+impl Map {
+    /// The map of a new cluster. It needs at least one group and one member.
+    pub fn new(groups: u16, members: &[NodeId]) -> Result<Map, ChangeError> {
+        if groups == 0 {
+            return Err(ChangeError::LastGroup);
+        }
+        let (moves, initial_groups) = (Vec::new(), groups);
+        let mut map =
+            Map { version: 1, groups: BTreeMap::new(), moves, initial_groups, last_group: 0, last_epoch: 0 };
+        (0..groups).try_for_each(|_| map.add_group(members))?;
+        map.check_load()
+    }
+
+    /// The group that serves a slot.
+    #[must_use]
+    pub fn owner(&self, slot: u16) -> GroupId {
+        let found = self.groups.iter().find(|(_, placement)| placement.slots.contains(slot));
+        *found.expect("every slot has an owner").0
+    }
+
+    /// The slots with which a group starts.
+    #[must_use]
+    pub fn initial_slots(&self, GroupId(group): GroupId) -> Slots {
+        let groups = u32::from(self.initial_groups);
+        let edge = |count: u16| (u32::from(count).min(groups) * u32::from(SLOTS) / groups) as u16;
+        Slots::range(edge(group.saturating_sub(1))..edge(group))
+    }
+
+    /// The id that the next new group gets.
+    #[must_use]
+    pub fn next_group(&self) -> GroupId {
+        GroupId(self.last_group.saturating_add(1))
+    }
+
+    /// Whether a group existed and was removed. This never changes back, so a stale map may answer it.
+    #[must_use]
+    pub fn is_removed(&self, group: GroupId) -> bool {
+        (1..=self.last_group).contains(&group.0) && !self.groups.contains_key(&group)
+    }
+
+    /// The groups of which a member holds a replica, or is about to.
+    pub fn groups_at(&self, member: NodeId) -> impl Iterator<Item = GroupId> {
+        let held =
+            self.groups.iter().filter(move |(_, placement)| placement.holders().any(|at| at == member));
+        held.map(|(group, _)| *group)
+    }
+
+    /// The next move of a replica away from a member that `is_dead`, to the least loaded of `targets`.
+    #[must_use]
+    pub fn next_evacuation(&self, is_dead: impl Fn(NodeId) -> bool, targets: &[NodeId]) -> Option<Change> {
+        let loads = balance::loads(&self.groups);
+        let load = |member: &NodeId| loads.get(member).copied().unwrap_or(0);
+        self.groups.iter().find_map(|(&group, placement)| {
+            let from = placement.replicas.iter().copied().find(|member| is_dead(*member))?;
+            let free = targets.iter().copied().filter(|to| !is_dead(*to) && !placement.replicas.contains(to));
+            let to = free.filter(|to| load(to) < GROUPS_PER_MEMBER_MAX).min_by_key(load)?;
+            Some(Change::MoveReplica { group, from, to })
+        })
+    }
+
+    /// Whether slots are moving or a group is being removed.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        !self.moves.is_empty() || self.groups.values().any(|placement| placement.is_retiring)
+    }
+
+    /// The map after a change. A late or repeated report of progress changes nothing.
+    pub fn changed(map: Option<Map>, change: &Change) -> Result<Map, ChangeError> {
+        match (map, change) {
+            (None, Change::Found { groups, members }) => Map::new(*groups, members),
+            (None, _) => Err(ChangeError::NotFounded),
+            (Some(before), _) => {
+                let mut map = Map { version: before.version + 1, ..before.clone() };
+                map.apply(change)?;
+                let is_same = Map { version: before.version, ..map.clone() } == before;
+                if is_same { Ok(before) } else { map.check_load() }
+            }
+        }
+    }
+
+    fn apply(&mut self, change: &Change) -> Result<(), ChangeError> {
+        let version = self.version;
+        match change {
+            Change::Found { .. } => {}
+            Change::AddGroup { group, members } => {
+                self.require_idle()?;
+                if *group != self.next_group() {
+                    return Err(ChangeError::Busy);
+                }
+                self.add_group(members)?;
+                self.spread_slots();
+            }
+            Change::RemoveGroup(group) => {
+                self.require_idle()?;
+                self.placement(*group)?.is_retiring = true;
+                if self.groups.len() == 1 {
+                    return Err(ChangeError::LastGroup);
+                }
+                self.spread_slots();
+            }
+            Change::MoveSlots { slots, to } => {
+                self.require_idle()?;
+                self.placement(*to)?;
+                let sources = self.groups.iter().filter(|(from, _)| *from != to);
+                let moves = sources.map(|(from, source)| (source.slots.intersection(slots), *from, *to));
+                self.enqueue(moves.collect());
+            }
+            Change::MoveReplica { group, from, to } => {
+                let placement = self.placement(*group)?;
+                if !placement.replicas.contains(from) {
+                    return Err(ChangeError::NotAReplica);
+                } else if placement.replicas.contains(to) {
+                    return Err(ChangeError::AlreadyAReplica);
+                }
+                let replicas = placement.replicas.iter().map(|at| if at == from { *to } else { *at });
+                placement.set_replicas(replicas.collect(), version);
+            }
+            Change::Rebalance { members } => {
+                if self.groups.values().any(|placement| placement.replicas.len() > members.len()) {
+                    return Err(ChangeError::TooFewMembers);
+                }
+                // A move of slots may be waiting for these very replicas.
+                if !self.is_busy() {
+                    self.spread_slots();
+                }
+                for (group, replicas) in balance::replicas(&self.groups, members) {
+                    self.placement(group)?.set_replicas(replicas, version);
+                }
+            }
+            Change::Switch(epoch) => {
+                if let Some(Move { slots, from, to, .. }) = self.current_move(*epoch).cloned() {
+                    let source = self.placement(from)?;
+                    source.slots = source.slots.without(&slots);
+                    let target = self.placement(to)?;
+                    target.slots = target.slots.union(&slots);
+                }
+            }
+            Change::EndMove(epoch) => {
+                if self.current_move(*epoch).is_some() {
+                    self.moves.remove(0);
+                }
+            }
+            Change::Settle { group, version } => {
+                let placement = self.placement(*group)?;
+                if placement.unsettled == Some(*version) {
+                    (placement.unsettled, placement.leaving, placement.lost) = (None, Vec::new(), Vec::new());
+                }
+            }
+            Change::Start { group, member } => {
+                self.placement(*group)?.unstarted.retain(|other| other != member)
+            }
+            Change::Lose { group, replica } => {
+                let placement = self.placement(*group)?;
+                if !placement.lost.contains(replica) {
+                    placement.lost.push(*replica);
+                    placement.unsettled = Some(version);
+                }
+            }
+            Change::Retire(group) => {
+                if self.moves.is_empty() && self.groups.get(group).is_some_and(|found| found.is_retiring) {
+                    self.groups.remove(group);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn placement(&mut self, group: GroupId) -> Result<&mut Placement, ChangeError> {
+        self.groups.get_mut(&group).ok_or(ChangeError::NoSuchGroup(group))
+    }
+
+    fn current_move(&self, epoch: u64) -> Option<&Move> {
+        self.moves.first().filter(|current| current.epoch == epoch)
+    }
+
+    fn require_idle(&self) -> Result<(), ChangeError> {
+        if self.is_busy() { Err(ChangeError::Busy) } else { Ok(()) }
+    }
+
+    fn add_group(&mut self, members: &[NodeId]) -> Result<(), ChangeError> {
+        if self.groups.len() >= usize::from(GROUPS_MAX) || self.last_group == u16::MAX {
+            return Err(ChangeError::TooManyGroups);
+        } else if members.is_empty() {
+            return Err(ChangeError::TooFewMembers);
+        }
+        let (group, replicas) = (self.next_group(), balance::least_loaded(&self.groups, members));
+        let placement = Placement {
+            slots: self.initial_slots(group),
+            founders: replicas.clone(),
+            unstarted: replicas.clone(),
+            lost: Vec::new(),
+            replicas,
+            leaving: Vec::new(),
+            unsettled: None,
+            is_retiring: false,
+        };
+        self.groups.insert(group, placement);
+        self.last_group = group.0;
+        Ok(())
+    }
+
+    fn spread_slots(&mut self) {
+        self.enqueue(balance::slots(&self.groups));
+    }
+
+    fn enqueue(&mut self, moves: Vec<(Slots, GroupId, GroupId)>) {
+        for (slots, from, to) in moves.into_iter().filter(|(slots, ..)| !slots.is_empty()) {
+            self.last_epoch += 1;
+            self.moves.push(Move { epoch: self.last_epoch, slots, from, to });
+        }
+    }
+
+    fn check_load(self) -> Result<Map, ChangeError> {
+        let is_overloaded = balance::loads(&self.groups).values().any(|load| *load > GROUPS_PER_MEMBER_MAX);
+        if is_overloaded { Err(ChangeError::TooManyGroups) } else { Ok(self) }
+    }
+}

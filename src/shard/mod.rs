@@ -1,0 +1,79 @@
+//! Sharding: several Raft groups share one key space, and transactions span them.
+//!
+//! The hash of a key picks one of 4,096 [slots](slot_of). Each slot belongs to one data group. The meta group holds the
+//! [`Map`], which is only a hint: a data group checks every request against its own replicated state.
+//!
+//! This module is deterministic and performs no I/O. The server, the simulation and the stateright model run it.
+//!
+//! | file | content |
+//! |---|---|
+//! | `slots`, `map`, `balance` | slots; the state of the meta group; where slots and replicas should be |
+//! | `message`, `codec` | the requests that a group answers, and their encoding |
+//! | `machine`, `state`, `scope`, `locks` | what a group stores, and how it applies an entry |
+//! | `participant`, `transfer`, `reads` | a group's part in transactions, in moves and in reads |
+//! | `procedure` | the interface of work that takes several rounds of requests |
+//! | `plan`, `coordinator` | splits a transaction by group; runs it |
+//! | `recovery`, `mover`, `replicas` | ends abandoned transactions; moves slots; moves replicas |
+//! | `rules` | the decisions that a checker overrides one at a time |
+//!
+//! # Two-phase commit
+//!
+//! ```text
+//!   coordinator        home group                     other groups
+//!   Prepare ─────────► lock, evaluate the compares
+//!   Prepare ─────────────────────────────────────────► lock, evaluate the compares
+//!   Decide  ─────────► write the record, run the operations, unlock
+//!   Finish  ─────────────────────────────────────────► run the operations, unlock
+//!   Forget  ─────────► delete the record
+//! ```
+//!
+//! The lock at the home group is the pending state of the transaction. It exists before any other lock, and the record
+//! outlives every `Finish`. So a transaction that has neither at its home can never commit again.
+//!
+//! # Invariants
+//!
+//! * At most one group serves a slot.
+//! * A transaction takes effect in all its groups or in none.
+//! * Requests are strictly serializable.
+//! * The `mod_revision` of a key only grows, across moves too.
+
+mod balance;
+mod codec;
+mod coordinator;
+mod locks;
+mod machine;
+mod map;
+mod message;
+mod mover;
+mod participant;
+mod plan;
+mod procedure;
+mod reads;
+mod recovery;
+mod replicas;
+mod rules;
+mod scope;
+mod slots;
+mod state;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+pub use self::coordinator::{Answer, Coordinator, TxnError};
+pub use self::locks::{Footprint, LOCKS_MAX};
+pub use self::machine::{apply, apply_entry, is_command};
+pub use self::map::{
+    Change, ChangeError, GROUPS_MAX, GROUPS_PER_MEMBER_MAX, GroupId, Map, Move, Placement, REPLICAS,
+};
+pub use self::message::{
+    Command, Cursor, Page, Part, Query, Reply, Request, Scope, Summary, TxnId, Verdict, Vote,
+};
+pub use self::mover::Mover;
+pub use self::plan::REQUEST_BYTES_MAX;
+pub use self::procedure::{Call, Next, Pause, Procedure, Step};
+pub use self::reads::answer;
+pub use self::recovery::Recovery;
+pub use self::replicas::{Replica, ReplicaChange, next_replica_change};
+pub use self::rules::{Rules, Shipped};
+pub use self::slots::{InvalidSlots, SLOTS, Slots, slot_of, slot_of_range};
+pub use self::state::{is_lock_row, open_transactions, read_map, served_slots};

@@ -1,0 +1,236 @@
+//! Routes a transaction: splits it into one part for each group, and joins the results of the parts.
+//!
+//! Compares and operations are listed depth first, `then` before `otherwise`. The operations that run keep that order.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::locks::{Footprint, keys_of};
+use super::map::{GroupId, Map};
+use super::message::{Part, Scope, Verdict};
+use super::rules::Rules;
+use super::slots::{Slots, slot_of_range};
+use crate::kv::{Compare, DeleteOutcome, KeyRange, PutOutcome, RangeOutcome, Relation, Target};
+use crate::machine::{Op, OpOutcome, Txn, TxnOutcome, for_each_op};
+
+/// How many bytes of keys and values one request may compare, return, overwrite or delete, counted as for the quota. Its
+/// groups get equal shares.
+pub const REQUEST_BYTES_MAX: u64 = 64 << 20;
+
+/// The least share of a group.
+const SHARE_BYTES_MIN: u64 = 4 << 20;
+
+/// The slots that a transaction covers in each group. A range that is not within one tag covers all slots, or only those
+/// of the group `pinned`. A transaction without keys goes to the first group.
+pub(super) fn groups_of(txn: &Txn, map: &Map, pinned: Option<GroupId>) -> BTreeMap<GroupId, Scope> {
+    let (mut covered, mut is_wide) = (BTreeMap::<GroupId, Slots>::new(), false);
+    let mut add = |keys: &KeyRange| match slot_of_range(keys) {
+        Some(slot) => {
+            let slots = covered.entry(map.owner(slot)).or_default();
+            *slots = slots.union(&Slots::one(slot));
+        }
+        None => is_wide = true,
+    };
+    txn.compares.iter().for_each(|compare| add(&compare.keys));
+    for_each_op(txn, &mut |op| match op {
+        Op::Txn(nested) => nested.compares.iter().for_each(|compare| add(&compare.keys)),
+        _ => keys_of(op).iter().for_each(&mut add),
+    });
+    for (group, placement) in map.groups.iter().filter(|_| is_wide) {
+        if pinned.map_or(!placement.slots.is_empty(), |pinned| pinned == *group) {
+            covered.insert(*group, placement.slots.clone());
+        }
+    }
+    if covered.is_empty() {
+        covered.insert(pinned.unwrap_or_else(|| map.owner(0)), Slots::default());
+    }
+    let bytes_max = SHARE_BYTES_MIN.max(REQUEST_BYTES_MAX / covered.len() as u64);
+    covered.into_iter().map(|(group, slots)| (group, Scope { slots, bytes_max })).collect()
+}
+
+/// The condition under which a put that keeps a value or a lease is valid.
+fn existence(op: &Op) -> Option<Compare> {
+    let Op::Put(put) = op else { return None };
+    let keys = KeyRange::One(put.key.clone());
+    (put.ignore_value || put.ignore_lease).then_some(Compare {
+        keys,
+        target: Target::Version(0),
+        relation: Relation::Greater,
+    })
+}
+
+fn flatten(txn: &Txn, compares: &mut Vec<Compare>, ops: &mut Vec<Op>) {
+    compares.extend_from_slice(&txn.compares);
+    for op in txn.then.iter().chain(&txn.otherwise) {
+        if let Op::Txn(nested) = op {
+            flatten(nested, compares, ops);
+        } else {
+            compares.extend(existence(op));
+            ops.push(op.clone());
+        }
+    }
+}
+
+/// Follows a transaction in the order of [`flatten`], given whether each compare `holds`. `visit` gets each operation,
+/// whether it runs, and whether the key that it needs existed before the transaction.
+fn walk(
+    txn: &Txn,
+    is_reached: bool,
+    holds: &mut impl Iterator<Item = bool>,
+    visit: &mut impl FnMut(&Op, bool, bool) -> Option<OpOutcome>,
+) -> TxnOutcome {
+    let failures = holds.by_ref().take(txn.compares.len()).filter(|holds| !holds).count();
+    let (succeeded, mut outcomes) = (failures == 0, Vec::new());
+    for (branch, runs) in [(&txn.then, is_reached && succeeded), (&txn.otherwise, is_reached && !succeeded)] {
+        for op in branch {
+            let outcome = match op {
+                Op::Txn(nested) => Some(OpOutcome::Txn(walk(nested, runs, holds, visit))),
+                _ => visit(op, runs, existence(op).is_none() || holds.next() == Some(true)),
+            };
+            outcomes.extend(outcome.filter(|_| runs));
+        }
+    }
+    TxnOutcome { succeeded, outcomes }
+}
+
+fn covers(scope: &Scope, keys: &KeyRange) -> bool {
+    slot_of_range(keys).is_none_or(|slot| scope.slots.contains(slot))
+}
+
+fn covers_op(scope: &Scope, op: &Op) -> bool {
+    keys_of(op).is_some_and(|keys| covers(scope, &keys))
+}
+
+/// A transaction without nesting, and the scopes of its groups in ascending order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Plan {
+    compares: Vec<Compare>,
+    ops: Vec<Op>,
+    pub(super) scopes: Vec<(GroupId, Scope)>,
+}
+
+/// The path through a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Choice {
+    holds: Vec<bool>,
+    runs: Vec<bool>,
+}
+
+impl Plan {
+    pub(super) fn new(txn: &Txn, scopes: BTreeMap<GroupId, Scope>) -> Plan {
+        let mut plan = Plan { scopes: scopes.into_iter().collect(), ..Plan::default() };
+        flatten(txn, &mut plan.compares, &mut plan.ops);
+        plan
+    }
+
+    pub(super) fn parts<R: Rules>(&self, txn: &Txn) -> impl Iterator<Item = (GroupId, Part)> {
+        let footprint = Footprint::of::<R>(txn);
+        self.scopes.iter().map(move |(group, scope)| {
+            let part = Part {
+                scope: scope.clone(),
+                footprint: footprint.filtered(|keys| covers(scope, keys)),
+                compares: self.compares.iter().filter(|found| covers(scope, &found.keys)).cloned().collect(),
+                ops: self.ops.iter().filter(|op| covers_op(scope, op)).cloned().collect(),
+            };
+            (*group, part)
+        })
+    }
+
+    /// Chooses the path from the verdicts of each group. Returns `None` if a put on it needs a key that is missing.
+    pub(super) fn choose<'a>(
+        &self,
+        txn: &Txn,
+        verdicts: impl Iterator<Item = &'a [Verdict]>,
+    ) -> Option<Choice> {
+        let mut joined: Vec<Verdict> = alloc::vec![None; self.compares.len()];
+        for ((_, scope), verdicts) in self.scopes.iter().zip(verdicts) {
+            let covered =
+                self.compares.iter().zip(&mut joined).filter(|(found, _)| covers(scope, &found.keys));
+            for ((_, joined), verdict) in covered.zip(verdicts) {
+                *joined = verdict.map(|holds| holds && *joined != Some(false)).or(*joined);
+            }
+        }
+        let joined = self.compares.iter().zip(joined);
+        let holds: Vec<bool> =
+            joined.map(|(compare, verdict)| verdict.unwrap_or_else(|| compare.holds_for(None))).collect();
+        let (mut runs, mut is_valid, mut deleted) = (Vec::new(), true, Vec::<KeyRange>::new());
+        walk(txn, true, &mut holds.iter().copied(), &mut |op, op_runs, has_key| {
+            runs.push(op_runs);
+            match op {
+                Op::Delete(delete) if op_runs => deleted.push(delete.keys.clone()),
+                // As in etcd, a put may follow the delete of a range without an end.
+                Op::Put(put) if op_runs && existence(op).is_some() => {
+                    is_valid &= has_key && !deleted.iter().any(|keys| keys.contains(&put.key));
+                }
+                _ => {}
+            }
+            None
+        });
+        is_valid.then_some(Choice { holds, runs })
+    }
+
+    /// The operations of one group's part, each with its position in the plan and whether it runs.
+    fn ops_in(&self, scope: &Scope, choice: &Choice) -> impl Iterator<Item = (usize, &Op, bool)> {
+        let ops = self.ops.iter().enumerate().filter(move |(_, op)| covers_op(scope, op));
+        ops.map(|(at, op)| (at, op, choice.runs[at]))
+    }
+
+    pub(super) fn chosen(&self, scope: &Scope, choice: &Choice) -> Vec<bool> {
+        self.ops_in(scope, choice).map(|(.., runs)| runs).collect()
+    }
+
+    /// The outcome of the transaction, from those of each group. Returns `None` if it needs outcomes that are missing.
+    pub(super) fn join(
+        &self,
+        txn: &Txn,
+        choice: &Choice,
+        outcomes: impl Iterator<Item = Option<Vec<OpOutcome>>>,
+    ) -> Option<TxnOutcome> {
+        let mut joined: Vec<Option<OpOutcome>> = alloc::vec![None; self.ops.len()];
+        for ((_, scope), outcomes) in self.scopes.iter().zip(outcomes) {
+            let mut outcomes = outcomes.into_iter().flatten();
+            for (at, op, _) in self.ops_in(scope, choice).filter(|(.., runs)| *runs) {
+                let outcome = match (outcomes.next(), op) {
+                    (None, Op::Put(put)) if !put.prev_kv => OpOutcome::Put(PutOutcome { prev_kv: None }),
+                    (outcome, _) => outcome?,
+                };
+                joined[at] = Some(merge(joined[at].take(), outcome));
+            }
+        }
+        let mut joined = joined.into_iter();
+        let mut next = |op: &Op, _, _| joined.next().flatten().map(|outcome| in_order(op, outcome));
+        Some(walk(txn, true, &mut choice.holds.iter().copied(), &mut next))
+    }
+}
+
+fn merge(joined: Option<OpOutcome>, outcome: OpOutcome) -> OpOutcome {
+    match (joined, outcome) {
+        (Some(OpOutcome::Range(mut all)), OpOutcome::Range(RangeOutcome { kvs, count, .. })) => {
+            all.kvs.extend(kvs);
+            all.count += count;
+            OpOutcome::Range(all)
+        }
+        (Some(OpOutcome::Deleted(mut all)), OpOutcome::Deleted(DeleteOutcome { deleted, prev_kvs })) => {
+            all.prev_kvs.extend(prev_kvs);
+            all.deleted += deleted;
+            OpOutcome::Deleted(all)
+        }
+        (_, outcome) => outcome,
+    }
+}
+
+/// Sorts merged keys, and applies the limit of a read again.
+fn in_order(op: &Op, mut outcome: OpOutcome) -> OpOutcome {
+    match (op, &mut outcome) {
+        (Op::Range(range, _), OpOutcome::Range(found)) => {
+            found.kvs.sort_by(|a, b| a.key.cmp(&b.key));
+            if range.limit > 0 {
+                found.kvs.truncate(usize::try_from(range.limit).unwrap_or(usize::MAX));
+            }
+            found.more = !range.count_only && found.count > found.kvs.len() as u64;
+        }
+        (_, OpOutcome::Deleted(deleted)) => deleted.prev_kvs.sort_by(|a, b| a.key.cmp(&b.key)),
+        _ => {}
+    }
+    outcome
+}

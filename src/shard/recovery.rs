@@ -1,0 +1,72 @@
+//! Ends a transaction whose coordinator seems to be gone. It is safe to run at any time, and on any member.
+
+use alloc::vec::Vec;
+use core::marker::PhantomData;
+
+use super::map::{GroupId, Map};
+use super::message::{Command, Reply, TxnId};
+use super::procedure::{Next, Procedure, Step, propose};
+use super::rules::{Rules, Shipped};
+
+/// Whether a reply to `Finish` shows that the group no longer holds the lock.
+pub(super) fn has_finished(reply: &Reply) -> bool {
+    matches!(reply, Reply::Finished { .. } | Reply::Done | Reply::Removed)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Phase {
+    Start,
+    Asking,
+    Finishing,
+    Ending,
+}
+
+/// One attempt at recovery. If a group does not answer, the lock or the record stays, and causes another attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Recovery<R = Shipped> {
+    txn: TxnId,
+    group: GroupId,
+    phase: Phase,
+    rules: PhantomData<R>,
+}
+
+impl<R: Rules> Recovery<R> {
+    /// Recovers a transaction that has a lock or a record in `group`.
+    #[must_use]
+    pub fn new(txn: TxnId, group: GroupId) -> Recovery<R> {
+        Recovery { txn, group, phase: Phase::Start, rules: PhantomData }
+    }
+}
+
+impl<R: Rules> Procedure for Recovery<R> {
+    type Output = ();
+
+    fn step(&mut self, _: &Map, replies: Vec<Reply>) -> Step<()> {
+        let (txn, group) = (self.txn, self.group);
+        let abort = |group| alloc::vec![propose(group, Command::Abort(txn))];
+        let (phase, calls) = match (self.phase, &replies[..]) {
+            (Phase::Start, _) if R::asks_before_release() || group == txn.home => {
+                (Phase::Asking, abort(txn.home))
+            }
+            (Phase::Start, _) => (Phase::Ending, abort(group)),
+            (Phase::Asking, [Reply::Committed(record)]) => {
+                let others = record.iter().filter(|vote| vote.group != txn.home).cloned();
+                (
+                    Phase::Finishing,
+                    others.map(|vote| propose(vote.group, Command::Finish { txn, vote })).collect(),
+                )
+            }
+            (Phase::Asking, [Reply::Done | Reply::Removed]) if group != txn.home => {
+                (Phase::Ending, abort(group))
+            }
+            (Phase::Finishing, replies) if R::may_forget(replies.iter().all(has_finished)) => {
+                (Phase::Ending, alloc::vec![propose(txn.home, Command::Forget(txn))])
+            }
+            _ => return Next::Done(()).into(),
+        };
+        self.phase = phase;
+        Next::Round(calls).into()
+    }
+
+    fn give_up(&self) {}
+}

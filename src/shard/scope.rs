@@ -1,0 +1,176 @@
+//! Admits a request to a group, and shows it only the keys of its slots.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use super::locks::keys_of;
+use super::message::{Part, Reply, Scope};
+use super::rules::Rules;
+use super::slots::{Slots, slot_of, slot_of_range};
+use super::state::Ownership;
+use crate::kv::{Compare, EngineError, Key, KeyRange, KeyValue, Members, Position, Range, Sessions, View};
+use crate::machine::{Halt, Meta, Op, Refusal, Row, Table, Tables, Txn, Usage, for_each_op, range_at};
+
+/// Why a request ends early.
+pub(super) enum Stop {
+    /// It gets this reply and has no effect.
+    Reply(Box<Reply>),
+    Engine(EngineError),
+}
+
+impl From<Reply> for Stop {
+    fn from(reply: Reply) -> Stop {
+        Stop::Reply(Box::new(reply))
+    }
+}
+
+impl From<EngineError> for Stop {
+    fn from(error: EngineError) -> Stop {
+        Stop::Engine(error)
+    }
+}
+
+impl From<Halt> for Stop {
+    fn from(halt: Halt) -> Stop {
+        match halt {
+            Halt::Refused(refusal) => Reply::Refused(refusal).into(),
+            Halt::Engine(error) => Stop::Engine(error),
+        }
+    }
+}
+
+/// A view that hides the keys of all other slots.
+pub(super) struct Scoped<'a, V> {
+    base: &'a V,
+    slots: &'a Slots,
+    pub(super) ownership: Ownership,
+}
+
+impl<'a, V: Tables> Scoped<'a, V> {
+    /// Checks that the group serves `slots`.
+    pub(super) fn admit<R: Rules>(base: &'a V, slots: &'a Slots) -> Result<Self, Stop> {
+        let ownership = Ownership::of(base)?.ok_or(Reply::NotOwner)?;
+        if R::checks_ownership() && !slots.without(&ownership.served()).is_empty() {
+            return Err(Reply::NotOwner.into());
+        }
+        Ok(Scoped { base, slots, ownership })
+    }
+
+    /// The view of a transaction that holds a lock on `slots`. They cannot have moved.
+    pub(super) fn locked(base: &'a V, slots: &'a Slots) -> Result<Self, EngineError> {
+        Ok(Scoped { base, slots, ownership: Ownership::of(base)?.unwrap_or_default() })
+    }
+
+    /// Whether the store has no key in this range that must be hidden.
+    fn shows_all(&self, keys: &KeyRange) -> bool {
+        let Ownership { slots, incoming, purge, .. } = &self.ownership;
+        slot_of_range(keys).map_or_else(
+            || slots == self.slots && incoming.is_none() && purge.is_none(),
+            |slot| self.slots.contains(slot),
+        )
+    }
+
+    pub(super) fn check_txn(&self, scope: &Scope, txn: &Txn) -> Result<(), Stop> {
+        if let ([], [Op::Put(_)], []) = (&txn.compares[..], &txn.then[..], &txn.otherwise[..]) {
+            return Ok(());
+        }
+        let (mut compares, mut ops) = (Vec::from_iter(&txn.compares), Vec::new());
+        for_each_op(txn, &mut |op| match op {
+            Op::Txn(nested) => compares.extend(&nested.compares),
+            _ => ops.push(op),
+        });
+        self.check(scope, compares, ops)
+    }
+
+    pub(super) fn check_part(&self, part: &Part) -> Result<(), Stop> {
+        self.check(&part.scope, &part.compares, &part.ops)
+    }
+
+    /// Checks the revisions that a request reads, and the bytes that all its branches cover.
+    fn check<'t>(
+        &self,
+        scope: &Scope,
+        compares: impl IntoIterator<Item = &'t Compare>,
+        ops: impl IntoIterator<Item = &'t Op>,
+    ) -> Result<(), Stop> {
+        let mut usage = Usage::default();
+        let mut add = |kv: KeyValue, has_value: bool| {
+            usage.replace_key(kv.key.len(), None, Some(if has_value { kv.record.value.len() } else { 0 }));
+            if usage.live_bytes > scope.bytes_max { Err(Stop::from(Reply::TooLarge)) } else { Ok(()) }
+        };
+        for compare in compares {
+            self.range(&compare.keys).try_for_each(|kv| add(kv?, false))?;
+        }
+        for op in ops {
+            let Op::Range(Range { keys, limit, count_only, keys_only }, revision) = op else {
+                let keys = keys_of(op).unwrap_or_else(KeyRange::all);
+                self.range(&keys).try_for_each(|kv| add(kv?, true))?;
+                continue;
+            };
+            let latest = self.position().revision;
+            if let Some(revision) = *revision {
+                // The history is not filtered by slot.
+                if slot_of_range(keys).is_none() && *self.slots != self.ownership.slots {
+                    return Err(Reply::NotOwner.into());
+                } else if Some(revision) < self.ownership.arrival(self.slots) {
+                    return Err(Reply::Refused(Refusal::Compacted).into());
+                }
+                Meta::of(self)?.check_read(revision, latest).map_err(Reply::Refused)?;
+            }
+            let count = match limit {
+                _ if *count_only => 0,
+                0 => usize::MAX,
+                limit => usize::try_from(*limit).unwrap_or(usize::MAX),
+            };
+            let kvs = range_at(self, keys, revision.unwrap_or(latest));
+            kvs.take(count).try_for_each(|kv| add(kv?, !keys_only))?;
+        }
+        Ok(())
+    }
+}
+
+impl<V: Tables> View for Scoped<'_, V> {
+    fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
+        if self.slots.contains(slot_of(key)) { self.base.get(key) } else { Ok(None) }
+    }
+
+    fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
+        let shows_all = self.shows_all(keys);
+        self.base.range(keys).filter(move |found| {
+            shows_all || found.as_ref().map_or(true, |kv| self.slots.contains(slot_of(&kv.key)))
+        })
+    }
+
+    fn sessions(&self) -> &Sessions {
+        self.base.sessions()
+    }
+
+    fn members(&self) -> &Members {
+        self.base.members()
+    }
+
+    fn position(&self) -> Position {
+        self.base.position()
+    }
+}
+
+impl<V: Tables> Tables for Scoped<'_, V> {
+    fn row(&self, table: Table, key: &[u8]) -> Result<Option<Row>, EngineError> {
+        self.base.row(table, key)
+    }
+
+    fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.base.rows(table, from)
+    }
+
+    fn usage(&self) -> Usage {
+        self.base.usage()
+    }
+
+    fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {
+        if self.shows_all(keys) {
+            return self.base.count(keys);
+        }
+        self.range(keys).try_fold(0, |count, found| found.map(|_| count + 1))
+    }
+}

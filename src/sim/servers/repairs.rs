@@ -1,0 +1,73 @@
+//! Checks the repairs that a leader makes by itself. The observer sees a host's inputs and the entries that it appends,
+//! and shares no code or state with the steward.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use core::time::Duration;
+
+use super::checker::{Checked, Property, Violation};
+use crate::host::Input;
+use crate::machine::Settings;
+use crate::raft::{Bytes, Index, Node, NodeId, Raft};
+
+/// What one process has been told about the other members. Times are by its own clock.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Observer {
+    settings: Settings,
+    /// For each member that gossip reports as dead: since when nothing has contradicted that, and the commit index then.
+    hinted: BTreeMap<NodeId, (Duration, Index)>,
+    pub(super) released: BTreeSet<NodeId>,
+    replaced_at: Option<Duration>,
+}
+
+impl Observer {
+    pub(super) fn hints(&self) -> BTreeSet<NodeId> {
+        self.hinted.keys().copied().collect()
+    }
+
+    /// The host is about to take this input.
+    pub(super) fn watch(&mut self, now: Duration, node: &Node<Bytes, Raft>, input: &Input) {
+        let start = (now, node.commit_index());
+        match input {
+            Input::Hints(dead) => {
+                self.hinted.retain(|id, _| dead.contains(id));
+                dead.iter().for_each(|id| _ = self.hinted.entry(*id).or_insert(start));
+            }
+            Input::Packet(packet) => _ = self.hinted.entry(packet.from()).and_modify(|since| *since = start),
+            Input::Released(members) => self.released.clone_from(members),
+            Input::Machine(report) => self.settings.clone_from(&report.settings),
+            _ => {}
+        }
+        if !node.is_leader() {
+            self.discount_silence(now, node);
+        }
+    }
+
+    /// Until now the process could not have heard the others, because it did not lead or was paused.
+    pub(super) fn discount_silence(&mut self, now: Duration, node: &Node<Bytes, Raft>) {
+        self.hinted.values_mut().for_each(|since| *since = (now, node.commit_index()));
+    }
+
+    /// The leader treats a member as dead. Returns the commit index from before the member's silence.
+    pub(super) fn check_dead(&self, now: Duration, id: NodeId) -> Result<Index, Violation> {
+        let Settings { auto_replace, dead_after, .. } = self.settings;
+        let detail = match self.hinted.get(&id) {
+            _ if !auto_replace => format!("{id} counts as dead although auto-replace is off"),
+            None => format!("{id} counts as dead although gossip does not say so"),
+            Some((since, _)) if now - *since < dead_after => {
+                format!("{id} counts as dead after {:?} of {dead_after:?}", now - *since)
+            }
+            Some((_, committed)) => return Ok(*committed),
+        };
+        Err(Property::DeathConfirmed.violated(detail))
+    }
+
+    /// The leader replaces a voter.
+    pub(super) fn check_pace(&mut self, now: Duration) -> Checked {
+        let interval = self.replaced_at.replace(now).map(|previous| now - previous);
+        let early = interval.filter(|interval| *interval < self.settings.dead_after);
+        early.map_or(Ok(()), |interval| {
+            Err(Property::OneReplacementAtATime.violated(format!("two replacements are {interval:?} apart")))
+        })
+    }
+}

@@ -1,0 +1,126 @@
+//! The part of a run in which the cluster repairs itself: spares, arbitrary hints, flapping links and lost members.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::{Run, TIMEOUTS};
+use crate::host::Rules;
+use crate::machine::{self, TableEngine};
+use crate::raft::{Configuration, NodeId};
+use crate::random::Random;
+use crate::sim::servers::{Action, Call, Release, Settings, Situation};
+
+/// The values of `dead-after`, in milliseconds. The first is shorter than an election timeout.
+const DEAD_AFTER: [u64; 2] = [300, 1000];
+
+/// For how many heartbeat intervals a healthy cluster may keep a member that all report as dead.
+const REPAIR_HEARTBEATS_MAX: u64 = 30;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Event {
+    /// Gossip says anything to one member.
+    Hint,
+    /// A member is cut off, and gossip tells all others that it is dead.
+    Isolate,
+    /// The link from a member to the leader fails or recovers.
+    Flap,
+    Release,
+    Switch,
+    Wait,
+}
+
+/// Each event with its highest rate, per thousand steps.
+pub(super) const RATES: [(Event, u64); 6] = [
+    (Event::Hint, 80),
+    (Event::Isolate, 10),
+    (Event::Flap, 30),
+    (Event::Release, 60),
+    (Event::Switch, 4),
+    (Event::Wait, 20),
+];
+
+/// The cluster is new, and most members that are added offer themselves as spares.
+pub(super) fn draw_settings(random: &mut Random, settings: &mut Settings) {
+    (settings.release, settings.initial_releases) = (Release::Latest, Vec::new());
+    settings.first_spare = Some(NodeId(settings.members + random.between(1, 2)));
+    settings.is_sharded = random.chance(200);
+}
+
+impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
+    pub(super) fn disturb_steward(&mut self, event: Event) {
+        let members: Vec<NodeId> = self.cluster.members().collect();
+        let (Some(id), Some(other)) = (self.pick(&members), self.pick(&members)) else { return };
+        let leader = self.cluster.leader().unwrap_or(other);
+        let (at, is_on) = (*self.random.pick(&[leader, other]), self.random.chance(650));
+        match event {
+            Event::Hint => self.perform(Action::Hint(at, id, is_on)),
+            Event::Isolate => {
+                for peer in members {
+                    self.perform(Action::Cut((id, peer), true));
+                    self.perform(Action::Hint(peer, id, true));
+                }
+            }
+            Event::Flap => self.perform(Action::Cut((id, leader), is_on)),
+            Event::Release => self.perform(Action::Released(at, id, is_on)),
+            Event::Switch => self.call(id, Call::AutoReplace(is_on)),
+            Event::Wait => (0..self.random.between(1, 6)).for_each(|_| self.pass(TIMEOUTS.heartbeat)),
+        }
+    }
+
+    fn configuration(&self) -> Option<Configuration> {
+        Some(self.cluster.host(self.cluster.leader()?)?.replica().node().configuration().clone())
+    }
+
+    /// Turns auto-replace on in a healthy cluster, and adds a spare if there is none.
+    pub(super) fn enable_repairs(&mut self) {
+        let dead_after = *self.random.pick(&DEAD_AFTER);
+        for call in [Call::DeadAfter(dead_after), Call::AutoReplace(true)] {
+            self.cluster.leader().into_iter().for_each(|leader| self.call(leader, call));
+            self.drain();
+        }
+        // The first member that is added may be a plain learner.
+        for _ in 0..2 {
+            let has_spare = self.cluster.configured().any(|id| self.cluster.is_spare(id));
+            let Some(leader) = self.cluster.leader().filter(|_| !has_spare) else { return };
+            let known = self.added.len();
+            self.call(leader, Call::AddLearner);
+            self.drain();
+            self.added.get(known).copied().into_iter().for_each(|id| self.start(id));
+            self.await_quiescence(1);
+        }
+    }
+
+    /// Destroys a member of a healthy cluster that can do without it. Links then flap and gossip errs for a while. Once
+    /// gossip tells the truth, the member must be replaced or evicted.
+    pub(super) fn lose_member(&mut self) {
+        let Some(Configuration { voters, .. }) = self.configuration() else { return };
+        let is_dispensable = |id: &NodeId| voters.len() >= 3 || !voters.contains(id);
+        let members: Vec<NodeId> = self.cluster.configured().filter(is_dispensable).collect();
+        let Some(lost) = self.pick(&members) else { return };
+        self.perform(Action::Destroy(lost));
+        for _ in 0..self.random.below(12) {
+            if self.random.chance(400) {
+                self.cluster.leader().into_iter().for_each(|leader| self.report_dead(leader, lost));
+            }
+            let event = *self.random.pick(&[Event::Hint, Event::Flap, Event::Wait]);
+            self.disturb_steward(event);
+        }
+        self.recover();
+        self.enable_repairs();
+        for _ in 0..REPAIR_HEARTBEATS_MAX {
+            if self.configuration().is_some_and(|configuration| !configuration.contains(lost)) {
+                self.count(Situation::LostMemberRemoved);
+                return self.recover();
+            }
+            self.cluster.members().collect::<Vec<_>>().into_iter().for_each(|at| self.report_dead(at, lost));
+            self.pass(TIMEOUTS.heartbeat);
+        }
+        let waited = TIMEOUTS.heartbeat * REPAIR_HEARTBEATS_MAX as u32;
+        self.cluster.fail_progress(format!("{lost} is still a member after being dead for {waited:?}"));
+    }
+
+    fn report_dead(&mut self, at: NodeId, id: NodeId) {
+        self.perform(Action::Hint(at, id, true));
+        self.perform(Action::Released(at, id, true));
+    }
+}

@@ -1,0 +1,217 @@
+//! The Raft groups of a simulated sharded cluster, and their faults.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::marker::PhantomData;
+
+use crate::cluster::{Cluster, Options, Outcome};
+use crate::codec::from_bytes;
+use crate::codec::kv::ApplyError;
+use crate::kv::EngineError;
+use crate::machine::{self, Machine, Meta, Response, Snapshot};
+use crate::raft::{Bytes, Entry, EntryId, NodeId, Payload, Refusal, RequestId};
+use crate::random::Random;
+use crate::replica::{Failure, SnapshotPolicy, StateMachine};
+use crate::shard::{self, GroupId, Query, Reply, Request, Rules};
+
+pub(super) const REPLICAS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
+pub(super) const ELECTION_MS: u64 = 80;
+const HEARTBEAT_MS: u64 = 20;
+
+/// How long a replica keeps a request without an outcome.
+const REQUEST_MS: u64 = 3 * ELECTION_MS;
+
+pub(super) const IN_MEMORY: &str = "an engine in memory does not fail";
+
+/// The state machine of one replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct ShardMachine<R>(Machine, PhantomData<R>);
+
+impl<R: Rules> StateMachine for ShardMachine<R> {
+    type Command = Bytes;
+    type Response = Response;
+    type Query = Query;
+    type View = Reply;
+    type Fault = ApplyError;
+
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Response, ApplyError> {
+        let entry = Entry { id, payload: Payload::Command(command.clone()) };
+        let response = shard::apply_entry::<R, _, _>(&mut self.0, &entry)?;
+        if let Some(compacted) = Meta::of(self.0.engine()).map_err(ApplyError::Engine)?.compacted {
+            self.0.sweep(compacted, 2).map_err(ApplyError::Engine)?;
+        }
+        Ok(response.expect("a command has a response"))
+    }
+
+    fn skip(&mut self, id: EntryId) -> Result<(), ApplyError> {
+        self.0.apply_entry(&Entry { id, payload: Payload::Noop }).map(drop)
+    }
+
+    fn applied(&self) -> EntryId {
+        self.0.applied()
+    }
+
+    fn query(&self, query: &Query) -> Reply {
+        shard::answer::<R>(self.0.engine(), query).expect(IN_MEMORY)
+    }
+
+    fn snapshot(&self) -> Result<Vec<u8>, ApplyError> {
+        self.0.snapshot().map_err(ApplyError::Engine)
+    }
+
+    fn restore(&mut self, bytes: &[u8]) -> Result<(), ApplyError> {
+        let invalid =
+            |error| ApplyError::Engine(EngineError { reason: format!("invalid snapshot: {error:?}") });
+        self.0.restore(Snapshot::from_bytes(bytes).map_err(invalid)?).map_err(ApplyError::Engine)
+    }
+}
+
+/// One group. `W` identifies the task that waits for a reply.
+pub(super) struct Group<R: Rules, W> {
+    cluster: Cluster<ShardMachine<R>>,
+    /// The replica, the deadline and the waiter of each request.
+    pending: BTreeMap<RequestId, (NodeId, u64, W)>,
+    /// When the current faults end.
+    heal_ms: Option<u64>,
+}
+
+pub(super) const NOT_RUNNING: Reply = Reply::Failed(Failure::Refused(Refusal::NotLeader { hint: None }));
+
+impl<R: Rules, W> Group<R, W> {
+    pub(super) fn new(random: &mut Random) -> Self {
+        let snapshots = SnapshotPolicy {
+            every_entries: random.between(20, 100),
+            keep_entries: random.below(10),
+            ..SnapshotPolicy::default()
+        };
+        let options = Options {
+            seed: random.next_u64(),
+            snapshots,
+            election_timeout_ms: ELECTION_MS,
+            heartbeat_ms: HEARTBEAT_MS,
+            keeps_commit: random.chance(500),
+            ..Options::default()
+        };
+        let cluster = Cluster::with_options(REPLICAS.len() as u64, options);
+        Group { cluster, pending: BTreeMap::new(), heal_ms: None }
+    }
+
+    /// The state of a replica. It may be stale, and it is empty while the replica is down.
+    pub(super) fn machine(&self, replica: NodeId) -> &Machine {
+        &self.cluster.members()[&replica].machine().0
+    }
+
+    /// The leader more often than not, and otherwise any replica.
+    fn pick(&self, random: &mut Random) -> NodeId {
+        self.cluster.leader().filter(|_| random.chance(600)).unwrap_or_else(|| *random.pick(&REPLICAS))
+    }
+
+    pub(super) fn submit(&mut self, request: Request, waiter: W, random: &mut Random) {
+        let at = self.pick(random);
+        let id = match request {
+            Request::Propose(command) => self.cluster.submit(at, command.to_entry().into()),
+            Request::Read(query) | Request::StaleRead(query) => self.cluster.submit_read(at, query),
+        };
+        self.pending.insert(id, (at, self.cluster.time_ms() + REQUEST_MS, waiter));
+    }
+
+    /// Fires the timers that are due, and lets most disks sync and most packets travel one hop. Returns the new replies.
+    pub(super) fn tick(&mut self, now_ms: u64, loss_permille: u64, random: &mut Random) -> Vec<(W, Reply)> {
+        self.cluster.advance_to(now_ms);
+        if self.heal_ms.take_if(|heal_ms| *heal_ms <= now_ms).is_some() {
+            for replica in REPLICAS {
+                self.cluster.restart(replica);
+                REPLICAS.into_iter().for_each(|other| self.cluster.restore_link(replica, other));
+            }
+        }
+        for replica in REPLICAS {
+            let next = self.cluster.members()[&replica].next_deadline_ms();
+            if let Some((_, timer)) = next.filter(|(deadline_ms, _)| *deadline_ms <= now_ms) {
+                self.cluster.timeout(replica, timer);
+            }
+            if random.chance(800) {
+                self.cluster.sync(replica, usize::MAX);
+            }
+        }
+        for ((from, to), count) in self.cluster.links().loaded() {
+            for _ in 0..if random.chance(800) { count } else { 0 } {
+                if random.chance(loss_permille) {
+                    self.cluster.drop_message(from, to);
+                } else {
+                    self.cluster.deliver_message(from, to);
+                }
+            }
+        }
+        let mut replies = self.take_replies();
+        while let Some(oldest) = self.pending.first_entry().filter(|oldest| oldest.get().1 <= now_ms) {
+            let (id, (at, _, waiter)) = oldest.remove_entry();
+            self.cluster.cancel(at, id);
+            replies.push((waiter, Reply::Failed(Failure::Unknown)));
+        }
+        replies
+    }
+
+    fn take_replies(&mut self) -> Vec<(W, Reply)> {
+        let mut replies = Vec::new();
+        while let Some((id, outcome)) = self.cluster.pop_outcome() {
+            let reply = match outcome {
+                Outcome::Applied {
+                    response: Response { outcome: machine::Outcome::Shard(bytes), .. },
+                    ..
+                } => from_bytes(&bytes).expect("a reply decodes"),
+                Outcome::Read(reply) => reply,
+                Outcome::Failed(failure) => Reply::Failed(failure),
+                other => unreachable!("no request of a group has the outcome {other:?}"),
+            };
+            replies.extend(self.pending.remove(&id).map(|(.., waiter)| (waiter, reply)));
+        }
+        replies
+    }
+
+    /// Injects a fault that ends at `heal_ms` or with the current ones. Returns its name.
+    pub(super) fn inject_fault(&mut self, heal_ms: u64, random: &mut Random) -> &'static str {
+        self.heal_ms.get_or_insert(heal_ms);
+        let victim = self.pick(random);
+        match random.below(8) {
+            0 => {
+                REPLICAS.into_iter().for_each(|replica| self.cluster.crash(replica));
+                "crashes_of_groups"
+            }
+            1..4 => {
+                self.cluster.crash_keeping(victim, random.below(3) as usize);
+                "crashes_of_replicas"
+            }
+            4 => {
+                REPLICAS.into_iter().for_each(|other| self.cluster.cut(other, victim));
+                "one_way_partitions"
+            }
+            _ => {
+                self.cluster.partition([victim]);
+                "partitions"
+            }
+        }
+    }
+
+    /// Whether no fault is active and no request is open.
+    pub(super) fn is_idle(&self) -> bool {
+        self.heal_ms.is_none() && self.pending.is_empty()
+    }
+
+    pub(super) fn steps(&self) -> u64 {
+        self.cluster.trace().steps()
+    }
+
+    /// A violated invariant of Raft, or the failure of a state machine.
+    pub(super) fn violation(&self, group: GroupId) -> Option<String> {
+        let fault = || self.cluster.members().values().find_map(|member| member.fault()).map(String::from);
+        let violation = self.cluster.violation().map(|violation| format!("{violation}")).or_else(fault);
+        violation.map(|violation| format!("in group {group}: {violation}"))
+    }
+
+    /// Checks that all replicas have applied every committed entry, and have equal snapshots.
+    pub(super) fn check_convergence(&self) -> Result<(), String> {
+        self.cluster.check_convergence().map_err(|violation| violation.detail)
+    }
+}

@@ -1,0 +1,253 @@
+//! Drives the production procedures, and carries their requests and replies.
+//!
+//! A request or a reply may be lost or late. Every request but `Run` may also arrive twice.
+
+use alloc::boxed::Box;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::groups::{ELECTION_MS, NOT_RUNNING};
+use super::{Run, TICK_MS};
+use crate::machine::OpOutcome;
+use crate::replica::Failure;
+use crate::shard::{
+    Answer, Call, Change, Command, Coordinator, GroupId, Map, Mover, Next, Pause, Procedure, Query, Recovery,
+    Reply, Request, Rules, Step, TxnError,
+};
+use crate::sim::isolation::workload::{Operation, Outcome};
+
+/// How long a task waits for the replies of one round.
+const ROUND_MS: u64 = 4 * ELECTION_MS;
+
+/// After how many pauses a task gives up.
+const PAUSES_MAX: u32 = 12;
+
+/// What a task does.
+pub(super) enum Work<R> {
+    /// Runs a request of a client.
+    Client(Box<Operation>, Box<Coordinator<R>>),
+    Recovery(Recovery<R>),
+    Mover(Mover),
+    /// Removes a retiring group from the map if it is empty.
+    Retirement(GroupId),
+}
+
+pub(super) struct Task<R> {
+    pub(super) work: Work<R>,
+    /// It may be stale.
+    map: Map,
+    /// The number of steps so far. It tells late replies from current ones.
+    round: u32,
+    pauses: u32,
+    replies: Vec<Option<Reply>>,
+}
+
+/// The call of a round that waits for a reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Waiter {
+    task: u64,
+    round: u32,
+    call: usize,
+    /// A failure of one copy says nothing about the other.
+    is_duplicated: bool,
+}
+
+pub(super) enum Event {
+    Request(Call, Option<Waiter>),
+    Reply(Waiter, Reply),
+    /// Ends a pause, or the wait for the replies of a round.
+    Wake {
+        task: u64,
+        round: u32,
+    },
+}
+
+/// The result of a task. Only a client's has content.
+type Output = Option<Result<Answer, TxnError>>;
+
+fn map_output<T>(Step { background, next }: Step<T>, output: fn(T) -> Output) -> (Vec<Call>, Next<Output>) {
+    let next = match next {
+        Next::Round(calls) => Next::Round(calls),
+        Next::Pause(pause) => Next::Pause(pause),
+        Next::Done(done) => Next::Done(output(done)),
+    };
+    (background, next)
+}
+
+pub(super) fn change(change: Change) -> Call {
+    (GroupId::META, Request::Propose(Command::Map(change)))
+}
+
+impl<R: Rules> Work<R> {
+    fn step(&mut self, map: &Map, replies: Vec<Reply>) -> (Vec<Call>, Next<Output>) {
+        match self {
+            Work::Client(_, coordinator) => map_output(coordinator.step(map, replies), Some),
+            Work::Recovery(recovery) => map_output(recovery.step(map, replies), |()| None),
+            Work::Mover(mover) => map_output(mover.step(map, replies), |_| None),
+            Work::Retirement(group) => match &replies[..] {
+                [] => (Vec::new(), Next::Round(vec![(*group, Request::Read(Query::Describe))])),
+                [Reply::Summary(found)] if found.slots.is_empty() && found.locks + found.records == 0 => {
+                    (vec![change(Change::Retire(*group))], Next::Done(None))
+                }
+                _ => (Vec::new(), Next::Done(None)),
+            },
+        }
+    }
+
+    fn give_up(&self) -> Output {
+        if let Work::Client(_, coordinator) = self { Some(coordinator.give_up()) } else { None }
+    }
+}
+
+fn outcome(output: Output) -> Outcome {
+    match output {
+        Some(Ok(Answer { outcome, revisions })) => {
+            let rows = outcome.outcomes.into_iter().flat_map(|outcome| match outcome {
+                OpOutcome::Range(range) => range.kvs,
+                _ => Vec::new(),
+            });
+            Outcome::Answered {
+                succeeded: outcome.succeeded,
+                rows: rows.collect(),
+                spans_groups: revisions.len() > 1,
+            }
+        }
+        Some(Err(TxnError::Unknown)) | None => Outcome::Unknown,
+        Some(Err(_)) => Outcome::Refused,
+    }
+}
+
+impl<R: Rules> Run<R> {
+    fn schedule(&mut self, delay_ms: u64, event: Event) {
+        let number = self.next_number();
+        self.events.insert((self.now_ms + delay_ms, number), event);
+    }
+
+    /// Sends a request or a reply over the network.
+    fn transmit(&mut self, event: Event) {
+        if self.random.chance(self.rates.loss) {
+            return self.count("lost_messages");
+        }
+        let delay_ms_max = if self.random.chance(self.rates.delay) { 2 * ROUND_MS } else { 3 * TICK_MS };
+        let delay_ms = self.random.below(delay_ms_max);
+        self.schedule(delay_ms, event);
+    }
+
+    pub(super) fn send(&mut self, call: Call, waiter: Option<Waiter>) {
+        let is_run = matches!(call.1, Request::Propose(Command::Run { .. }));
+        let is_duplicated = !is_run && self.random.chance(self.rates.duplication);
+        let waiter = waiter.map(|waiter| Waiter { is_duplicated, ..waiter });
+        if is_duplicated {
+            self.count("duplicated_requests");
+            let delay_ms = self.random.below(ROUND_MS);
+            self.schedule(delay_ms, Event::Request(call.clone(), waiter));
+        }
+        self.transmit(Event::Request(call, waiter));
+    }
+
+    pub(super) fn reply(&mut self, waiter: Option<Waiter>, reply: Reply) {
+        let Some(waiter) = waiter else { return };
+        let is_unknown = waiter.is_duplicated && matches!(reply, Reply::Failed(_));
+        self.transmit(Event::Reply(waiter, if is_unknown { Reply::Failed(Failure::Unknown) } else { reply }));
+    }
+
+    pub(super) fn handle(&mut self, event: Event) {
+        match event {
+            Event::Request((group, request), waiter) => {
+                let task = waiter.map(|waiter| waiter.task);
+                self.trace(format_args!("{group:?} gets from task {task:?}: {request:?}"));
+                match self.groups.get_mut(&group) {
+                    Some(group) => group.submit(request, waiter, &mut self.random),
+                    None if self.map.is_removed(group) => self.reply(waiter, Reply::Removed),
+                    None => self.reply(waiter, NOT_RUNNING),
+                }
+            }
+            Event::Reply(Waiter { task: id, round, call, .. }, reply) => {
+                self.trace(format_args!("task {id} gets for call {call} of round {round}: {reply:?}"));
+                self.count_reply(&reply);
+                let Some(task) = self.tasks.get_mut(&id).filter(|task| task.round == round) else { return };
+                task.replies[call].get_or_insert(reply);
+                if task.replies.iter().all(Option::is_some) {
+                    self.advance(id);
+                }
+            }
+            Event::Wake { task, round } => {
+                if self.tasks.get(&task).is_some_and(|task| task.round == round) {
+                    self.advance(task);
+                }
+            }
+        }
+    }
+
+    fn count_reply(&mut self, reply: &Reply) {
+        self.count(match reply {
+            Reply::Conflict => "conflicts",
+            Reply::NotOwner => "requests_at_the_wrong_group",
+            Reply::Removed => "requests_to_removed_groups",
+            Reply::Committed(_) => "commits_found_by_asking",
+            Reply::Prepared { verdicts: None, .. } => "queued_readers",
+            _ => return,
+        });
+    }
+
+    pub(super) fn spawn(&mut self, work: Work<R>, map: Map) {
+        let id = self.next_number();
+        if let Work::Client(operation, _) = &work {
+            self.trace(format_args!("task {id} runs T{}", operation.invoked));
+        }
+        self.tasks.insert(id, Task { work, map, round: 0, pauses: 0, replies: Vec::new() });
+        self.advance(id);
+    }
+
+    /// Takes one step of a task. The outcome of each call without a reply is unknown.
+    fn advance(&mut self, id: u64) {
+        let Some(mut task) = self.tasks.remove(&id) else { return };
+        if self.random.chance(self.rates.kill) {
+            self.trace(format_args!("task {id} is killed"));
+            self.count(if matches!(task.work, Work::Client(..)) {
+                "killed_coordinators"
+            } else {
+                "killed_movers_and_recoveries"
+            });
+            return self.end(task, None);
+        }
+        let replies = task.replies.drain(..).map(|reply| reply.unwrap_or(Reply::Failed(Failure::Unknown)));
+        let (background, next) = task.work.step(&task.map, replies.collect());
+        background.into_iter().for_each(|call| self.send(call, None));
+        task.round += 1;
+        let round = task.round;
+        let wait_ms = match next {
+            Next::Done(output) => return self.end(task, output),
+            Next::Pause(_) if task.pauses == PAUSES_MAX => {
+                let output = task.work.give_up();
+                return self.end(task, output);
+            }
+            Next::Pause(pause) => {
+                if pause == Pause::Moved {
+                    task.map =
+                        self.replica_map().filter(|map| map.version > task.map.version).unwrap_or(task.map);
+                }
+                task.pauses += 1;
+                let pause_ms = pause.duration(task.pauses - 1, self.random.next_u64()).as_millis() as u64;
+                // No pause is needed for safety.
+                if pause == Pause::Grace { self.random.below(pause_ms / 8) } else { pause_ms }
+            }
+            Next::Round(calls) => {
+                task.replies = vec![None; calls.len()];
+                for (at, call) in calls.into_iter().enumerate() {
+                    self.send(call, Some(Waiter { task: id, round, call: at, is_duplicated: false }));
+                }
+                if task.replies.is_empty() { 0 } else { ROUND_MS }
+            }
+        };
+        self.schedule(wait_ms, Event::Wake { task: id, round });
+        self.tasks.insert(id, task);
+    }
+
+    fn end(&mut self, Task { work, map, .. }: Task<R>, output: Output) {
+        let Work::Client(operation, _) = work else { return };
+        self.trace(format_args!("T{} ends: {output:?}", operation.invoked));
+        let seen = self.workload.complete(*operation, outcome(output));
+        self.idle_clients.push((map, seen));
+    }
+}

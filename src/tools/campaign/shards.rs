@@ -1,0 +1,88 @@
+//! Runs the [simulation of a sharded cluster](crate::sim::shards) for many seeds.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::ControlFlow;
+
+use serde::Serialize;
+
+use super::format::grouped;
+use super::trial::{NO_PANIC, catch};
+use super::{Campaign, seeds};
+use crate::sim::isolation::Anomaly;
+use crate::sim::shards::{Report, Run, SmallPages};
+
+/// The totals over all seeds.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Totals {
+    seeds: u64,
+    steps: u64,
+    /// How often each fault and each situation has occurred.
+    counts: BTreeMap<&'static str, u64>,
+    /// The failure of the lowest seed that has one. No further seeds start after a failure.
+    pub(crate) failure: Option<Failure>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Failure {
+    seed: u64,
+    name: &'static str,
+    detail: String,
+    /// The command that prints the failing run.
+    replay: String,
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "sharded clusters: seeds {}, steps {}", grouped(self.seeds), grouped(self.steps))?;
+        self.counts
+            .iter()
+            .try_for_each(|(name, count)| writeln!(f, "{:>12}  {}", grouped(*count), name.replace('_', " ")))
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Failure { seed, name, detail, replay } = self;
+        write!(
+            f,
+            "seed {seed} of the shard simulation shows {name}: {detail}\nTo see its steps, run: {replay}"
+        )
+    }
+}
+
+/// Runs one seed. Also returns its trace, which is empty unless `is_traced`.
+pub(crate) fn run_seed(seed: u64, is_traced: bool) -> (Report, Vec<String>) {
+    let mut run = Run::<SmallPages>::new(seed, is_traced);
+    let report = catch(|| run.run()).unwrap_or_else(|panic| Report {
+        violations: vec![Anomaly { name: NO_PANIC, witness: panic.to_string() }],
+        ..Report::default()
+    });
+    (report, run.take_trace())
+}
+
+impl Totals {
+    pub(crate) fn add(&mut self, seed: u64, report: Report) {
+        self.seeds += 1;
+        self.steps += report.steps;
+        report.counts.into_iter().for_each(|(name, count)| *self.counts.entry(name).or_default() += count);
+        let failure = report.violations.into_iter().next().map(|Anomaly { name, witness }| Failure {
+            seed,
+            name,
+            detail: witness,
+            replay: format!("dkv sim shards --seed {seed} --trace"),
+        });
+        self.failure = self.failure.take().into_iter().chain(failure).min_by_key(|failure| failure.seed);
+    }
+}
+
+/// Runs the seeds of a campaign until the first failure or an interrupt.
+pub(crate) fn run(campaign: Campaign, may_draw: bool) -> Totals {
+    let mut totals = Totals::default();
+    let add = |(seed, report)| {
+        totals.add(seed, report);
+        if totals.failure.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(totals.steps) }
+    };
+    seeds::run_all(campaign, may_draw, |seed| (seed, run_seed(seed, false).0), add);
+    totals
+}

@@ -1,0 +1,150 @@
+//! Changes the map during the faults: moves slots and replicas, and adds and removes groups. It also compacts groups.
+//!
+//! Any call may fail, so the operator counts only the changes that a later list of the groups shows as complete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::{Load, call_at, lock};
+use crate::api::messages::{MemberListRequest, MemberListResponse};
+use crate::api::proto::{CompactionRequest, CompactionResponse};
+use crate::api::sharded::admin::{
+    Action, CHANGE, ChangeRequest, ChangeResponse, LIST, MoveReplica, MoveSlots,
+};
+use crate::cluster::random::Random;
+use crate::node::shards::report::{ClusterReport, GroupReport};
+use crate::shard::SLOTS;
+
+/// The pause between two looks at the groups.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The changes that were complete before the faults ended.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Changes {
+    pub(super) slot_moves: u64,
+    replica_moves: u64,
+    added_groups: u64,
+    removed_groups: u64,
+}
+
+impl fmt::Display for Changes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Changes { slot_moves, replica_moves, added_groups, removed_groups } = self;
+        write!(f, "{slot_moves} moves of slots, {replica_moves} of replicas; ")?;
+        write!(f, "{added_groups} groups added, {removed_groups} removed")
+    }
+}
+
+pub(super) struct Operator {
+    load: Arc<Load>,
+    random: Random,
+    initial_groups: u16,
+    /// The latest version of the map, and the latest epoch of a move, that a list has shown.
+    version: u64,
+    epoch: u64,
+    /// The members of each group when its replicas last stood still.
+    holders: BTreeMap<u32, BTreeSet<u64>>,
+}
+
+impl Operator {
+    pub(super) fn new(load: Arc<Load>, initial_groups: u16, seed: u64) -> Operator {
+        Operator {
+            load,
+            random: Random::new(seed),
+            initial_groups,
+            version: 0,
+            epoch: 0,
+            holders: BTreeMap::new(),
+        }
+    }
+
+    pub(super) async fn run(mut self, stop: watch::Receiver<bool>) {
+        while !*stop.borrow() {
+            sleep(INTERVAL).await;
+            let address = self.random.pick(&self.load.addresses).clone();
+            let listed = call_at::<(), ClusterReport>(&address, LIST, None, ()).await.ok();
+            let Some(report) = listed.filter(|report| report.version >= self.version && !*stop.borrow())
+            else {
+                continue;
+            };
+            self.count(&report);
+            let (method, list) =
+                ("/etcdserverpb.Cluster/MemberList", MemberListRequest { linearizable: false });
+            let listed =
+                call_at::<_, MemberListResponse>(&address, method, None, list).await.unwrap_or_default();
+            let names = listed.members.into_iter().map(|member| member.name).collect();
+            for action in
+                [self.change_slots(&report), self.move_replica(&report, names)].into_iter().flatten()
+            {
+                let request = ChangeRequest { action: Some(action) };
+                call_at::<_, ChangeResponse>(&address, CHANGE, None, request).await.ok();
+            }
+            let group = self.random.pick(&report.groups);
+            let state = group.replicas.iter().find_map(|replica| replica.state.as_ref());
+            if let Some(state) = state.filter(|_| self.random.chance(200)) {
+                let request =
+                    CompactionRequest { revision: state.revision.cast_signed(), ..Default::default() };
+                let method = "/etcdserverpb.KV/Compact";
+                call_at::<_, CompactionResponse>(&address, method, Some(group.group), request).await.ok();
+            }
+        }
+    }
+
+    fn count(&mut self, report: &ClusterReport) {
+        let mut changes = lock(&self.load.changes);
+        self.version = report.version;
+        // Epochs count from 1, and moves complete in their order.
+        self.epoch = report.moves.last().map_or(self.epoch, |last| last.epoch);
+        changes.slot_moves = report.moves.first().map_or(self.epoch, |first| first.epoch - 1);
+        for group in report.groups.iter().filter(|group| !group.is_moving_replicas) {
+            let holders: BTreeSet<u64> = group.replicas.iter().map(|replica| replica.member_id).collect();
+            let moved = self.holders.get(&group.group).map_or(0, |before| holders.difference(before).count());
+            changes.replica_moves += moved as u64;
+            self.holders.insert(group.group, holders);
+        }
+        // Groups are numbered from 1, and no number is used twice.
+        let initial = u64::from(self.initial_groups);
+        let last = report.groups.iter().map(|group| u64::from(group.group)).max().unwrap_or(0);
+        changes.added_groups = changes.added_groups.max(last.saturating_sub(initial));
+        changes.removed_groups = (initial + changes.added_groups).saturating_sub(report.groups.len() as u64);
+    }
+
+    /// The number of groups stays within one of the initial number, and reaches at least two.
+    fn change_slots(&mut self, report: &ClusterReport) -> Option<Action> {
+        if !report.moves.is_empty() || report.groups.iter().any(|group| group.is_retiring) {
+            return None;
+        }
+        let (count, initial) = (report.groups.len(), usize::from(self.initial_groups));
+        let group = self.random.pick(&report.groups).group;
+        Some(match if count == 1 { 0 } else { self.random.below(8) } {
+            0 if count <= initial => Action::Add(()),
+            1 if count >= initial && count > 2 => Action::Remove(group),
+            2 => Action::RebalanceWithout(String::new()),
+            _ => {
+                let length = self.random.between(1, u64::from(SLOTS) / 4);
+                let first = self.random.between(0, u64::from(SLOTS) - length);
+                Action::MoveSlots(MoveSlots { slots: format!("{first}-{}", first + length - 1), to: group })
+            }
+        })
+    }
+
+    /// Moves a replica between two of the members with these names. Seldom redirects a move that is under way.
+    fn move_replica(&mut self, report: &ClusterReport, names: Vec<String>) -> Option<Action> {
+        let is_moving = report.groups.iter().any(|group| group.is_moving_replicas);
+        if !self.random.chance(if is_moving { 20 } else { 400 }) {
+            return None;
+        }
+        let GroupReport { group, replicas, .. } = self.random.pick(&report.groups);
+        let is_holder =
+            |name: &String| replicas.iter().any(|replica| replica.name == *name && !replica.is_leaving);
+        let (holders, others): (Vec<_>, Vec<_>) = names.into_iter().partition(is_holder);
+        let mut pick = |names: &[String]| (!names.is_empty()).then(|| self.random.pick(names).clone());
+        Some(Action::MoveReplica(MoveReplica { group: *group, from: pick(&holders)?, to: pick(&others)? }))
+    }
+}

@@ -1,0 +1,160 @@
+//! What an operator sees of gossip, spares and QUIC: `dkv config`, `dkv member list`, `dkv doctor` and `dkv up`.
+
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::browser::{Browser, request};
+use crate::directory::Scratch;
+use crate::member::Serve;
+use crate::server::{Up, free_port, succeed};
+
+/// Repeats `look` until it returns `expected`.
+fn await_value(expected: &Value, look: impl Fn() -> Value) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let seen = look();
+        if seen == *expected {
+            return;
+        }
+        assert!(Instant::now() < deadline, "expected {expected}, but found {seen}");
+        sleep(Duration::from_millis(200));
+    }
+}
+
+fn parse(text: &str) -> Value {
+    serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
+}
+
+/// The name, the liveness and the spare flag of each of a document's `members`, ordered by name.
+fn states(document: &str) -> Value {
+    let mut members = parse(document)["members"].as_array().expect("it has members").clone();
+    members.sort_by_key(|member| member["name"].to_string());
+    members.iter().map(|member| json!([member["name"], member["liveness"], member["spare"]])).collect()
+}
+
+fn get(endpoint: &str, path: &str) -> String {
+    let port = endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("it has a port");
+    request(port, "1.0", "GET", path, "").expect("the member answers").1
+}
+
+fn problems(endpoint: &str) -> Value {
+    let doctor = Command::new(env!("CARGO_BIN_EXE_dkv")).args(["doctor", "--json", endpoint]).output();
+    let report = parse(&String::from_utf8_lossy(&doctor.expect("it runs").stdout));
+    report["findings"].as_array().expect("it has findings").iter().map(|one| one["problem"].clone()).collect()
+}
+
+fn alone(scratch: &Scratch, arguments: &[&str]) -> Serve {
+    let cluster = format!("default=127.0.0.1:{}", free_port());
+    let arguments = [&["--initial-cluster", &cluster], arguments].concat();
+    let member = Serve::start(&scratch.0.join("member"), free_port(), &arguments);
+    let member = member.unwrap_or_else(|(status, log)| panic!("{status}: {log}"));
+    await_value(&json!(true), || json!(member.asked(&["config", "get"]).0));
+    member
+}
+
+#[test]
+fn settings_are_validated_and_stored() {
+    for flags in [&[][..], &["--shards", "1"]] {
+        let scratch = Scratch::new(&format!("settings-{}", flags.len()));
+        let member = alone(&scratch, flags);
+        let config =
+            |line: &str| member.asked(&[&["config"], &line.split(' ').collect::<Vec<_>>()[..]].concat());
+        assert_eq!(config("get").1, "auto-replace  off\ndead-after    5m\nopen-join     off\n");
+        await_value(&json!([true, "dead-after is now 1m 30s\n"]), || json!(config("set dead-after 90s")));
+        for (line, message) in [
+            ("set dead-after 999ms", "expected a duration from 1s"),
+            ("set dead-after 400d", "expected a duration from 1s"),
+            ("set dead-after 5", "expected a duration from 1s"),
+            ("set open-join yes", "invalid value \"yes\" for open-join: expected on or off"),
+            ("set colour on", "there is no setting \"colour\": the settings are auto-replace, "),
+            ("get colour", "there is no setting \"colour\": the settings are auto-replace, "),
+        ] {
+            let (is_done, output) = config(line);
+            assert!(!is_done && output.contains(message), "{line}: {output}");
+        }
+        assert_eq!(config("get dead-after").1, "1m 30s\n");
+        let (is_done, output) = config("set auto-replace on");
+        assert!(is_done && output.contains("the cluster has no spare"), "{output}");
+        assert_eq!(parse(&config("set open-join on --json").1), json!({ "open-join": "on" }));
+        await_value(&json!(["no-spare", "open-join"]), || problems(&member.clients));
+
+        member.stop();
+        let stored = alone(&scratch, flags).asked(&["config", "get", "--json"]).1;
+        assert_eq!(
+            parse(&stored),
+            json!({ "auto-replace": "on", "dead-after": "1m 30s", "open-join": "on" })
+        );
+    }
+}
+
+#[test]
+fn a_setting_needs_feature_level_2() {
+    let scratch = Scratch::new("settings-level");
+    let (is_done, output) =
+        alone(&scratch, &["--max-level", "1"]).asked(&["config", "set", "open-join", "on"]);
+    assert!(!is_done && output.contains("needs feature level 2"), "{output}");
+}
+
+#[test]
+fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
+    let mut up = Up::start_with("spares", 28_390, &["--spares", "1", "--peer-transport", "quic"]);
+    assert!(up.credentials.is_empty(), "the client ports are plain");
+    if up.endpoints.len() < 4 {
+        // A slow spare is announced later.
+        let line = up.line(|line| line.contains("dkv get hello") && line.matches(',').count() == 3);
+        up.endpoints =
+            line.split_whitespace().last().expect("it has words").split(',').map(str::to_owned).collect();
+    }
+    let list = |up: &Up| states(&up.dkv(&["member", "list", "--json"]));
+    let alive = |name, is_spare| json!([name, "alive", is_spare]);
+    let all = json!([alive("n1", false), alive("n2", false), alive("n3", false), alive("n4", true)]);
+    await_value(&all, || list(&up));
+    await_value(&all, || states(&get(&up.endpoints[3], "/status")));
+    await_value(&json!([]), || problems(&up.endpoints[0]));
+    let table = up.dkv(&["member", "list"]);
+    let spare: Vec<_> =
+        table.lines().find(|line| line.contains(" n4 ")).expect("it is listed").split_whitespace().collect();
+    assert!(spare[2] == "spare" && spare[3].starts_with("https://"), "{table}");
+    await_value(&json!(true), || {
+        json!(get(&up.endpoints[0], "/metrics").contains("\ndkv_gossip_members{state=\"alive\"} 4\n"))
+    });
+    up.dkv(&["put", "key", "value"]);
+
+    succeed(Command::new("kill").args(["-STOP", &up.members[2].process]));
+    assert!(up.line(|line| line.contains("was removed")).starts_with("n3 "));
+    await_value(&json!([alive("n1", false), alive("n2", false), alive("n4", false)]), || list(&up));
+
+    // The same command brings a new spare.
+    up.stop();
+    up.begin_with(28_390, &["--spares", "1"]);
+    let is_complete = |line: &str| line.contains(", data in") && line.split(' ').nth(1) != Some("of");
+    assert!(up.line(is_complete).starts_with("4 members including 1 spare,"));
+    await_value(
+        &json!([alive("n1", false), alive("n2", false), alive("n4", false), alive("n5", true)]),
+        || list(&up),
+    );
+    assert_eq!(up.dkv(&["get", "key"]), "key\nvalue\n");
+}
+
+#[test]
+fn the_demo_shows_a_spare_taking_the_vote_of_a_killed_member() {
+    let Some(browser) = Browser::start() else { return };
+    let up = Up::start_with("replacement", 28_590, &["--demo"]);
+    browser.open(&up.page);
+    browser.await_text("All 3 members have the same state.");
+    browser.click("//li[.//h2[.='n2']]//button[.='Kill for good']");
+    let shows = |row: usize, class: &str, text: &str| {
+        let member = format!("document.querySelectorAll('.member')[{row}]");
+        browser.await_true(&format!("{member}?.querySelector('.{class}').textContent.match(/^({text})/)"));
+    };
+    shows(3, "role", "spare");
+    shows(1, "liveness", "dead");
+    browser.await_text("n4 has taken the vote of n2");
+    shows(1, "liveness", "removed");
+    shows(3, "role", "follower|leader");
+    browser.await_text("All 3 members have the same state.");
+    crate::page::take_picture(&browser, "DKV_REPLACEMENT_SCREENSHOT");
+}

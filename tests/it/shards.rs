@@ -1,0 +1,234 @@
+//! Sharded clusters of real members: etcd's clients, refusals, growing and shrinking, and the engines.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{fs, thread};
+
+use dkv::api::messages::{PutRequest, Request, RequestOp, TxnRequest, TxnResponse};
+use serde_json::Value;
+use tonic::transport::Endpoint;
+
+use crate::browser::Guest;
+use crate::etcd::call;
+use crate::leases::Cluster;
+use crate::ports::skip;
+use crate::release::program::{Member, Program, eventually, initial_cluster};
+use crate::server::free_port;
+
+fn etcdctl(member: &Member, line: &str) -> Command {
+    let mut command = Command::new("etcdctl");
+    command.env("ETCDCTL_API", "3").args(["--endpoints", &member.endpoint(), "--command-timeout=60s"]);
+    command.args(line.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+/// The words that `etcdctl` prints, or its error.
+fn words(member: &Member, line: &str, input: &str) -> Result<String, String> {
+    let mut process = etcdctl(member, line).spawn().expect("etcdctl is installed");
+    process.stdin.take().expect("it is piped").write_all(input.as_bytes()).expect("it reads its input");
+    let output = process.wait_with_output().expect("it ends");
+    let text = |bytes| String::from_utf8_lossy(bytes).split_whitespace().collect::<Vec<_>>().join(" ");
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+#[test]
+fn etcdctl_works_across_groups_and_is_told_what_does_not() {
+    if Command::new("etcdctl").arg("--help").output().is_err() {
+        return skip("this test needs `etcdctl`");
+    }
+    let cluster = Cluster::start("shards-etcdctl", 1, "--shards 4");
+    let run = |line: &str| words(cluster.member(0), line, "");
+    let group = |key: &str| cluster.json(0, &format!("shard list {key}"))["group"].to_string();
+    let keys = ["ant", "bee", "cat", "dog", "eel"];
+    assert!(BTreeSet::from_iter(keys.map(group)).len() > 1);
+    cluster.json(0, "get a --prefix");
+    keys.iter().for_each(|key| assert_eq!(run(&format!("put {key} 1")), Ok("OK".to_owned())));
+
+    let txn = "value(\"ant\") = \"1\"\nversion(\"eel\") = \"1\"\n\nput bee 2\ndel cat\nput dog 2\nget bee\n\nget ant\n\n";
+    assert_eq!(words(cluster.member(0), "txn", txn), Ok("SUCCESS OK 1 OK bee 2".to_owned()));
+    assert_eq!(run("get a z --limit 3"), Ok("ant 1 bee 2 dog 2".to_owned()));
+    assert_eq!(run("get a z --order DESCEND --keys-only --limit 2"), Ok("eel dog".to_owned()));
+    assert_eq!(run("del b e"), Ok("2".to_owned()));
+    let revision = |line| {
+        let reply: Value = serde_json::from_str(&run(line).expect("it reads")).expect("it is JSON");
+        reply["header"]["revision"].as_u64()
+    };
+    assert!(revision("get a z -w json").is_none() && revision("get ant -w json") > Some(1));
+
+    for (line, remedy) in [
+        ("lease grant 10", "use an unsharded cluster"),
+        ("put ant 1 --lease 1", "use an unsharded cluster"),
+        ("get ant --rev 2", "set the metadata dkv-shard"),
+        ("compact 2", "set the metadata dkv-shard"),
+        ("watch a --prefix", "use `dkv watch`"),
+    ] {
+        let error = run(line).expect_err(line);
+        assert!(error.contains(remedy), "{line}: {error}");
+    }
+
+    // A watch of one tag is complete until its slot moves.
+    run("put {t}/1 first").expect("it commits");
+    let mut watch =
+        Guest(etcdctl(cluster.member(0), "watch {t}/ --prefix --rev 1").spawn().expect("it runs"));
+    let mut lines = BufReader::new(watch.0.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
+    run("del {t}/ --prefix").expect("it commits");
+    assert_eq!(Vec::from_iter(lines.by_ref().take(6)).join(" "), "PUT {t}/1 first DELETE {t}/1 ");
+    let place = cluster.json(0, "shard list {t}");
+    let to = place["group"].as_u64().expect("it is a number") % 4 + 1;
+    let at_target = (0..).map(|number| format!("k{number}x")).find(|key| group(key) == to.to_string());
+    // A target that is ahead of the source cannot continue its revisions.
+    (0..12).for_each(|_| drop(run(&format!("put {} 1", at_target.as_ref().expect("the search is endless")))));
+    cluster.json(0, &format!("shard move --slots {} --to {to}", place["slot"]));
+    let error = std::io::read_to_string(watch.0.stderr.take().expect("it is piped")).expect("it is text");
+    assert!(error.contains("required revision has been compacted"), "{error}");
+}
+
+/// Puts two keys in each transaction until `stop`. Returns the numbers of the acknowledged transactions.
+fn write_pairs(endpoint: String, stop: &AtomicBool, acknowledged: &AtomicU64) -> Vec<u64> {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("it can be built");
+    runtime.block_on(async {
+        let channel =
+            Endpoint::from_shared(format!("http://{endpoint}")).expect("it is valid").connect_lazy();
+        let mut written = Vec::new();
+        for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+            let put = |side| {
+                let put = PutRequest { key: format!("k/{number}/{side}").into(), ..PutRequest::default() };
+                RequestOp { request: Some(Request::Put(put)) }
+            };
+            let txn = TxnRequest { success: vec![put("left"), put("right")], ..TxnRequest::default() };
+            if call::<_, TxnResponse>(channel.clone(), "Txn", txn).await.is_ok() {
+                written.push(number);
+                acknowledged.fetch_add(1, Ordering::Relaxed);
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+        written
+    })
+}
+
+/// Sets its flag when it is dropped, so that a failing test ends its load.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Every original member leaves, so all keys must travel. Each engine is both a source and a target.
+#[test]
+fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
+    let dkv = Program::current("shards-growth");
+    let peers = ["a", "b", "c", "d", "e", "f"].map(|name| (name, free_port()));
+    let serve = |at: usize, flags: &str| {
+        let (engine, cluster) =
+            (["memory", "redb", "fjall"][at % 3], initial_cluster(&peers[..3.max(at + 1)]));
+        dkv.serve(peers[at].0, &format!("{cluster} --engine {engine} --snapshot-count 200 {flags}"), &[])
+    };
+    let mut members = Vec::from_iter((0..3).map(|at| serve(at, "--shards 2")));
+    for (at, (name, port)) in peers.iter().enumerate().skip(3) {
+        dkv.retry(&members[0], &format!("member add {name} 127.0.0.1:{port}"));
+        members.push(serve(at, "--initial-cluster-state existing"));
+    }
+    let router = &members[3];
+    let replicas = |name: &str| fs::read_dir(dkv.path(name).join("groups")).expect("it is sharded").count();
+    let (stop, acknowledged) = (AtomicBool::new(false), AtomicU64::new(0));
+    let written = thread::scope(|scope| {
+        let (_stop, load) =
+            (Stop(&stop), scope.spawn(|| write_pairs(router.endpoint(), &stop, &acknowledged)));
+        let change = |line: &str| {
+            let before = acknowledged.load(Ordering::Relaxed);
+            eventually("writes", || (acknowledged.load(Ordering::Relaxed) > before + 20).then_some(()));
+            dkv.retry(router, line);
+        };
+        change("shard rebalance");
+        eventually("one replica each", || peers.iter().all(|(name, _)| replicas(name) == 1).then_some(()));
+        change("shard add");
+        let refused = dkv.run(&format!("member remove a --endpoints {}", router.endpoint()));
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("dkv shard rebalance --without"));
+        change("shard rebalance --without a,b,c");
+        change("shard remove 1");
+        eventually("empty members", || ["a", "b", "c"].iter().all(|name| replicas(name) == 0).then_some(()));
+        ["a", "b", "c"].iter().for_each(|name| change(&format!("member remove {name}")));
+        stop.store(true, Ordering::Relaxed);
+        load.join().expect("the load does not fail")
+    });
+
+    drop(members);
+    let members = [3, 4, 5].map(|at| serve(at, ""));
+    let found = dkv.retry(&members[1], "get k/ --prefix --json");
+    let found: Value = serde_json::from_slice(&found).expect("it is JSON");
+    let mut sides = BTreeMap::<u64, usize>::new();
+    for kv in found["kvs"].as_array().expect("it is a list") {
+        let number = kv["key"].as_str().and_then(|key| key.split('/').nth(1)?.parse().ok());
+        *sides.entry(number.expect("it is a key of the load")).or_default() += 1;
+    }
+    assert!(written.iter().all(|number| sides.contains_key(number)), "an acknowledged write is lost");
+    assert!(sides.values().all(|count| *count == 2), "a transaction took effect in part");
+}
+
+#[test]
+fn a_lost_replica_is_replaced_and_a_lost_majority_does_not_start_again() {
+    let dkv = Program::current("shards-lost");
+    let flags = format!("{} --shards 1", initial_cluster(&["a", "b", "c"].map(|name| (name, free_port()))));
+    let serve = |name| dkv.serve(name, &flags, &[]);
+    let lose = |name| fs::remove_dir_all(dkv.path(name).join("groups/1")).expect("it has a replica");
+    let error = |member: &Member, line: &str| {
+        let output = dkv.run(&format!("{line} --endpoints {}", member.endpoint()));
+        assert!(!output.status.success(), "{line}: {output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    let await_three_copies = |member: &Member| {
+        eventually("three voters with the key", || {
+            let list: Value = serde_json::from_slice(&dkv.retry(member, "shard list --json")).ok()?;
+            let replicas = list["groups"][0]["replicas"].as_array()?;
+            let has_key =
+                |replica: &&Value| replica["state"]["keys"] == 1 && replica["state"]["is_voter"] == true;
+            (replicas.iter().filter(has_key).count() == 3).then_some(())
+        })
+    };
+    let [a, b, c] = ["a", "b", "c"].map(serve);
+    dkv.retry(&a, "put k v");
+    await_three_copies(&a);
+
+    drop(c);
+    eventually("the refusal", || error(&a, "shard add").contains("needs 3 running members").then_some(()));
+    lose("c");
+    let c = serve("c");
+    await_three_copies(&c);
+
+    drop((a, b, c));
+    ["a", "b"].into_iter().for_each(lose);
+    let [a, _b] = ["a", "b"].map(serve);
+    dkv.retry(&a, "move-leader a");
+    assert!(error(&a, "get k").contains("no leader"));
+    assert!(!dkv.path("a/groups/1").exists());
+}
+
+#[test]
+fn sharding_is_chosen_at_the_first_start() {
+    let dkv = Program::current("shards-flags");
+    let flags = initial_cluster(&[("a", free_port())]);
+    let error = |name: &str, more: &str, status| {
+        let line = format!("serve --name a --data-dir {name} --listen-client-urls 127.0.0.1:{}", free_port());
+        let output = dkv.run(&format!("{line} {flags} {more}"));
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    assert!(error("new", "--shards 65", 2).contains("a member can hold at most 64"));
+    assert!(error("new", "--shards 2 --max-level 1", 2).contains("omit --max-level"));
+
+    dkv.retry(&dkv.serve("a", &flags, &[]), "put k v");
+    assert!(error("a", "--shards 2", 1).contains("the cluster is not sharded"));
+    fs::create_dir(dkv.path("a/groups")).expect("it is writable");
+    assert!(error("a", "", 1).contains("this member's cluster is not sharded"));
+
+    fs::remove_dir_all(dkv.path("a")).expect("it is writable");
+    dkv.retry(&dkv.serve("a", &format!("{flags} --shards 2"), &[]), "put k v");
+    assert_eq!(dkv.retry(&dkv.serve("a", &flags, &[]), "get k"), b"k\nv\n");
+    fs::remove_dir_all(dkv.path("a/groups")).expect("it is writable");
+    assert!(error("a", "", 1).contains("groups is missing"));
+}
