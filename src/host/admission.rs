@@ -33,6 +33,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::marker::PhantomData;
 
+use super::metadata::Roster;
 use super::{Rules, Shipped};
 use crate::raft::{self, Bytes, Configuration, Durable, Envelope, Index, Message, Node, NodeId, Term};
 
@@ -314,6 +315,13 @@ impl<H: Rules> Admission<H> {
         self.record.others.retain(|peer, _| *peer == own || !is_removed(*peer));
         self.positions.retain(|peer, _| !is_removed(*peer));
         self.superseded.retain(|peer, _| !is_removed(*peer));
+    }
+
+    /// Makes room before the handshake of a peer that this member has not met, by forgetting the removed peers.
+    pub(crate) fn make_room_for(&mut self, peer: NodeId, roster: &Roster) {
+        if !self.record.others.contains_key(&peer) {
+            self.forget(|known| roster.has_lost(known));
+        }
     }
 
     /// What this member presents, given the incarnation and the position that it started with.

@@ -224,10 +224,8 @@ impl<F: DiskFile> AdmissionFiles<F> {
                     }
                     Command::Answer(claim, responder) => {
                         let (roster, from) = (roster.latest().value, claim.from);
-                        if !self.member_file.record.others.contains_key(&from) {
-                            self.connections.retain(|peer, _| !roster.has_lost(*peer));
-                            self.admission.forget(|peer| roster.has_lost(peer));
-                        }
+                        self.connections.retain(|peer, _| !roster.has_lost(*peer));
+                        self.admission.make_room_for(from, &roster);
                         let answer =
                             self.change(|admission| admission.answer(&claim, roster.has_lost(from)))?;
                         match answer {

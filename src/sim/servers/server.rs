@@ -156,6 +156,13 @@ pub(super) fn content<E: TableEngine, M: machine::Rules>(store: &Machine<E, M>) 
 }
 
 impl<E: TableEngine, H: Rules, M: machine::Rules> Server<E, H, M> {
+    /// Prepares for a handshake of `peer`. The checks forget the same peers as the admission.
+    pub(super) fn make_room_for(&mut self, peer: NodeId) {
+        let Some(Process { admission, roster, .. }) = &mut self.process else { return };
+        admission.make_room_for(peer, roster);
+        self.met.retain(|id, _| admission.record().others.contains_key(id) || !roster.has_lost(*id));
+    }
+
     /// Samples the workers for the host's watchdog.
     pub(super) fn sample(&mut self) -> Input {
         let workers = [Worker::Log, Worker::Apply, Worker::Snapshots];

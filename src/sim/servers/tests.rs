@@ -141,3 +141,22 @@ fn a_few_seeds_replace_voters_and_evict_learners() {
     }
     panic!("no seed reaches {unseen:?}");
 }
+
+/// A long run replaces more members than one member can remember.
+#[test]
+fn a_member_forgets_removed_peers_and_admits_new_ones() {
+    let mut cluster = started(1);
+    for id in (2..).map(NodeId).take(crate::host::admission::PEERS_MAX + 2) {
+        let heartbeat = Action::Elapse(LEADER, Timeouts::default().heartbeat);
+        for action in [Action::Call(LEADER, 2 * id.0, Call::AddLearner), Action::Start(id, id.0), heartbeat] {
+            cluster.perform(action);
+            drain(&mut cluster, |_| false);
+        }
+        assert_eq!(cluster.violation(), None);
+        assert_eq!(cluster.host(id).expect("it runs").replica().node().leader(), Some(LEADER));
+        cluster.perform(Action::Call(LEADER, 2 * id.0 + 1, Call::Remove(id)));
+        drain(&mut cluster, |_| false);
+        cluster.perform(Action::Crash(id, 0));
+    }
+    assert_eq!(member_count(&cluster), 1);
+}

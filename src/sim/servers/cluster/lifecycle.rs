@@ -179,6 +179,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         let peers = self.reachable_peers(id);
         let probe = |peer| {
             let server = self.server_mut(peer)?;
+            server.make_room_for(id);
             let admission = &mut server.process.as_mut()?.admission;
             let verdict = admission.probe(id, incarnation, position);
             server.directory.record.clone_from(admission.record());
@@ -259,9 +260,9 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         let Some(sender) = sender.and_then(|sender| sender.process.as_ref()) else { return Ok(false) };
         let claim = sender.admission.claim(sender.incarnation, sender.position);
         let level = self.servers[&from].release.max_level();
-        let Some(Server { directory, met, process: Some(process), .. }) = self.server_mut(to) else {
-            unreachable!("it runs")
-        };
+        let receiver = self.server_mut(to).expect("it runs");
+        receiver.make_room_for(from);
+        let Server { directory, met, process: Some(process), .. } = receiver else { unreachable!("it runs") };
         let answer = process.admission.answer(&claim, false);
         let is_admitted =
             matches!(answer, Answer::Accepted(permit) if process.admission.enter(&claim, permit));
