@@ -7,6 +7,7 @@
 //! txn       compares:list  then:list(op)  otherwise:list(op)
 //! op        0 range revision:option(8) | 1 put | 2 delete | 3 txn
 //! response  version:1=2  revision:8  0 txn succeeded:flag list(result) | 1 renewed list(ttl:8) | 2 refusal | 3 shard:bytes
+//!           | 4 geo:bytes
 //! result    0 range | 1 put | 2 deleted | 3 succeeded:flag list(result)
 //! refusal   0 refusal of version 1 | 1 level | 2 compacted | 3 future | 4 no lease | 5 lease exists | 6 invalid ttl
 //! ```
@@ -176,6 +177,7 @@ impl Wire for Response {
             Outcome::Renewed(ttls) => variant!(out, 1, ttls),
             Outcome::Refused(refusal) => variant!(out, 2, refusal),
             Outcome::Shard(reply) => variant!(out, 3, reply),
+            Outcome::Geo(reply) => variant!(out, 4, reply),
         }
     }
 
@@ -184,11 +186,12 @@ impl Wire for Response {
             return kv::Response::decode(reader).map(Response::from);
         }
         let revision = Wire::decode(reader)?;
-        let outcome = match reader.tag(4)? {
+        let outcome = match reader.tag(5)? {
             0 => Outcome::Txn(Wire::decode(reader)?),
             1 => Outcome::Renewed(Wire::decode(reader)?),
             2 => Outcome::Refused(Wire::decode(reader)?),
-            _ => Outcome::Shard(Wire::decode(reader)?),
+            3 => Outcome::Shard(Wire::decode(reader)?),
+            _ => Outcome::Geo(Wire::decode(reader)?),
         };
         Ok(Response { revision, outcome })
     }

@@ -124,6 +124,8 @@ pub enum Outcome {
     Renewed(Vec<u64>),
     /// The encoded [reply](crate::shard::Reply) to a command of a sharded cluster.
     Shard(Bytes),
+    /// The encoded reply to a command of the replication between clusters.
+    Geo(Bytes),
     /// The command was not executed.
     Refused(Refusal),
 }
@@ -185,7 +187,7 @@ impl Response {
         match &self.outcome {
             Outcome::Store(outcome) => outcome.size_bytes(),
             Outcome::Txn(outcome) => txn_bytes(outcome),
-            Outcome::Shard(reply) => reply.len() as u64,
+            Outcome::Shard(reply) | Outcome::Geo(reply) => reply.len() as u64,
             Outcome::Renewed(_) | Outcome::Refused(_) => 0,
         }
     }

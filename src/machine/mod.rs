@@ -64,7 +64,7 @@ pub(crate) use self::snapshot::{
     rewrite::{extract_snapshot, rewrite_snapshot},
 };
 pub use self::snapshot::{Snapshot, write_snapshot};
-use self::tables::commit_rows;
+pub(crate) use self::tables::commit_rows;
 pub use self::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
 use crate::codec::from_bytes;
 use crate::codec::kv::ApplyError;

@@ -227,6 +227,7 @@ fn is_row_key(table: Table, key: &[u8]) -> bool {
         Table::Past => key.len() > ChangeId::BYTES && ChangeId::split(key).0.ends_with(&[0, 0]),
         Table::Leases => key.len() == ID_BYTES,
         Table::Leased => key.len() >= ID_BYTES,
+        Table::Stamps | Table::Feed => true,
     }
 }
 

@@ -19,11 +19,16 @@ pub enum Table {
     Leases = 3,
     /// The keys that are attached to each lease.
     Leased = 4,
+    /// The stamp of each key that is replicated between clusters, tombstones included.
+    Stamps = 5,
+    /// Those keys in the order of their latest change.
+    Feed = 6,
 }
 
 impl Table {
     /// All tables, in ascending order.
-    pub const ALL: [Table; 5] = [Table::Meta, Table::Events, Table::Past, Table::Leases, Table::Leased];
+    pub const ALL: [Table; 7] =
+        [Table::Meta, Table::Events, Table::Past, Table::Leases, Table::Leased, Table::Stamps, Table::Feed];
 }
 
 /// A row: four numbers, and bytes that may share their allocation with a value.
@@ -97,7 +102,7 @@ impl Usage {
         let total = match table {
             Table::Meta => return,
             Table::Events | Table::Past => &mut self.history_bytes,
-            Table::Leases | Table::Leased => &mut self.live_bytes,
+            Table::Leases | Table::Leased | Table::Stamps | Table::Feed => &mut self.live_bytes,
         };
         *total = *total + size(new) - size(old);
     }
@@ -131,7 +136,7 @@ pub trait TableEngine: Engine + Tables {
 }
 
 /// Changes rows and nothing else. The position stays.
-pub(super) fn commit_rows(engine: &mut impl TableEngine, rows: Vec<RowChange>) -> Result<(), EngineError> {
+pub(crate) fn commit_rows(engine: &mut impl TableEngine, rows: Vec<RowChange>) -> Result<(), EngineError> {
     let batch = Batch { changes: [], sessions: Vec::new(), note: None, position: engine.position() };
     engine.commit_all(batch, rows)
 }
