@@ -138,6 +138,7 @@ enum Service {
 
 /// Serves connections until the API [closes](Api::close) or the task is dropped.
 pub async fn serve(listener: TcpListener, port: Port, api: Arc<Api>) {
+    api.start_links();
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
         .http1()

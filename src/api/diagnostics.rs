@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use prost::{Enumeration, Message};
 
 use super::Api;
+use super::geo::messages::LinkStatus;
 use super::messages::StatusResponse;
 use crate::machine::Level;
 use crate::node::client::Client;
@@ -58,6 +59,9 @@ pub(crate) struct Problems {
     pub(crate) auto_replace: bool,
     #[prost(bool, tag = "16")]
     pub(crate) open_join: bool,
+    /// The links to other clusters. Only the leader knows their problems.
+    #[prost(message, repeated, tag = "17")]
+    pub(crate) links: Vec<LinkStatus>,
 }
 
 /// What one member knows of another, beyond etcd's member list.
@@ -68,6 +72,8 @@ pub(crate) struct MemberState {
     pub(crate) liveness: String,
     #[prost(bool, tag = "2")]
     pub(crate) is_spare: bool,
+    #[prost(string, optional, tag = "3")]
+    pub(crate) region: Option<String>,
 }
 
 impl MemberState {
@@ -179,7 +185,8 @@ impl Api {
             advertised: advertised.map(|(member, level)| (member.0, number(level))).collect(),
         };
         let members = self.client.liveness().into_iter().map(|(id, liveness)| {
-            (id.0, MemberState { liveness: liveness.to_string(), is_spare: self.client.is_spare(id) })
+            let (is_spare, region) = (self.client.is_spare(id), self.client.region(id));
+            (id.0, MemberState { liveness: liveness.to_string(), is_spare, region })
         });
         let settings = self.client.settings();
         Problems {
@@ -187,6 +194,7 @@ impl Api {
             auto_replace: settings.auto_replace,
             open_join: settings.open_join,
             levels: Some(levels),
+            links: self.client.link_statuses(),
             is_sharded: self.shards.is_some(),
             engine: Some(self.client.engine().kind.to_string()),
             is_disk_full: !self.client.has_room(),

@@ -24,6 +24,7 @@ use tonic::body::Body;
 use super::budget::{Budget, Share};
 use super::call::Call;
 use super::errors;
+use super::geo::messages::STAMP_HEADER;
 use super::metrics::Calls;
 use super::repeated::Bounded;
 use super::reply::{PREFIX_BYTES, Reply};
@@ -99,7 +100,14 @@ impl Intake {
             handle(message, Arc::clone(&share)).await?.framed()
         });
         match reply.await {
-            Ok(reply) => answered(sender::body(reply, share, call)),
+            Ok(reply) => {
+                let stamp = reply.stamp.and_then(|stamp| HeaderValue::try_from(stamp.to_string()).ok());
+                let mut response = answered(sender::body(reply, share, call));
+                if let Some(stamp) = stamp {
+                    response.headers_mut().insert(STAMP_HEADER, stamp);
+                }
+                response
+            }
             Err(status) => refused(call, status),
         }
     }

@@ -6,6 +6,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::{Api, errors};
+use crate::geo::Stamp;
 use crate::kv;
 use crate::machine::{Command, Level, Outcome, Response};
 
@@ -36,11 +37,28 @@ impl Api {
 
     /// Has a command applied, and turns a refusal into its error.
     pub(super) async fn submit(&self, command: &Command) -> Result<Response, Status> {
-        let response = self.client.submit(command).await.map_err(errors::failed)?;
+        self.submit_stamped(command).await.map(|(response, _)| response)
+    }
+
+    /// As [`submit`](Api::submit), and also returns the stamp if the command has changed a replicated key.
+    pub(super) async fn submit_stamped(
+        &self,
+        command: &Command,
+    ) -> Result<(Response, Option<Stamp>), Status> {
+        if matches!(command, Command::Put(_) | Command::Txn(_))
+            && let Some(prefix) = self.client.geo().leased_prefix(command)
+        {
+            return Err(Status::failed_precondition(format!(
+                "the prefix \"{}\" is replicated between clusters, so its keys cannot have leases, locks or \
+                 elections: use a key outside it",
+                prefix.escape_ascii()
+            )));
+        }
+        let (response, stamp) = self.client.submit_stamped(command).await.map_err(errors::failed)?;
         match response.outcome {
             Outcome::Refused(refusal) => Err(refusal.into()),
             Outcome::Store(kv::Outcome::Refused(refusal)) => Err(errors::refused(refusal)),
-            _ => Ok(response),
+            _ => Ok((response, stamp)),
         }
     }
 }

@@ -14,6 +14,7 @@
 //! | `txn`, `txn_level_1` | transactions, and their form at feature level 1 |
 //! | `repeated`, `visits`, `deletes` | refuse requests that cost too much to decode or to apply |
 //! | `sharded` | the same calls on a sharded cluster, and dkv's service for its groups |
+//! | `geo` | links to other clusters |
 //! | `walk` | move long reads off the API thread, and stop them |
 //! | `cluster`, `maintenance`, `health` | membership, operator calls and health checks |
 //! | `reply`, `sender`, `budget`, `estimate` | encode and send replies within a memory budget |
@@ -31,6 +32,7 @@ mod deletes;
 pub(crate) mod diagnostics;
 mod errors;
 mod estimate;
+pub(crate) mod geo;
 mod grpc;
 mod health;
 mod http;
@@ -59,7 +61,7 @@ mod walk;
 mod watch;
 mod writes;
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use ::http::{Request, Response, header};
 use hyper::body::Incoming;
@@ -106,6 +108,11 @@ pub struct Api {
     shards: Option<Arc<Shards>>,
     /// Has a permit for each watcher that a sharded cluster can still take.
     sharded_watchers: Arc<Semaphore>,
+    /// For links to other clusters.
+    link_tls: Option<geo::LinkTls>,
+    links_started: Once,
+    /// Has a permit for each stream that other clusters can still open.
+    pulls: Semaphore,
 }
 
 impl Api {
@@ -129,6 +136,9 @@ impl Api {
             credentials: None,
             links: None,
             shards: None,
+            link_tls: None,
+            links_started: Once::new(),
+            pulls: Semaphore::new(geo::PULLS_MAX),
             sharded_watchers: Arc::new(Semaphore::new(watch::WATCHERS_MAX)),
         }
     }
@@ -260,6 +270,7 @@ impl Api {
             settings::LIST => intake.unary(request, |()| self.list_settings()).await,
             settings::SET => intake.unary(request, |request| self.set_setting(request)).await,
             diagnostics::METHOD => intake.unary(request, |()| async { Ok(self.problems()) }).await,
+            path if path.starts_with("/dkv.Geo/") => Box::pin(self.call_geo(request)).await,
             path => Status::unimplemented(format!("dkv does not implement {path}")).into_http(),
         }
     }

@@ -8,7 +8,7 @@
 //!
 //! A client can read its own write from any member with a serializable read that names the write's revision.
 //!
-//! Left out: lease reads. They are correct only under bounded clock drift, which dkv's models do not cover.
+//! A leader that holds a read lease serves linearizable reads without the round trip. The host decides that.
 
 use std::sync::Arc;
 

@@ -15,6 +15,7 @@ use super::budget::{PIECE_BYTES, Permit};
 use super::kv::Filter;
 use super::reads::{SHORT_BYTES, SHORT_KEYS};
 use super::{errors, messages};
+use crate::geo::Stamp;
 use crate::kv::{KeyRange, KeyValue, Revision};
 use crate::machine::{Visit, visits_at};
 use crate::node::SharedEngine;
@@ -36,6 +37,8 @@ pub(super) struct Reply {
     length: usize,
     /// The memory that was reserved for the parts.
     pub(super) reservation: Option<Permit>,
+    /// The stamp of a write to a replicated key. It becomes a header of the response.
+    pub(super) stamp: Option<Stamp>,
 }
 
 enum Part {
@@ -67,13 +70,23 @@ impl Reply {
 
     /// A message that is already encoded.
     pub(super) fn encoded(bytes: Bytes) -> Reply {
-        Reply { length: bytes.len(), parts: VecDeque::from([Part::Encoded(bytes)]), reservation: None }
+        Reply {
+            length: bytes.len(),
+            parts: VecDeque::from([Part::Encoded(bytes)]),
+            reservation: None,
+            stamp: None,
+        }
     }
 
     /// Bytes that are already encoded, in several parts.
     pub(super) fn joined(parts: Vec<Bytes>) -> Reply {
         let length = parts.iter().map(Bytes::len).sum();
-        Reply { length, parts: parts.into_iter().map(Part::Encoded).collect(), reservation: None }
+        Reply {
+            length,
+            parts: parts.into_iter().map(Part::Encoded).collect(),
+            reservation: None,
+            stamp: None,
+        }
     }
 
     /// Appends keys from a list.
@@ -106,6 +119,10 @@ impl Reply {
 
     pub(super) fn with_reservation(self, reservation: Option<Permit>) -> Reply {
         Reply { reservation, ..self }
+    }
+
+    pub(super) fn with_stamp(self, stamp: Option<Stamp>) -> Reply {
+        Reply { stamp, ..self }
     }
 
     /// Prepends gRPC's prefix, or refuses a message that is too large.

@@ -44,17 +44,19 @@ impl Api {
         self.check_visits(&txn, &share).await?;
         self.check_deletion(|| Deletion::of_txn(&txn), &share).await?;
         let reservation = self.reserve_for_write(Footprint::of_txn(&txn), &share).await?;
-        let response = if self.client.level() >= Level::HISTORY {
-            self.submit(&Command::Txn(txn)).await?
+        let (response, stamp) = if self.client.level() >= Level::HISTORY {
+            self.submit_stamped(&Command::Txn(txn)).await?
         } else {
-            Box::pin(self.submit_at_level_1(txn, &share)).await?
+            (Box::pin(self.submit_at_level_1(txn, &share)).await?, None)
         };
         let (header, is_short) = (self.header(response.revision), response.size_bytes() <= SHORT_BYTES);
         let Response { outcome: Outcome::Txn(outcome), .. } = response else {
             unreachable!("unexpected response to a transaction: {response:?}")
         };
         share
-            .compute(is_short, move || Ok(shapes.answer(outcome, header).with_reservation(reservation)))
+            .compute(is_short, move || {
+                Ok(shapes.answer(outcome, header).with_stamp(stamp).with_reservation(reservation))
+            })
             .await
     }
 }

@@ -30,11 +30,13 @@ impl Api {
         }
         let reservation = self.reserve_for_write(Footprint::of_put(&put), &share).await?;
         let command = if has_lease { Command::Put(put) } else { store::Command::new(Op::Put(put)).into() };
-        let response = self.submit(&command).await?;
+        let (response, stamp) = self.submit_stamped(&command).await?;
         let Outcome::Store(store::Outcome::Put(outcome)) = response.outcome else {
             unreachable!("unexpected response to a put: {response:?}")
         };
-        Ok(kv::put_response(self.header(response.revision), outcome.prev_kv).with_reservation(reservation))
+        Ok(kv::put_response(self.header(response.revision), outcome.prev_kv)
+            .with_stamp(stamp)
+            .with_reservation(reservation))
     }
 
     pub(super) async fn delete_range(
@@ -45,13 +47,13 @@ impl Api {
         let delete = kv::delete(&request)?;
         self.check_deletion(|| Deletion::Ranges(vec![delete.keys.clone()]), &share).await?;
         let reservation = self.reserve_for_write(Footprint::of_delete(&delete), &share).await?;
-        let response = self.submit(&store::Command::new(Op::Del(delete)).into()).await?;
+        let (response, stamp) = self.submit_stamped(&store::Command::new(Op::Del(delete)).into()).await?;
         let (header, is_short) = (self.header(response.revision), response.size_bytes() <= SHORT_BYTES);
         let Outcome::Store(store::Outcome::Deleted(outcome)) = response.outcome else {
             unreachable!("unexpected response to a delete: {response:?}")
         };
         let reply = move || Ok(kv::delete_response(header, outcome.deleted, outcome.prev_kvs));
-        Ok(share.compute(is_short, reply).await?.with_reservation(reservation))
+        Ok(share.compute(is_short, reply).await?.with_stamp(stamp).with_reservation(reservation))
     }
 
     pub(super) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Status> {

@@ -26,9 +26,10 @@ enum Command {
     },
     /// Change a setting for the whole cluster
     Set {
-        /// auto-replace, dead-after or open-join
+        /// auto-replace, dead-after, leader-region, open-join or read-lease
         name: String,
-        /// on or off; for dead-after a duration such as 30s or 5m
+        /// on or off; for dead-after a duration such as 5m; for leader-region a region or none; for read-lease a
+        /// duration such as 500ms, or off
         value: String,
         #[command(flatten)]
         options: RequestOptions,

@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use clap::ArgAction::Set;
 use clap::builder::BoolishValueParser;
 
+use crate::api::geo::{LinkTls, RemoteError};
 use crate::tls::{Credentials, CredentialsError, Files};
 
 /// The ALPN protocols of the client port, in order of preference.
 const CLIENT_PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
 
-/// The client port and the peer port have separate flags.
+/// The client port, the peer port and the links to other clusters have separate flags.
 #[derive(clap::Args, Debug, Clone, Default)]
 pub(super) struct MemberTls {
     /// Certificate for the client port, in PEM; enables TLS there
@@ -37,9 +38,18 @@ pub(super) struct MemberTls {
     /// Require peer certificates; --peer-cert-file implies this
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     peer_client_cert_auth: bool,
+    /// CA of the client ports of linked clusters; needed for links with https URLs
+    #[arg(long, value_name = "FILE")]
+    geo_trusted_ca_file: Option<PathBuf>,
+    /// Client certificate to present to linked clusters, in PEM
+    #[arg(long, value_name = "FILE")]
+    geo_cert_file: Option<PathBuf>,
+    /// Private key of --geo-cert-file
+    #[arg(long, value_name = "FILE")]
+    geo_key_file: Option<PathBuf>,
 }
 
-/// Why the TLS flags of a port are unusable. `prefix` is `peer-` for the peer port, and empty otherwise.
+/// Why the TLS flags of a port are unusable. `prefix` is `peer-` for the peer port, `geo-` for links, and empty otherwise.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TlsFlagsError {
     #[error(
@@ -50,6 +60,10 @@ pub(super) enum TlsFlagsError {
     IncompleteKeyPair { prefix: &'static str },
     #[error(transparent)]
     Load(#[from] CredentialsError),
+    #[error("--geo-cert-file needs --geo-trusted-ca-file, the CA of the linked clusters")]
+    MissingLinkAuthority,
+    #[error(transparent)]
+    Link(#[from] RemoteError),
 }
 
 /// Checks that the flags of one port are complete. Returns `None` if the port uses plain text.
@@ -73,7 +87,7 @@ fn files(
 impl MemberTls {
     /// This member's own certificates.
     pub(super) fn certificates(&self) -> impl Iterator<Item = &PathBuf> {
-        self.cert_file.iter().chain(&self.peer_cert_file)
+        self.cert_file.iter().chain(&self.peer_cert_file).chain(&self.geo_cert_file)
     }
 
     /// Whether clients on a TLS port need a certificate.
@@ -86,6 +100,19 @@ impl MemberTls {
         let MemberTls { cert_file, key_file, trusted_ca_file, client_cert_auth, .. } = self.clone();
         let files = files("", cert_file, key_file, trusted_ca_file, client_cert_auth)?;
         Ok(files.map(|files| Credentials::load(files, CLIENT_PROTOCOLS)).transpose()?)
+    }
+
+    /// The files for links to other clusters, if any are set.
+    pub(super) fn for_links(&self) -> Result<Option<LinkTls>, TlsFlagsError> {
+        let MemberTls { geo_trusted_ca_file, geo_cert_file, geo_key_file, .. } = self.clone();
+        let identity =
+            files("geo-", geo_cert_file, geo_key_file, None, false)?.map(|it| (it.certificate, it.key));
+        let Some(authorities) = geo_trusted_ca_file else {
+            return identity.map_or(Ok(None), |_| Err(TlsFlagsError::MissingLinkAuthority));
+        };
+        let tls = LinkTls { authorities, identity };
+        tls.check()?;
+        Ok(Some(tls))
     }
 
     /// The credentials of the peer port, if it uses TLS.

@@ -1,7 +1,8 @@
 //! Describes log entries in a few words, for `dkv wal dump` and `dkv replay`. Values are left out.
 
 use super::request::HexLease;
-use crate::codec::from_bytes;
+use crate::codec::{DecodeError, from_bytes};
+use crate::geo;
 use crate::kv::{KeyRange, LeaseId, Op, Put, Txn};
 use crate::machine::{self, Command};
 use crate::raft::{Bytes, Payload};
@@ -17,12 +18,35 @@ pub(super) fn describe(payload: &Payload<Bytes>) -> String {
         Payload::Command(bytes) => {
             let described = if shard::is_command(bytes) {
                 shard::Command::of_entry(bytes).map(|decoded| shard_command(&decoded))
+            } else if geo::is_command(bytes) {
+                geo::Command::of_entry(bytes).and_then(|decoded| geo_command(&decoded))
             } else {
                 from_bytes(bytes).map(|decoded| command(&decoded))
             };
             described.unwrap_or_else(|error| format!("invalid command of {} bytes: {error}", bytes.len()))
         }
     }
+}
+
+fn geo_command(decoded: &geo::Command) -> Result<String, DecodeError> {
+    use geo::Command;
+    Ok(match decoded {
+        Command::Write { clock, command: inner } => {
+            format!("{}, clock {clock}", command(&from_bytes(inner)?))
+        }
+        Command::Identify(_) => "choose the cluster's id for links".to_owned(),
+        Command::Link { peer, prefixes } => {
+            format!("link {prefixes:?} to {:?}, cluster {:016x}", peer.name, peer.id)
+        }
+        Command::Unlink { name, prefix: Some(prefix) } => format!("unlink {prefix:?} from {name:?}"),
+        Command::Unlink { name, prefix: None } => format!("unlink all prefixes from {name:?}"),
+        Command::Forget(prefix) => format!("forget the stamps of {prefix:?}"),
+        Command::Merge(geo::Batch { pull, changes, copied_from, .. }) => {
+            let kind = if copied_from.is_some() { "keys" } else { "changes" };
+            format!("merge {} {kind} of {:?} from cluster {:016x}", changes.len(), pull.prefix, pull.source)
+        }
+        Command::Tidy(_) => "tidy the stamps and tombstones".to_owned(),
+    })
 }
 
 fn shard_command(command: &shard::Command) -> String {
@@ -96,6 +120,8 @@ fn command(command: &Command) -> String {
             format!("expire {}, decided in term {term}", lease_list(leases.iter().map(|(id, _)| id)))
         }
         Command::Tick(count) => format!("advance the lease clock from {count}"),
+        Command::ReadLease { term, millis } => format!("read lease of {millis} ms in term {term}"),
+        Command::ReleaseReadLease(term) => format!("release the read lease of term {term}"),
         Command::Configure(setting) => format!("change a setting: {setting:?}"),
     }
 }

@@ -6,8 +6,19 @@ use std::ffi::OsString;
 use crate::tools::supervisor::Event;
 
 /// Settings that etcd does not have. They have no `ETCD_*` variable.
-const OWN_SETTINGS: &[&str] =
-    &["AUTO_COMPACTION", "CACHE_BYTES", "DIRECT_IO", "ENGINE", "MAX_LEVEL", "RECORD", "RECORD_BYTES"];
+const OWN_SETTINGS: &[&str] = &[
+    "AUTO_COMPACTION",
+    "CACHE_BYTES",
+    "DIRECT_IO",
+    "ENGINE",
+    "GEO_CERT_FILE",
+    "GEO_KEY_FILE",
+    "GEO_TRUSTED_CA_FILE",
+    "MAX_LEVEL",
+    "RECORD",
+    "RECORD_BYTES",
+    "REGION",
+];
 
 /// Values that etcd reads as false.
 const FALSE: &[&str] = &["false", "f", "0"];

@@ -154,6 +154,7 @@ struct ListedJson<'a> {
     /// What the asked member knows from gossip.
     liveness: &'a str,
     spare: bool,
+    region: Option<&'a str>,
 }
 
 /// The peer URL for `address`. Without a scheme of its own it gets the one that `members` use.
@@ -265,15 +266,26 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
         member if member.is_learner => "learner",
         _ => "voter",
     };
-    let mut table =
-        format!("{:<16} {:<10} {:<8} {:<24} {:<24} liveness\n", "id", "name", "role", "peers", "clients");
+    let region = |member: &Member| states.get(&member.id)?.region.as_deref();
+    let has_regions = members.iter().any(|member| region(member).is_some());
+    let column = |region: &str| if has_regions { format!("{region:<10} ") } else { String::new() };
+    let mut table = format!(
+        "{:<16} {:<10} {:<8} {:<24} {:<24} {}liveness\n",
+        "id",
+        "name",
+        "role",
+        "peers",
+        "clients",
+        column("region")
+    );
     for member in &members {
         let unstarted = if member.name.is_empty() { "unstarted" } else { &member.name };
         let (id, role, liveness) = (hex_id(member), role(member), liveness(member));
         let (peers, clients) = (member.peer_urls.join(","), member.client_urls.join(","));
+        let region = column(region(member).unwrap_or("-"));
         let remark = if answers(member) { "" } else { "  (does not answer)" };
         table.push_str(&format!(
-            "{id:<16} {unstarted:<10} {role:<8} {peers:<24} {clients:<24} {liveness}{remark}\n"
+            "{id:<16} {unstarted:<10} {role:<8} {peers:<24} {clients:<24} {region}{liveness}{remark}\n"
         ));
     }
     if let Some(member) = seen_by {
@@ -288,6 +300,7 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
             answers: answers(member),
             liveness: liveness(member),
             spare: is_spare(member),
+            region: region(member),
         })
         .collect();
     let object = OutputJson::List { leader: leader_id(leader), members: objects, confirmed: is_confirmed };

@@ -14,6 +14,7 @@ mod doctor;
 mod engine_flags;
 mod entries;
 mod environment;
+mod geo;
 mod get;
 mod history_flags;
 mod initial_cluster;
@@ -96,6 +97,8 @@ enum Command {
     Member(member::Arguments),
     /// Print or change the settings that all members share
     Config(config::Arguments),
+    /// Replicate prefixes between clusters
+    Geo(geo::Arguments),
     /// List, add, remove or move the groups of a sharded cluster
     Shard(shard::Arguments),
     /// Transfer leadership to another member
@@ -137,6 +140,7 @@ pub fn run() -> ExitCode {
         Command::Status(arguments) => status::status(&arguments),
         Command::Member(arguments) => member::member(&arguments),
         Command::Config(arguments) => config::config(&arguments),
+        Command::Geo(arguments) => geo::geo(arguments),
         Command::Shard(arguments) => shard::shard(&arguments),
         Command::MoveLeader(arguments) => member::move_leader(&arguments),
         Command::Bench(arguments) => bench::run(&arguments),

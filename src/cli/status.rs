@@ -2,13 +2,15 @@
 //!
 //! In a sharded cluster these describe the meta group, and the data groups follow.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use serde::Serialize;
 use tokio::task::JoinError;
 
-use super::FAILED;
 use super::request::{RequestOptions, leader_id, run};
+use super::{FAILED, geo};
+use crate::api::geo::messages::{GeoStatus, LinkStatus};
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::client::submit;
 use crate::node::shards::report::{ClusterReport, ReplicaState};
@@ -29,6 +31,9 @@ enum StatusJson<'a> {
         /// The member's replicas, in a sharded cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         groups: Option<Vec<&'a ReplicaState>>,
+        /// The cluster's links to other clusters.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        links: Option<&'a Vec<LinkStatus>>,
     },
     Failed {
         endpoint: &'a str,
@@ -41,6 +46,17 @@ fn replicas_of(report: &ClusterReport, member: u64) -> Vec<&ReplicaState> {
     running.filter(|(replica, _)| replica.member_id == member).map(|(_, state)| state).collect()
 }
 
+/// One table for each cluster, from a member that has reached its leader if there is one.
+fn link_tables(linked: &BTreeMap<&String, GeoStatus>) -> String {
+    let mut answers = Vec::from_iter(linked);
+    answers.sort_by_key(|(_, geo)| (&geo.id, geo.links.iter().any(|link| link.state == "unknown")));
+    answers.dedup_by_key(|(_, geo)| &geo.id);
+    answers
+        .iter()
+        .map(|(address, geo)| format!("\nLinks of {address}:\n{}", geo::link_table(&geo.links)))
+        .collect()
+}
+
 /// Queries all endpoints concurrently. The command fails if any of them does not answer.
 pub(super) fn status(options: &RequestOptions) -> ExitCode {
     let members = &options.endpoints;
@@ -51,12 +67,17 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
         let tasks = members.endpoints.iter().map(|address| {
             let member = members.only(address);
             tokio::spawn(async move {
-                submit(&member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await
+                let status = submit(&member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+                // etcd and release 0.1.0 lack the method.
+                let geo = if status.is_ok() { geo::fetch(&member, false).await.ok() } else { None };
+                (status, geo.filter(|geo| !geo.links.is_empty()))
             })
         });
-        let mut answers = Vec::new();
+        let (mut answers, mut linked) = (Vec::new(), BTreeMap::new());
         for (address, task) in members.endpoints.iter().zip(tasks.collect::<Vec<_>>()) {
-            answers.push((address, task.await?));
+            let (status, geo) = task.await?;
+            answers.push((address, status));
+            linked.extend(geo.map(|geo| (address, geo)));
         }
         // The member that has applied the most has the latest map.
         let answered = answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
@@ -86,6 +107,7 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
                         applied,
                         revision,
                         cluster,
+                        links: linked.get(address).map(|geo| &geo.links),
                         groups: report.map(|report| replicas_of(report, header.member_id)),
                     });
                 }
@@ -96,6 +118,7 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
                 }
             }
         }
+        lines.push_str(&link_tables(&linked));
         if let Some(report) = report {
             lines = format!("Meta group:\n{lines}\nData groups:\n{report}");
         } else if let Err(error) = &listed {

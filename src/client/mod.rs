@@ -122,7 +122,9 @@ impl Endpoints {
 }
 
 /// The read-only methods, which are safe to retry at another member.
-const READS: [&str; 9] = [
+const READS: [&str; 11] = [
+    crate::api::geo::messages::STAMPS,
+    crate::api::geo::messages::STATUS,
     crate::api::diagnostics::METHOD,
     crate::api::settings::LIST,
     crate::api::sharded::admin::LIST,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::{sleep, timeout};
 
@@ -16,11 +16,12 @@ use super::monitor::stalls::Stall;
 use super::monitor::status::Status;
 use super::storage::engine::{Monitor, Options, SharedEngine};
 use crate::codec::to_bytes;
+use crate::geo::{self, Stamp};
 use crate::handoff::{Refused, Responder, Sender, Watch, answer};
 use crate::host::admission::PEERS_MAX;
 use crate::host::metadata::{Metadata, Roster, advertised_level};
 use crate::host::{Outcome, Reply, Request, Retention, Timeouts};
-use crate::kv::{Command, LeaseId, Response, Revision, View};
+use crate::kv::{Command, LeaseId, Op, Response, Revision, View};
 use crate::machine::{self, Level, Meta, Tables};
 use crate::raft::{Bytes, Configuration, EntryId, Index, Node, NodeId, Refusal, Rules, Term};
 use crate::replica::Failure;
@@ -98,15 +99,58 @@ impl Client {
     /// After [`Failure::Unknown`] the command may still take effect. That includes a server that stops
     /// meanwhile. After any other failure it has no effect.
     pub async fn propose(&self, command: &Command) -> Proposed {
-        let applied = self.propose_bytes(to_bytes(command), command.op.may_put()).await;
-        applied.map(|(id, response)| (id, response.into_level_1()))
+        let applied = self
+            .propose_bytes(self.with_clock(to_bytes(command), writes_keys(command)), command.op.may_put())
+            .await;
+        applied.map(|(id, response)| (id, geo::unwrap(response).0.into_level_1()))
     }
 
     /// As [`propose`](Client::propose), for a command of any level. The cluster must have [reached](Client::level) that
     /// level, because an older member stops at an entry that it cannot read.
     pub(crate) async fn submit(&self, command: &machine::Command) -> Result<machine::Response, Failure> {
+        self.submit_stamped(command).await.map(|(response, _)| response)
+    }
+
+    /// As [`submit`](Client::submit), and also returns the stamp if the command has changed a replicated key.
+    pub(crate) async fn submit_stamped(
+        &self,
+        command: &machine::Command,
+    ) -> Result<(machine::Response, Option<Stamp>), Failure> {
         debug_assert!(matches!(command, machine::Command::Store(_)) || self.level() >= Level::HISTORY);
-        self.propose_bytes(to_bytes(command), command.may_grow()).await.map(|(_, response)| response)
+        let is_write = match command {
+            machine::Command::Store(command) => writes_keys(command),
+            command => matches!(command, machine::Command::Put(_) | machine::Command::Txn(_)),
+        };
+        let entry = self.with_clock(to_bytes(command), is_write);
+        self.propose_bytes(entry, command.may_grow()).await.map(|(_, response)| geo::unwrap(response))
+    }
+
+    /// Adds this member's time to a write, if the cluster has replicated prefixes.
+    fn with_clock(&self, command: Vec<u8>, is_write: bool) -> Vec<u8> {
+        if is_write && geo::State::is_replicating(&self.view()).expect("the Meta table is in memory") {
+            geo::Command::Write { clock: clock_micros(), command: command.into() }.to_entry()
+        } else {
+            command
+        }
+    }
+
+    /// Proposes a command for the links, whatever the quota. It is queued before this returns, so calls keep their order.
+    pub(crate) fn submit_geo(
+        &self,
+        command: &geo::Command,
+    ) -> impl Future<Output = Result<geo::Reply, Failure>> + use<> {
+        let outcome = self.enqueue(Request::Propose(command.to_entry().into()));
+        async move {
+            let Reply::Applied(_, response) = outcome.await? else {
+                unreachable!("a proposal that succeeds is applied")
+            };
+            geo::Reply::of(&response).ok_or(Failure::Unknown)
+        }
+    }
+
+    /// The replicated prefixes and their links, as far as this member has applied them.
+    pub(crate) fn geo(&self) -> geo::State {
+        geo::State::of(&self.view()).expect("the Meta table is in memory")
     }
 
     /// Proposes an encoded command. The quota applies if it `may_grow` the store.
@@ -204,6 +248,11 @@ impl Client {
         self.request(Request::Sweep).await.map(drop)
     }
 
+    /// The region that a member has announced.
+    pub(crate) fn region(&self, id: NodeId) -> Option<String> {
+        self.roster.latest().value.region(id)
+    }
+
     /// This member's timeouts.
     pub(crate) fn timeouts(&self) -> Timeouts {
         self.timeouts
@@ -243,12 +292,19 @@ impl Client {
 
     /// Hands a request to the host and waits for its outcome.
     pub(crate) async fn request(&self, request: Request) -> Outcome {
+        self.enqueue(request).await
+    }
+
+    fn enqueue(&self, request: Request) -> impl Future<Output = Outcome> + use<> {
         let (responder, outcome) = answer();
-        self.calls.push(Call::Request(request, responder)).map_err(|refused| match refused {
+        let queued = self.calls.push(Call::Request(request, responder)).map_err(|refused| match refused {
             Refused::Full(_) => Failure::Refused(Refusal::Busy),
             Refused::Closed(_) => Failure::Refused(Refusal::NotLeader { hint: None }),
-        })?;
-        outcome.await.unwrap_or(Err(Failure::Unknown))
+        });
+        async move {
+            queued?;
+            outcome.await.unwrap_or(Err(Failure::Unknown))
+        }
     }
 
     /// Returns a view of this member's store without contacting the leader. The view may be stale.
@@ -341,6 +397,15 @@ impl Client {
     pub fn standing(&self) -> RaftStatus {
         self.status.latest().value
     }
+}
+
+/// This member's time in microseconds since 1970.
+pub(crate) fn clock_micros() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros() as u64)
+}
+
+fn writes_keys(command: &Command) -> bool {
+    matches!(command.op, Op::Put(_) | Op::Del(_) | Op::Txn(_))
 }
 
 fn meta(view: &SharedEngine) -> Meta {

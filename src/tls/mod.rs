@@ -200,7 +200,8 @@ fn content(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     Ok(bytes)
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+/// The certificates in a PEM file. There is at least one.
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content(path)?).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),

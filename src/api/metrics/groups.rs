@@ -42,6 +42,8 @@ impl GroupMetrics {
     fn consensus(&self, out: &mut Exporter<'_>) -> fmt::Result {
         let (status, metrics) = (self.client.standing(), self.client.metrics());
         let (id, leader) = (status.id, status.leader);
+        out.counter("dkv_lease_reads_total", "Reads served from the read lease.", metrics.lease_reads.get())?;
+        out.counter("dkv_quorum_reads_total", "Other linearizable reads.", metrics.quorum_reads.get())?;
         out.gauge("etcd_server_has_leader", "Whether a leader is known.", u64::from(leader.is_some()))?;
         out.gauge(
             "etcd_server_is_leader",

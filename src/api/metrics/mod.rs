@@ -12,6 +12,7 @@
 //! Left out: request latencies, which the [request log](super::log) has.
 
 mod groups;
+mod links;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -174,7 +175,7 @@ fn method_labels(path: &str) -> Labels {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     let kind = match (service, method) {
         ("etcdserverpb.Watch", _) | (_, "LeaseKeepAlive") => "bidi_stream",
-        (_, "Snapshot" | "Watch" | "RangeStream" | "Observe") => "server_stream",
+        (_, "Snapshot" | "Watch" | "RangeStream" | "Observe" | "Pull") => "server_stream",
         _ => "unary",
     };
     vec![("grpc_type", kind.into()), ("grpc_service", service.into()), ("grpc_method", method.into())]
@@ -252,6 +253,7 @@ impl Collector for MemberMetrics {
         self.leases(out)?;
         self.repair(out)?;
         self.quic(out)?;
+        links::export(out, &self.client)?;
         self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.standing().id))?;
         self.grpc(out)?;
         process(out, self.calls.start)

@@ -46,6 +46,7 @@ function show(name) {
     heard: performance.now(),
     cells: new Map(),
     role: element('p', 'role'),
+    region: element('p', 'region'),
     liveness: element('p', 'liveness'),
     lag: element('p', 'lag'),
     entries: element('div', 'entries'),
@@ -55,7 +56,7 @@ function show(name) {
     state: element('p', 'state'),
   };
   figures.append(member.state);
-  member.about = element('div', 'about', element('h2', '', name), member.role, member.liveness, member.lag);
+  member.about = element('div', 'about', element('h2', '', name), member.role, member.region, member.liveness, member.lag);
   member.row = element('li', 'member', member.about, member.entries, figures);
   member.entries.setAttribute('role', 'img');
   find('members').append(member.row);
@@ -125,6 +126,7 @@ function drawMember(member, lead) {
   member.row.classList.toggle('fault', Boolean(fault));
   const entry = listed(member);
   const liveness = entry === null ? 'removed' : entry?.liveness ?? 'unknown';
+  say(member.region, entry?.region ? `region ${entry.region}` : '');
   say(member.liveness, liveness);
   member.liveness.dataset.liveness = liveness;
   say(member.lag, lag(member, lead));
@@ -206,6 +208,20 @@ function drawEntries(member, lead, slide) {
   }
 }
 
+/** Only the leader knows the state and the lag of the links to other clusters. */
+function drawLinks(lead) {
+  const links = (lead ?? [...members.values()].find(({ fault }) => !fault))?.status.links ?? [];
+  const rows = links.map((link) => {
+    const lag = link.lag_ms === null ? '–' : `${link.lag_ms.toLocaleString('en')} ms`;
+    const counts = [link.merged, link.conflicts, link.overwritten].map((count) => count.toLocaleString('en'));
+    const cells = [link.name, link.prefix, link.state, lag, ...counts].map((text) => element('td', '', text));
+    return element('tr', link.problem ? 'bad' : '', ...cells);
+  });
+  const body = find('links').querySelector('tbody');
+  if (body.textContent !== rows.map((row) => row.textContent).join('')) body.replaceChildren(...rows);
+  find('links').hidden = links.length === 0;
+}
+
 function drawSummary(lead) {
   const all = [...members.values()].filter((member) => listed(member) !== null);
   const isSharded = document.body.classList.contains('sharded');
@@ -213,6 +229,7 @@ function drawSummary(lead) {
   const faults = all.filter((member) => member.fault && member.fault !== 'is connecting').map((member) => `${member.name} ${member.fault}`);
   reached.filter((member) => member.status.is_store_full).forEach((member) => faults.push(`${member.name} has reached its quota and refuses puts`));
   reached.filter((member) => !member.status.has_room).forEach((member) => faults.push(`${member.name} has a full disk`));
+  lead?.status.links?.filter((link) => link.problem).forEach((link) => faults.push(`link ${link.name} for ${link.prefix} is ${link.state}: ${link.problem}`));
   if (!lead && reached.length > 0) faults.unshift(isSharded ? 'the meta group has no leader: the groups cannot change' : 'no leader: writes are blocked');
   const list = find('faults');
   if (list.textContent !== faults.join('')) list.replaceChildren(...faults.map((fault) => element('li', '', fault)));
@@ -240,6 +257,7 @@ function draw() {
       drawMember(member, lead);
       drawEntries(member, lead, slide);
     });
+    drawLinks(lead);
     drawSummary(lead);
     listeners.forEach((listener) => listener());
   });

@@ -21,7 +21,8 @@ use super::initial_cluster::{InitialClusterError, Url, alone, id, identity, memb
 use super::service::Signals;
 use super::settings::SettingsError;
 use super::{FAILED, USAGE, fail, log, settings};
-use crate::machine::Level;
+use crate::api::geo::LinkTls;
+use crate::machine::{Level, Region};
 use crate::node::Pace;
 use crate::node::disk::{Directory, Disk};
 use crate::node::links::Links;
@@ -51,6 +52,9 @@ pub(super) struct Arguments {
     /// Name of this member; with --join, an unnamed one is called member-ID [default: default]
     #[arg(long)]
     name: Option<String>,
+    /// Region of this member, such as eu: 1 to 32 characters from a-z, 0-9 and -
+    #[arg(long, value_name = "NAME")]
+    region: Option<Region>,
     /// Data directory [default: NAME.dkv]
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
@@ -186,6 +190,7 @@ struct Plan {
     watchers: Vec<Url>,
     /// What it needs to speak TLS with clients.
     credentials: Option<Arc<Credentials>>,
+    link_tls: Option<LinkTls>,
     /// What its operator should know before it runs.
     warnings: BTreeSet<String>,
     log: log::LogOptions,
@@ -343,7 +348,11 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         told: url.to_string(),
         ..Note::default()
     };
-    let extras = arguments.engine.apply(arguments.history.extras()?)?.spare(arguments.join.spare);
+    let extras = arguments
+        .engine
+        .apply(arguments.history.extras()?)?
+        .spare(arguments.join.spare)
+        .region(arguments.region);
     if arguments.shards.is_some() && extras.max_level < Level::HISTORY {
         return Err(ConfigError::ShardsNeedHistory);
     }
@@ -358,6 +367,7 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         clients,
         watchers,
         credentials,
+        link_tls: arguments.credentials.for_links()?,
         warnings,
         log: arguments.log,
         extras,

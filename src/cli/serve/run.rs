@@ -255,6 +255,7 @@ where
     let api = Api::new(server.client.clone(), settings.identity.cluster)
         .with_credentials(credentials)
         .with_links(links)
+        .with_link_tls(plan.link_tls)
         .with_shards(shards.clone());
     let api = Arc::new(match plan.progress_interval {
         Some(interval) => api.with_progress_interval(interval),

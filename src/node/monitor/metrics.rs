@@ -167,6 +167,10 @@ pub struct Metrics {
     /// The dead voters that this member has replaced as the leader, and the dead learners that it has evicted.
     pub(crate) replacements: Counter,
     pub(crate) evictions: Counter,
+    /// The linearizable reads that this member served under its read lease, and those that a quorum confirmed.
+    pub(crate) lease_reads: Counter,
+    pub(crate) quorum_reads: Counter,
+    pub(crate) pullers: super::links::Pullers,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
     send_failures: Mutex<BTreeMap<NodeId, u64>>,
 }
@@ -184,6 +188,9 @@ impl Default for Metrics {
             gossip_sent_bytes: Counter::default(),
             replacements: Counter::default(),
             evictions: Counter::default(),
+            lease_reads: Counter::default(),
+            quorum_reads: Counter::default(),
+            pullers: super::links::Pullers::default(),
             traffic: Mutex::default(),
             send_failures: Mutex::default(),
         }

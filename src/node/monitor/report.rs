@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::digest::{Digests, is_too_large_to_hash};
+use super::links::LinkStatus;
 use super::quota::Filling;
 use super::status::Follower;
 use crate::kv::View;
@@ -35,6 +36,8 @@ struct MemberStatus {
     followers: BTreeMap<u64, FollowerStatus>,
     /// All current members, including this one.
     members: Vec<ListedMember>,
+    /// The links to other clusters.
+    links: Vec<LinkStatus>,
     engine: String,
     has_room: bool,
     is_store_full: bool,
@@ -48,6 +51,7 @@ struct ListedMember {
     name: String,
     /// What gossip has told this member.
     liveness: String,
+    region: Option<String>,
     spare: bool,
 }
 
@@ -91,11 +95,13 @@ impl Reporter {
         let members = self.client.members().into_iter().map(|member| ListedMember {
             id: member.id.0,
             name: member.note.name,
+            region: self.client.region(member.id),
             liveness: liveness.get(&member.id).unwrap_or(&Liveness::Unknown).to_string(),
             spare: self.client.is_spare(member.id),
         });
         let report = MemberStatus {
             members: members.collect(),
+            links: self.client.link_statuses(),
             spare: self.client.is_spare(status.id),
             id: status.id.0,
             role: status.role,

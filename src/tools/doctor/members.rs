@@ -13,7 +13,7 @@ use super::certificate::RENEW;
 use super::engines::MemberEngine;
 use super::groups::{self, Host};
 use super::levels::LevelReport;
-use super::{Finding, Problem, repair};
+use super::{Finding, Problem, regions, repair};
 use crate::api::diagnostics::{self, Problems, RefusalKind};
 use crate::api::messages::{
     HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusRequest,
@@ -140,6 +140,8 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
                 own.values().map(|answer| (answer.member(), answer.problems.levels.as_ref())).collect();
             findings
                 .extend(repair::examine(&furthest.problems, &furthest.members, |id| own.contains_key(&id)));
+            findings.extend(regions::placement(&furthest.problems, &furthest.members));
+            findings.extend(own.values().flat_map(|answer| regions::links(&answer.problems)));
             return Some(RunningCluster {
                 shards: examine_groups(members, &answers, furthest, findings).await,
                 cluster: furthest.cluster(),

@@ -9,6 +9,7 @@
 //! groups         the data groups of a sharded cluster, its moves and its locks
 //! engines        the engines of running members, and their quotas
 //! levels         the feature level, and the members that keep it from rising
+//! regions        the placement of the voters, and the links to other clusters
 //! repair         the settings for joining and replacement
 //! certificate    the validity period of a certificate
 //! ```
@@ -22,6 +23,7 @@ mod engines;
 mod groups;
 mod levels;
 mod members;
+mod regions;
 mod repair;
 
 use std::path::Path;
@@ -92,6 +94,10 @@ pub(crate) enum Problem {
     NoSpare,
     /// Any process can join the cluster.
     OpenJoin,
+    /// The loss of one region would leave no quorum.
+    CriticalRegion,
+    /// No changes arrive from a linked cluster.
+    BrokenLink,
 }
 
 impl Problem {
@@ -103,7 +109,7 @@ impl Problem {
 
     /// Whether the cluster works, but its settings deserve a look.
     pub(crate) fn is_warning(self) -> bool {
-        matches!(self, Problem::NoSpare | Problem::OpenJoin)
+        matches!(self, Problem::NoSpare | Problem::OpenJoin | Problem::CriticalRegion)
     }
 }
 
@@ -136,6 +142,8 @@ impl fmt::Display for Problem {
             Problem::UnusableCertificate => "unusable certificate",
             Problem::NoSpare => "no spare",
             Problem::OpenJoin => "open join",
+            Problem::CriticalRegion => "critical region",
+            Problem::BrokenLink => "broken link",
         })
     }
 }

@@ -1,0 +1,153 @@
+//! Connects to the client port of a member of another cluster.
+
+use std::error::Error;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use http::Uri;
+use http::uri::PathAndQuery;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tonic::client::Grpc;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::{Code, Request, Status, Streaming};
+use tonic_prost::ProstCodec;
+
+use super::messages::{HELLO, Hello, PULL, PullRequest, Pulled};
+use crate::tls::{self, HandshakeError};
+
+/// How long the other end may be silent, while connecting or later.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// The bytes that may be in flight on a link. They bound its throughput per round trip.
+const WINDOW_BYTES: u32 = 8 << 20;
+
+/// More than any batch.
+const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// How much of the other end's error message is kept.
+const MESSAGE_CHARS_MAX: usize = 240;
+
+/// The files for links with `https` URLs. They are read for each connection, so they can be replaced at any time.
+#[derive(Clone, Debug)]
+pub(crate) struct LinkTls {
+    pub(crate) authorities: PathBuf,
+    /// The client certificate and its key.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+}
+
+/// Why a member of another cluster is of no use.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RemoteError {
+    #[error("https needs `dkv serve --geo-trusted-ca-file` on every member of this cluster")]
+    NoAuthority,
+    #[error("--geo-trusted-ca-file, --geo-cert-file or --geo-key-file is unusable: {0}")]
+    Credentials(String),
+    /// A failure that may pass, or that another member may not have.
+    #[error("{0}")]
+    Connection(String),
+    #[error("no answer for {} s", SILENCE_MAX.as_secs())]
+    Silent,
+    #[error("the server cannot link clusters: it is etcd, dkv 0.1.0 or another program")]
+    Unsupported,
+    /// The reason why the other cluster refuses.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<Status> for RemoteError {
+    fn from(status: Status) -> RemoteError {
+        let message =
+            status.message().chars().filter(|one| !one.is_control()).take(MESSAGE_CHARS_MAX).collect();
+        match status.source() {
+            Some(source) => RemoteError::Connection(cause(source)),
+            None if status.code() == Code::Unimplemented => RemoteError::Unsupported,
+            None if status.code() == Code::FailedPrecondition => RemoteError::Refused(message),
+            None => RemoteError::Connection(message),
+        }
+    }
+}
+
+fn cause(error: &(dyn Error + 'static)) -> String {
+    let root = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
+    HandshakeError::find(error).map_or_else(|| root.to_string(), |handshake| handshake.to_string())
+}
+
+impl LinkTls {
+    /// Checks that the files can be used.
+    pub(crate) fn check(&self) -> Result<(), RemoteError> {
+        self.secure(Endpoint::from_static("https://localhost")).map(drop)
+    }
+
+    fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, RemoteError> {
+        let read = |path: &PathBuf| {
+            fs::read(path).map_err(|error| RemoteError::Credentials(format!("{}: {error}", path.display())))
+        };
+        // tonic would accept a file without certificates, and then trust no server.
+        tls::certificates(&self.authorities).map_err(|error| RemoteError::Credentials(error.to_string()))?;
+        let mut config =
+            ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(&self.authorities)?));
+        if let Some((certificate, key)) = &self.identity {
+            config = config.identity(Identity::from_pem(read(certificate)?, read(key)?));
+        }
+        let host = endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        endpoint.tls_config(config.domain_name(host)).map_err(|error| RemoteError::Credentials(cause(&error)))
+    }
+}
+
+/// Spells an address as `SCHEME://HOST:PORT`. An address without a scheme uses TLS if the member `has_tls`.
+pub(super) fn complete_url(address: &str, has_tls: bool) -> Option<String> {
+    let (scheme, rest) =
+        address.split_once("://").unwrap_or((if has_tls { "https" } else { "http" }, address));
+    let url = format!("{scheme}://{}", rest.trim_end_matches('/'));
+    let uri: Uri = url.parse().ok().filter(|_| matches!(scheme, "http" | "https"))?;
+    let host = uri.host().filter(|host| !host.is_empty())?;
+    (url == format!("{scheme}://{host}:{}", uri.port_u16()?)).then_some(url)
+}
+
+/// Gives up on `work` after [`SILENCE_MAX`].
+pub(super) async fn in_time<T, E: Into<RemoteError>>(
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, RemoteError> {
+    timeout(SILENCE_MAX, work).await.map_err(|_| RemoteError::Silent)?.map_err(Into::into)
+}
+
+impl From<tonic::transport::Error> for RemoteError {
+    fn from(error: tonic::transport::Error) -> RemoteError {
+        RemoteError::Connection(cause(&error))
+    }
+}
+
+/// A connection to a member of another cluster.
+pub(super) struct Remote(Grpc<Channel>);
+
+impl Remote {
+    pub(super) async fn connect(url: &str, tls: Option<&LinkTls>) -> Result<Remote, RemoteError> {
+        let mut endpoint = Endpoint::from_shared(url.to_owned())?
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
+        if url.starts_with("https://") {
+            let tls = tls.ok_or(RemoteError::NoAuthority)?.clone();
+            let secured = spawn_blocking(move || tls.secure(endpoint)).await;
+            endpoint = secured.map_err(|error| RemoteError::Credentials(error.to_string()))??;
+        }
+        Ok(Remote(Grpc::new(in_time(endpoint.connect()).await?).max_decoding_message_size(MESSAGE_BYTES_MAX)))
+    }
+
+    pub(super) async fn hello(&mut self) -> Result<Hello, RemoteError> {
+        in_time(self.0.ready()).await?;
+        let call = self.0.unary(Request::new(()), PathAndQuery::from_static(HELLO), ProstCodec::default());
+        Ok(in_time(call).await?.into_inner())
+    }
+
+    pub(super) async fn pull(&mut self, request: PullRequest) -> Result<Streaming<Pulled>, RemoteError> {
+        in_time(self.0.ready()).await?;
+        let call = self.0.server_streaming(
+            Request::new(request),
+            PathAndQuery::from_static(PULL),
+            ProstCodec::default(),
+        );
+        Ok(in_time(call).await?.into_inner())
+    }
+}
