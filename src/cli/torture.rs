@@ -2,15 +2,17 @@
 //!
 //! Exit status 1 means that a guarantee was violated. Status 3 means that the harness failed and nothing is known.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use super::{FAILED, USAGE, engine_flags, fail, print};
+use crate::machine::Region;
 use crate::node::EngineKind;
 use crate::tools::json;
 use crate::tools::supervisor::Engines;
-use crate::tools::torture::{self, INTERRUPTED, Kind, Options, Spares, Summary};
+use crate::tools::torture::{self, INTERRUPTED, Kind, Layout, Options, Spares, Summary};
 
 /// The exit status of a harness failure.
 const HARNESS: u8 = 3;
@@ -29,13 +31,23 @@ pub(super) struct Arguments {
     /// Seed of the faults and of the clients' operations [default: random]
     #[arg(long, value_parser = super::sim::seed)]
     seed: Option<u64>,
-    /// Number of members
+    /// Number of members; with --links, of each cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: u8,
     /// Test a sharded cluster that begins with this many data groups, with transactions across them while slots move
     #[arg(long, value_name = "GROUPS", value_parser = clap::value_parser!(u16).range(1..=16),
         conflicts_with_all = ["record", "upgrade_from"])]
     shards: Option<u16>,
+    /// Spread the cluster over regions with this many voters each, such as 2+2+1; it must survive the loss of any one
+    #[arg(long, value_name = "LAYOUT", conflicts_with_all = ["nodes", "shards", "spares", "upgrade_from"])]
+    regions: Option<Layout>,
+    /// Test 2 to 5 linked clusters with these names, which all write the same keys and must converge
+    #[arg(long, value_name = "REGION,…", value_delimiter = ',',
+        conflicts_with_all = ["regions", "read_lease", "shards", "spares", "record", "upgrade_from", "peer_transport"])]
+    links: Vec<Region>,
+    /// Turn lease reads on with this duration, such as 500ms; the lease must serve most of the leaders' reads
+    #[arg(long, value_name = "DURATION", value_parser = read_lease, conflicts_with_all = ["shards", "upgrade_from"])]
+    read_lease: Option<Duration>,
     /// Run this many spares and turn auto-replace on; dead voters must be replaced, and no other member
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=4), conflicts_with = "upgrade_from")]
     spares: Option<u8>,
@@ -83,7 +95,31 @@ fn minutes(text: &str) -> Result<f64, &'static str> {
     minutes.ok_or("must be a number from 0.01 to 10000")
 }
 
+fn read_lease(text: &str) -> Result<Duration, &'static str> {
+    let lease = humantime::parse_duration(text).ok().filter(|lease| (50..=5000).contains(&lease.as_millis()));
+    lease.ok_or("must be a duration from 50ms to 5s")
+}
+
 impl Arguments {
+    fn nodes(&self) -> usize {
+        self.regions.as_ref().map_or(self.nodes.into(), Layout::members)
+    }
+
+    /// Explains what is wrong with `--links`, or with the faults for `--links` and `--regions`.
+    fn region_conflict(&self) -> Option<String> {
+        let (clusters, distinct) = (self.links.len(), self.links.iter().collect::<BTreeSet<_>>().len());
+        if clusters == 1 || clusters > 5 || distinct < clusters {
+            Some("--links needs 2 to 5 different names, such as eu,us,ap".to_owned())
+        } else if usize::from(self.clients) < clusters {
+            Some(format!("--links needs at least {clusters} --clients, one for each cluster"))
+        } else {
+            self.faults.iter().find_map(|kind| {
+                let reason = kind.region_conflict(self.regions.is_some(), clusters > 0)?;
+                Some(format!("the fault {kind} {reason}"))
+            })
+        }
+    }
+
     /// Explains why the flags cannot be used together.
     fn conflict(&self) -> Option<String> {
         let (is_quic, has_spares) = (self.peer_transport == PeerTransport::Quic, self.spares.is_some());
@@ -101,14 +137,14 @@ impl Arguments {
         } else if self.upgrade_from.is_some() && is_quic {
             Some("--upgrade-from needs --peer-transport tcp, because release 0.1.0 has no QUIC".to_owned())
         } else {
-            None
+            self.region_conflict()
         }
     }
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let engines = Engines { kinds: arguments.engine.clone(), cache_bytes: Some(torture::CACHE_BYTES) };
-    if let Err(error) = engines.check(arguments.nodes.into()) {
+    if let Err(error) = engines.check(arguments.nodes()) {
         return fail(USAGE, &error);
     }
     if let Some(conflict) = arguments.conflict() {
@@ -127,7 +163,10 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let options = Options {
         seed,
         duration: Duration::from_secs_f64(arguments.minutes * 60.0),
-        nodes: usize::from(arguments.nodes),
+        nodes: arguments.nodes(),
+        regions: arguments.regions.clone(),
+        links: arguments.links.iter().map(Region::to_string).collect(),
+        read_lease: arguments.read_lease,
         shards: arguments.shards,
         spares: arguments.spares.map(|count| Spares {
             count: count.into(),
@@ -176,6 +215,9 @@ fn text(summary: &Summary) -> String {
     }
     if let Some(datagrams) = &summary.datagrams {
         text += &format!("QUIC     {datagrams}\n");
+    }
+    if let Some(reads) = &summary.leader_reads {
+        text += &format!("reads    {reads}\n");
     }
     for finding in findings {
         text += &format!("\nFOUND: {}\n{}\n", finding.what, finding.detail);

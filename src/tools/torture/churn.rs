@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use prost::Message;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::error::{ClusterError, Error};
 use super::members::Entrance;
 use super::nemesis::Nemesis;
-use super::requests::endpoint;
+use super::requests::{endpoint, within};
 use crate::api::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
 };
@@ -76,9 +76,7 @@ impl Nemesis<'_> {
             let channel = endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
             call(channel, method, request).await
         };
-        timeout(REQUEST_TIMEOUT, response)
-            .await
-            .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+        within(REQUEST_TIMEOUT, response).await
     }
 
     /// Reads the member list linearizably.

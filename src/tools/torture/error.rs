@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::task::JoinError;
 use tonic::Status;
 
-use crate::tools::{certificates, supervisor};
+use crate::tools::{certificates, mesh, supervisor};
 
 /// Why the nemesis cannot continue.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +36,8 @@ pub(crate) enum HarnessError {
     Port(#[source] io::Error),
     #[error("cannot issue the peer certificate: {0}")]
     Certificates(#[from] certificates::Error),
+    #[error(transparent)]
+    Mesh(#[from] mesh::Error),
     #[error("cannot set {name}: {reason}")]
     Configure { name: &'static str, reason: String },
     #[error("{name} cannot listen on {address}; its log ends with:\n{log}")]
@@ -77,6 +79,10 @@ pub(crate) enum ClusterError {
     EarlyRaise { name: String },
     #[error("no member accepts a watch or a lease {0:?} after all members were upgraded")]
     NoRaise(Duration),
+    #[error(
+        "{name} served no write within {timeout:?} while region {region} was lost; the last error was {last:?}"
+    )]
+    Unavailable { name: String, region: String, timeout: Duration, last: String },
 }
 
 impl ClusterError {
@@ -88,6 +94,7 @@ impl ClusterError {
             ClusterError::FewerVoters { .. } => "the number of voters fell",
             ClusterError::EarlyRaise { .. } => "the feature level rose too early",
             ClusterError::NoRaise(_) => "the feature level does not rise",
+            ClusterError::Unavailable { .. } => "the cluster does not survive the loss of a region",
         }
     }
 }

@@ -8,9 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use tonic::Status;
 
 use super::error::HarnessError;
 use super::lines::{FaultLine, Header, OperationLine};
+use super::requests::is_refusal;
 use super::streams::Observed;
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Operation, Return};
@@ -18,6 +20,9 @@ use crate::tools::json;
 
 /// The client number of the operations that stand for the ends of leases.
 pub(super) const LEASE_END: usize = usize::MAX - 1;
+
+/// The client number of the writes that the nemesis sends while a region is lost.
+pub(super) const PROBE: usize = usize::MAX - 2;
 
 /// An operation, with its client and its member.
 #[derive(Clone, Debug)]
@@ -89,6 +94,8 @@ pub(super) struct Invocation {
     clock: u64,
     at: Duration,
     call: Call,
+    /// The stamp in the response, if the operation wrote a replicated key.
+    pub(super) stamp: Option<String>,
 }
 
 /// How an operation ended.
@@ -98,6 +105,16 @@ pub(super) enum Outcome {
     Refused(String),
     /// The operation may take effect at any later time, or never.
     Unknown(String),
+}
+
+impl From<Result<Return, Status>> for Outcome {
+    fn from(answer: Result<Return, Status>) -> Outcome {
+        match answer {
+            Ok(answer) => Outcome::Answered(answer),
+            Err(status) if is_refusal(&status) => Outcome::Refused(status.message().to_owned()),
+            Err(status) => Outcome::Unknown(status.message().to_owned()),
+        }
+    }
 }
 
 /// Whether the file starts with the header of a history. A run that was killed early leaves an empty one.
@@ -142,13 +159,13 @@ impl Recorder {
 
     /// Records that a client begins an operation.
     pub(super) fn invoke(&self, call: Call) -> Invocation {
-        Invocation { clock: self.tick(), at: self.now(), call }
+        Invocation { clock: self.tick(), at: self.now(), call, stamp: None }
     }
 
     /// Records that an operation was answered or given up.
     pub(super) fn complete(
         &self,
-        Invocation { clock, at, call }: Invocation,
+        Invocation { clock, at, call, stamp }: Invocation,
         outcome: Outcome,
         client: usize,
         member: usize,
@@ -176,7 +193,7 @@ impl Recorder {
         let is_checked = returned.is_some() || unknown.is_some() && !matches!(call, Call::Read(_));
         let operation = Operation { call, invoked: clock, returned };
         let entry = Entry { operation, invoked: at, took, client, member, serializable };
-        state.write(&OperationLine::new(&entry, refused.as_deref(), unknown.as_deref()));
+        state.write(&OperationLine::new(&entry, refused.as_deref(), unknown.as_deref()).stamped(stamp));
         if is_checked {
             state.history.entries.push(entry);
         }

@@ -28,6 +28,9 @@ pub(super) struct Header {
     /// The initial number of data groups, if the cluster is sharded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) shards: Option<u16>,
+    /// The regions of linked clusters.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) links: Vec<String>,
 }
 
 /// The line of a fault.
@@ -67,6 +70,8 @@ pub(super) struct OperationLine<'a> {
     refused: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     unknown: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stamp: Option<String>,
 }
 
 impl<'a> OperationLine<'a> {
@@ -90,7 +95,12 @@ impl<'a> OperationLine<'a> {
             answer: returned.map(|(_, answer)| Answer::new(answer)),
             refused,
             unknown,
+            stamp: None,
         }
+    }
+
+    pub(super) fn stamped(self, stamp: Option<String>) -> OperationLine<'a> {
+        OperationLine { stamp, ..self }
     }
 }
 

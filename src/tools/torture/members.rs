@@ -40,6 +40,9 @@ const LOG_LINES: usize = 12;
 /// The subdirectory for the members' recordings.
 const RECORDINGS: &str = "recordings";
 
+/// The subdirectory that has a directory for each linked cluster.
+pub(super) const CLUSTERS: &str = "clusters";
+
 /// The subdirectory for the certificates, and the name of the one that all members share.
 const CERTIFICATES: &str = "certs";
 const PEER: &str = "peer";
@@ -102,6 +105,10 @@ pub(super) struct Settings {
     /// The directory that holds the members' data directories and logs.
     pub(super) out: PathBuf,
     pub(super) nodes: usize,
+    /// The cluster's name, if the run has several clusters.
+    pub(super) cluster: Option<String>,
+    /// The region of each initial member. Empty if the members have none.
+    pub(super) regions: Vec<String>,
     /// If the members use QUIC: the datagrams that are always lost, in permille.
     pub(super) quic_loss: Option<u64>,
     /// The initial number of data groups, if the cluster is sharded.
@@ -145,6 +152,13 @@ async fn reserve_with_udp() -> io::Result<(TcpSocket, SocketAddr, UdpSocket)> {
 
 /// Removes the members' data directories, logs and certificates from `out`, and nothing else.
 pub(super) fn clear(out: &Path) {
+    for cluster in fs::read_dir(out.join(CLUSTERS)).into_iter().flatten().flatten() {
+        if cluster.file_type().is_ok_and(|kind| kind.is_dir()) {
+            clear(&cluster.path());
+            drop(fs::remove_dir(cluster.path()));
+        }
+    }
+    drop(fs::remove_dir(out.join(CLUSTERS)));
     remove_files(&out.join(CERTIFICATES), |name, _| {
         matches!(name.split_once('.'), Some((AUTHORITY | CLIENTS | PEER, "crt" | "key")))
     });
@@ -322,6 +336,14 @@ impl Members {
         format!("{}://{}", if self.udp.is_some() { "https" } else { "http" }, self.slots[slot].peer_address)
     }
 
+    pub(super) fn cluster(&self) -> Option<&str> {
+        self.settings.cluster.as_deref()
+    }
+
+    pub(super) fn regions(&self) -> &[String] {
+        &self.settings.regions
+    }
+
     /// How many voters the cluster began with.
     pub(super) fn voters(&self) -> usize {
         self.settings.nodes
@@ -365,6 +387,8 @@ impl Members {
         command.args(["--heartbeat-interval", &HEARTBEAT_MS.to_string()]);
         command.args(["--election-timeout", &ELECTION_MS.to_string()]);
         command.args(["--snapshot-count", &settings.snapshot_count.to_string()]);
+        command.args(settings.cluster.as_ref().map(|cluster| format!("--initial-cluster-token={cluster}")));
+        command.args(settings.regions.get(slot.number).map(|region| format!("--region={region}")));
         if let Some(groups) = settings.shards {
             command.args(["--shards", &groups.to_string()]);
         }

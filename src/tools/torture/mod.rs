@@ -14,6 +14,8 @@
 //!
 //! With [`spares`], the cluster must replace the members that die, and no others.
 //!
+//! [`regions`] takes whole regions away from one cluster, and [`linked`] tests the replication between several clusters.
+//!
 //! A violated guarantee is a [`Finding`]. A failure of this machine is a [`HarnessError`] and says nothing about the cluster.
 //!
 //! Left out: machine crashes (only processes die, so unsynced writes survive), and partitions between clients and members.
@@ -25,9 +27,13 @@ mod convergence;
 mod disk;
 mod error;
 mod history;
+mod kind;
+mod lease_reads;
 mod lines;
+mod linked;
 mod members;
 mod nemesis;
+mod regions;
 mod report;
 mod requests;
 mod shards;
@@ -54,10 +60,13 @@ use self::clients::Client;
 use self::disk::SmallDisk;
 use self::error::{Error, HarnessError, OutputError};
 use self::history::{History, Recorder};
+pub(crate) use self::kind::Kind;
+use self::lease_reads::{LeaderReads, Sampler};
 use self::lines::Header;
+use self::linked::LinkActivity;
 use self::members::Members;
-pub(crate) use self::nemesis::Kind;
 use self::nemesis::Nemesis;
+pub(crate) use self::regions::Layout;
 use self::shards::ShardActivity;
 pub(crate) use self::spares::Spares;
 use self::stores::StoreActivity;
@@ -89,7 +98,13 @@ pub(crate) struct Options {
     pub(crate) seed: u64,
     /// How long faults are injected.
     pub(crate) duration: Duration,
+    /// The number of voters in each cluster.
     pub(crate) nodes: usize,
+    /// `None` unless one cluster spans regions.
+    pub(crate) regions: Option<Layout>,
+    /// The regions of linked clusters. Empty for one cluster.
+    pub(crate) links: Vec<String>,
+    pub(crate) read_lease: Option<Duration>,
     /// The initial number of data groups, if the cluster is sharded.
     pub(crate) shards: Option<u16>,
     /// `None` if the cluster does not replace dead members.
@@ -115,7 +130,59 @@ pub(crate) struct Options {
     pub(crate) progress_bar: bool,
 }
 
+impl Options {
+    /// The number of voters in all clusters.
+    fn members(&self) -> usize {
+        self.nodes * self.links.len().max(1)
+    }
+
+    /// The faults that were named, or else all that suit the run.
+    fn kinds(&self) -> Vec<Kind> {
+        let mut kinds = self.faults.clone();
+        if kinds.is_empty() {
+            let (has_regions, has_links) = (self.regions.is_some(), !self.links.is_empty());
+            kinds.extend(<Kind as clap::ValueEnum>::value_variants());
+            kinds.retain(|kind| self.upgrade_from.is_none() || !kind.breaks_old_release());
+            kinds.retain(|kind| *kind != Kind::InterruptCopy || self.engines.any_on_disk());
+            kinds.retain(|kind| {
+                *kind != Kind::Transfer || has_regions || has_links || self.read_lease.is_some()
+            });
+            kinds.retain(|kind| self.shards.is_none() || !kind.needs_one_group());
+            kinds.retain(|kind| kind.suits(self.spares.is_some()));
+            kinds.retain(|kind| kind.region_conflict(has_regions, has_links).is_none());
+        }
+        kinds
+    }
+
+    fn recorder(&self, kinds: &[Kind]) -> Result<Recorder, HarnessError> {
+        let Options { seed, clients, shards, .. } = *self;
+        let (faults, links) = (kinds.iter().map(|kind| kind.name()).collect(), self.links.clone());
+        let header =
+            Header { version: lines::VERSION, seed, members: self.members(), clients, faults, shards, links };
+        Recorder::new(&self.out.join(HISTORY), &header)
+    }
+
+    fn member_settings(&self) -> Result<members::Settings, HarnessError> {
+        let Options { nodes, quic_loss, shards, snapshot_count, kept_entries, record, .. } = *self;
+        Ok(members::Settings {
+            program: self.server.clone().map_or_else(supervisor::current_exe, Ok)?,
+            old_program: self.upgrade_from.clone(),
+            out: self.out.clone(),
+            nodes,
+            cluster: None,
+            regions: self.regions.as_ref().map(Layout::regions).unwrap_or_default(),
+            quic_loss,
+            shards,
+            engines: self.engines.clone(),
+            snapshot_count,
+            kept_entries,
+            record,
+        })
+    }
+}
+
 /// A finished run.
+#[derive(Default)]
 struct Run {
     /// The faults that could be chosen.
     kinds: Vec<Kind>,
@@ -126,6 +193,10 @@ struct Run {
     checked: Checked,
     /// `None` if the cluster is not sharded.
     shards: Option<ShardActivity>,
+    /// `None` unless the run had linked clusters.
+    links: Option<LinkActivity>,
+    /// `None` unless lease reads were on.
+    leader_reads: Option<LeaderReads>,
     /// `None` if all members were in memory.
     stores: Option<StoreActivity>,
     /// `None` unless the members used QUIC.
@@ -156,7 +227,9 @@ pub(crate) fn prepare_output(given: Option<PathBuf>, seed: u64) -> Result<PathBu
 /// Runs the test and writes its history and its report. Keeps the members' data and logs only if there is a finding.
 pub(crate) fn run(options: &Options) -> Result<Summary, HarnessError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let run = runtime.map_err(HarnessError::Runtime)?.block_on(torture(options))?;
+    let run = runtime.map_err(HarnessError::Runtime)?.block_on(async {
+        if options.links.is_empty() { torture(options).await } else { linked::torture(options).await }
+    })?;
     let summary = Summary::new(options, &run);
     let report = options.out.join(REPORT);
     fs::write(&report, report::html(&run, &summary)).map_err(HarnessError::write(&report))?;
@@ -167,31 +240,9 @@ pub(crate) fn run(options: &Options) -> Result<Summary, HarnessError> {
 }
 
 async fn torture(options: &Options) -> Result<Run, HarnessError> {
-    let Options {
-        seed,
-        nodes,
-        shards,
-        spares,
-        quic_loss,
-        clients,
-        snapshot_count,
-        kept_entries,
-        record,
-        duration,
-        ref out,
-        ..
-    } = *options;
-    let (old_program, is_upgrade) = (options.upgrade_from.clone(), options.upgrade_from.is_some());
-    let program = options.server.clone().map_or_else(supervisor::current_exe, Ok)?;
-    let mut random = Random::new(seed);
-    let mut kinds = options.faults.clone();
-    if kinds.is_empty() {
-        let all = <Kind as clap::ValueEnum>::value_variants().iter();
-        kinds.extend(all.filter(|kind| !(is_upgrade && kind.breaks_old_release())));
-        kinds.retain(|kind| *kind != Kind::InterruptCopy || options.engines.any_on_disk());
-        kinds.retain(|kind| shards.is_none() || !kind.needs_one_group());
-        kinds.retain(|kind| kind.suits(spares.is_some()));
-    }
+    let Options { seed, nodes, shards, spares, clients, duration, ref out, .. } = *options;
+    let is_upgrade = options.upgrade_from.is_some();
+    let (mut random, mut kinds) = (Random::new(seed), options.kinds());
     let progress = Progress::new(options);
     progress.log(&format!("seed {seed}, {nodes} members, output in {}", out.display()));
 
@@ -212,28 +263,14 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     }
     let mut skipped: Vec<_> = skipped.into_iter().map(|(_, reason)| reason).collect();
     let all_kinds: Vec<_> = kinds.iter().copied().chain(is_upgrade.then_some(Kind::SwitchRelease)).collect();
-    let faults = all_kinds.iter().map(|kind| kind.name()).collect();
-    let header = Header { version: lines::VERSION, seed, members: nodes, clients, faults, shards };
-    let recorder = Recorder::new(&out.join(HISTORY), &header)?;
+    let recorder = options.recorder(&all_kinds)?;
     // Without spares, the extra slot is for a joining member.
     let slots = nodes + spares.map_or(1, |spares| spares.count);
     let proxy = match (shards, spares) {
         (None, None) => Proxy::new(slots, random.next_u64(), false),
         _ => Proxy::learning(slots, random.next_u64()),
     };
-    let settings = members::Settings {
-        program,
-        old_program,
-        out: out.clone(),
-        nodes,
-        quic_loss,
-        shards,
-        engines: options.engines.clone(),
-        snapshot_count,
-        kept_entries,
-        record,
-    };
-    let mut members = Members::new(settings, &proxy).await?;
+    let mut members = Members::new(options.member_settings()?, &proxy).await?;
     members.revive().await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
 
     let addresses: Vec<_> = members.slots.iter().map(|slot| slot.client_address.clone()).collect();
@@ -249,7 +286,7 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
             Client::new(number, addresses.clone(), members.generations.clone(), recorder.clone(), random);
         tasks.spawn(client.run(stop_clients.subscribe()));
     }
-    let log = |what: &str| progress.log(&format!("{:7.1} s  {what}", recorder.now().as_secs_f64()));
+    let log = |what: &str| progress.log_at(recorder.now(), what);
     let mut nemesis = Nemesis {
         members: &mut members,
         proxy: &proxy,
@@ -262,13 +299,15 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         log: &log,
         stop: stop_nemesis.subscribe(),
     };
-    nemesis.start_spares().await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
+    configure(&mut nemesis, options).await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
+    let sampler = options.read_lease.map(|_| Sampler::start(&addresses));
     let stop = (&stop_clients, recorder.now() + duration);
     let streams = sharded
         .is_none()
         .then(|| Streams::start(addresses.clone(), recorder.clone(), random, &mut tasks, stop));
-    let (result, is_interrupted) = inject_faults(&mut nemesis, &stop_nemesis, duration, &progress).await;
-    let elapsed = recorder.now();
+    let (result, is_interrupted) =
+        inject_faults(nemesis.run(), &stop_nemesis, duration, (&progress, &recorder), disk.as_ref()).await;
+    let (elapsed, leader_reads) = (recorder.now(), sampler.map(Sampler::finish));
     let mut findings = match result {
         Ok(()) => Vec::new(),
         Err(Error::Cluster(error)) => vec![Finding::new(error.what(), error.to_string())],
@@ -277,6 +316,13 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     stop_clients.send_replace(true);
     join_clients(tasks).await?;
     proxy.heal();
+    // Renewals of the lease would change the members' snapshots while they are compared.
+    if options.read_lease.is_some()
+        && findings.is_empty()
+        && let Err(error) = nemesis.configure("read-lease", "off").await
+    {
+        findings.push(Finding::new("the cluster does not recover", error.to_string()));
+    }
     if let Some(load) = sharded.as_ref().filter(|_| findings.is_empty()) {
         log("all faults are healed; comparing the replicas");
         findings = load.check_recovery(&members.client_addresses()).await;
@@ -311,6 +357,7 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     findings.extend(anomalies.into_iter().flatten());
     if findings.is_empty() && !is_interrupted {
         findings.extend(shards.and_then(|activity| activity.check_enough()));
+        findings.extend(leader_reads.and_then(|reads| reads.check_enough()));
     }
     if is_undecided && findings.is_empty() {
         return Err(HarnessError::Undecided);
@@ -323,11 +370,24 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         findings,
         checked,
         shards,
+        links: None,
+        leader_reads,
         stores,
         datagrams,
         is_interrupted,
         elapsed,
     })
+}
+
+/// Changes the settings of a new cluster as the options require.
+async fn configure(nemesis: &mut Nemesis<'_>, options: &Options) -> Result<(), Error> {
+    if let Some(lease) = options.read_lease {
+        nemesis.configure("read-lease", &format!("{}ms", lease.as_millis())).await?;
+    }
+    if let Some(region) = nemesis.members.regions().first().cloned() {
+        nemesis.configure("leader-region", &region).await?;
+    }
+    nemesis.start_spares().await
 }
 
 /// Checks that the leases end, the members converge and the watchers catch up. Returns whether the members have watches
@@ -347,22 +407,25 @@ async fn check_recovery(
 }
 
 /// Runs the nemesis for `duration` or until Ctrl-C, and lets it finish its current fault. Also returns whether Ctrl-C came.
-async fn inject_faults(
-    nemesis: &mut Nemesis<'_>,
+async fn inject_faults<T>(
+    nemesis: impl Future<Output = T>,
     stop: &watch::Sender<bool>,
     duration: Duration,
-    progress: &Progress,
-) -> (Result<(), Error>, bool) {
-    let (log, disk, recorder) = (nemesis.log, nemesis.disk, nemesis.recorder.clone());
-    let mut faults = std::pin::pin!(nemesis.run());
+    (progress, recorder): (&Progress, &Recorder),
+    disk: Option<&SmallDisk>,
+) -> (T, bool) {
+    let mut faults = std::pin::pin!(nemesis);
     let is_interrupted = tokio::select! {
         result = &mut faults => return (result, false),
-        () = progress.update(&recorder, duration) => unreachable!("the progress bar is updated forever"),
+        () = progress.update(recorder, duration) => unreachable!("the progress bar is updated forever"),
         () = sleep(duration) => false,
         _ = tokio::signal::ctrl_c() => true,
     };
     if is_interrupted {
-        log("interrupted: finishing the current fault; press Ctrl-C again to exit at once");
+        progress.log_at(
+            recorder.now(),
+            "interrupted: finishing the current fault; press Ctrl-C again to exit at once",
+        );
         tokio::spawn(exit_on_interrupt(disk.map(|disk| disk.path.clone())));
     }
     stop.send_replace(true);
@@ -409,6 +472,10 @@ impl Progress {
             Some(bar) => bar.suspend(|| eprintln!("{line}")),
             None => eprintln!("{line}"),
         }
+    }
+
+    fn log_at(&self, time: Duration, what: &str) {
+        self.log(&format!("{:7.1} s  {what}", time.as_secs_f64()));
     }
 
     /// Updates the bar every second. Never returns.

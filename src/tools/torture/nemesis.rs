@@ -5,7 +5,6 @@
 //!
 //! Left out: clock jumps, because members read only a monotonic clock.
 
-use std::fmt;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -15,124 +14,16 @@ use tokio::time::{Instant, sleep, timeout};
 use super::disk::SmallDisk;
 use super::error::Error;
 use super::history::Recorder;
+use super::kind::Kind;
 use super::members::{ELECTION_MS, Members};
-use super::requests::endpoint;
+use super::requests::{endpoint, within};
 use super::spares::Spares;
 use super::thread::StoppedThread;
-use crate::api::messages::{StatusRequest, StatusResponse};
+use crate::api::messages::{MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse};
 use crate::client::call;
 use crate::cluster::random::Random;
 use crate::node::EngineKind;
 use crate::tools::proxy::{LinkFaults, Proxy};
-
-/// A kind of fault. The comments are the help text of `--faults`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub(crate) enum Kind {
-    /// Kill a member and restart it
-    Kill,
-    /// Kill all members at once
-    PowerCut,
-    /// Pause a member with SIGSTOP
-    Pause,
-    /// Isolate a member in one direction or in both
-    Isolate,
-    /// Partition the members into two groups
-    Split,
-    /// Delay and reorder packets
-    Slow,
-    /// Drop and duplicate packets, and reset connections
-    Lossy,
-    /// Hold the packets of some links and deliver them later
-    Hold,
-    /// Kill, pause or isolate one leader after another
-    HuntLeaders,
-    /// Kill and restart members that have just voted, on a slow network
-    RestlessVotes,
-    /// Stop and restart each member in turn
-    RollingRestart,
-    /// Fill a member's disk
-    FullDisk,
-    /// Add a new member and remove another one
-    ReplaceMember,
-    /// Stop a member's log, apply, snapshot or flush thread, as a hung disk does
-    Stall,
-    /// Corrupt the snapshots that a lagging member needs
-    DamageSnapshot,
-    /// Keep members from writing and receiving snapshots
-    BlockSnapshot,
-    /// Swap the peer addresses of two members
-    CrossAddresses,
-    /// Kill a lagging member or its leader while it catches up; by default only with an engine on disk
-    InterruptCopy,
-    /// Kill every voter for good, one after another; needs --spares
-    LoseVoters,
-    /// Cut one direction of one link for longer than --dead-after; needs --spares
-    CutLink,
-    /// Take the links of a member down and up for longer than --dead-after; needs --spares
-    Flap,
-    /// Upgrade a member or roll it back. `--upgrade-from` selects this.
-    #[value(skip)]
-    SwitchRelease,
-}
-
-impl Kind {
-    /// Whether this fault triggers a known bug of release 0.1.0 (`docs/bugs-found.md`).
-    pub(super) fn breaks_old_release(self) -> bool {
-        matches!(self, Kind::Stall | Kind::DamageSnapshot | Kind::BlockSnapshot | Kind::CrossAddresses)
-    }
-
-    /// Whether this fault needs a cluster whose keys are all in one group.
-    pub(crate) fn needs_one_group(self) -> bool {
-        use Kind::{BlockSnapshot, DamageSnapshot, FullDisk, InterruptCopy, ReplaceMember};
-        matches!(self, FullDisk | ReplaceMember | DamageSnapshot | BlockSnapshot | InterruptCopy)
-    }
-
-    /// Whether this fault can be injected into a cluster with spares, or into one without. With spares, a fault must not
-    /// keep a living member silent for long, because the cluster would rightly evict it.
-    pub(crate) fn suits(self, has_spares: bool) -> bool {
-        match self {
-            Kind::LoseVoters | Kind::CutLink | Kind::Flap => has_spares,
-            Kind::Kill | Kind::PowerCut | Kind::Pause | Kind::Slow | Kind::Lossy | Kind::RollingRestart => {
-                true
-            }
-            _ => !has_spares,
-        }
-    }
-
-    /// The name on the command line.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Kind::Kill => "kill",
-            Kind::PowerCut => "power-cut",
-            Kind::Pause => "pause",
-            Kind::Isolate => "isolate",
-            Kind::Split => "split",
-            Kind::Slow => "slow",
-            Kind::Lossy => "lossy",
-            Kind::Hold => "hold",
-            Kind::HuntLeaders => "hunt-leaders",
-            Kind::RestlessVotes => "restless-votes",
-            Kind::RollingRestart => "rolling-restart",
-            Kind::FullDisk => "full-disk",
-            Kind::ReplaceMember => "replace-member",
-            Kind::Stall => "stall",
-            Kind::DamageSnapshot => "damage-snapshot",
-            Kind::BlockSnapshot => "block-snapshot",
-            Kind::CrossAddresses => "cross-addresses",
-            Kind::InterruptCopy => "interrupt-copy",
-            Kind::LoseVoters => "lose-voters",
-            Kind::CutLink => "cut-link",
-            Kind::Flap => "flap",
-            Kind::SwitchRelease => "switch-release",
-        }
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
 
 /// The injector of faults. It identifies a member by its slot.
 pub(super) struct Nemesis<'a> {
@@ -209,7 +100,7 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    async fn inject_and_heal(&mut self, kind: Kind) -> Result<(), Error> {
+    pub(super) async fn inject_and_heal(&mut self, kind: Kind) -> Result<(), Error> {
         let from = self.recorder.now();
         let what = self.inject(kind).await?;
         self.proxy.heal();
@@ -246,6 +137,10 @@ impl Nemesis<'_> {
 
     /// Logs the description of a fault that begins, and returns it.
     pub(super) fn announce(&self, what: String) -> String {
+        let what = match self.members.cluster() {
+            Some(cluster) => format!("in {cluster}, {what}"),
+            None => what,
+        };
         (self.log)(&what);
         what
     }
@@ -353,6 +248,9 @@ impl Nemesis<'_> {
             Kind::LoseVoters => self.lose_voters().await,
             Kind::CutLink => self.cut_link().await,
             Kind::Flap => self.flap().await,
+            Kind::Transfer => self.transfer().await,
+            Kind::CutRegion => self.cut_regions().await,
+            Kind::CutPair => unreachable!("`linked` cuts the links between clusters"),
             Kind::CrossAddresses => {
                 let (one, _) = self.victim().await;
                 let others: Vec<_> =
@@ -391,7 +289,7 @@ impl Nemesis<'_> {
     }
 
     /// Waits for one to eight election timeouts.
-    async fn wait_for_elections(&mut self) -> Result<(), Error> {
+    pub(super) async fn wait_for_elections(&mut self) -> Result<(), Error> {
         let duration = self.between(ELECTION_MS, 8 * ELECTION_MS);
         self.wait(duration).await
     }
@@ -449,6 +347,33 @@ impl Nemesis<'_> {
         });
         self.wait_for_elections().await?;
         Ok(what)
+    }
+
+    /// Asks the leader to transfer its leadership. Half of the time the leader stops receiving during the transfer, so it
+    /// may get reads without knowing that it has a successor.
+    async fn transfer(&mut self) -> Result<String, Error> {
+        let (is_cut, cut_after) = (self.random.chance(500), self.between(0, 30));
+        let leader = self.leader().await;
+        let others: Vec<_> =
+            self.members.occupied().into_iter().filter(|slot| Some(*slot) != leader).collect();
+        let (Some(leader), false) = (leader, others.is_empty()) else {
+            return Ok(self.announce("no transfer is possible without a leader and a follower".to_owned()));
+        };
+        let (from, to) = (&self.members.slots[leader], &self.members.slots[*self.random.pick(&others)]);
+        let how = if is_cut { " and stops receiving" } else { "" };
+        let what = self.announce(format!("{} transfers the leadership to {}{how}", from.name, to.name));
+        let request = MoveLeaderRequest { target_id: to.id.unwrap_or_default() };
+        let channel = endpoint(&from.client_address).connect_lazy();
+        let transfer =
+            call::<_, MoveLeaderResponse>(channel, "/etcdserverpb.Maintenance/MoveLeader", request);
+        // The delay widens the time in which the cut hits a transfer in progress.
+        self.proxy.set(|_, to| (is_cut && to == leader).then_some(slow(20)));
+        let cut = async {
+            sleep(cut_after).await;
+            self.proxy.set(|_, to| (is_cut && to == leader).then_some(CUT));
+        };
+        let (answer, ()) = tokio::join!(within(Duration::from_millis(3 * ELECTION_MS), transfer), cut);
+        Ok(format!("{what}: {}", answer.as_ref().map_or_else(|status| status.message(), |_| "done")))
     }
 
     /// Kills, pauses or isolates several leaders in a row.

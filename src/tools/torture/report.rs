@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::convergence::FINAL_CLIENT;
-use super::history::{Entry, LEASE_END, Second};
+use super::history::{Entry, LEASE_END, PROBE, Second};
 use super::{Run, Summary};
 use crate::tools::bench::load::percentile_ms;
 
@@ -46,7 +46,10 @@ pub(super) fn html(run: &Run, summary: &Summary) -> String {
         summary.refused,
         summary.unknown,
     );
-    let _ = write!(page, "<p>Also checked: {}.</p>", summary.checked());
+    let _ = write!(page, "<p>Also checked: {}.</p>", escape(&summary.checked()));
+    if let Some(reads) = &run.leader_reads {
+        let _ = write!(page, "<p>{reads}.</p>");
+    }
     if let Some(datagrams) = &run.datagrams {
         let _ = write!(page, "<p>QUIC: {datagrams}.</p>");
     }
@@ -170,6 +173,7 @@ fn lanes(entries: &[Entry], proof: &[usize]) -> String {
         let name = match *client {
             FINAL_CLIENT => "final reads".to_owned(),
             LEASE_END => "ends of leases".to_owned(),
+            PROBE => "nemesis".to_owned(),
             client => format!("client {client}"),
         };
         let _ = write!(drawing, "<text x=0 y={}>{name}</text>", y + 12.0);

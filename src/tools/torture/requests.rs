@@ -3,15 +3,19 @@
 //! A single read, put or delete uses its own RPC, and everything else is a transaction. Every response carries the store's
 //! revision, which orders all writes.
 
-use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
+use std::time::Duration;
 
+use tokio::time::timeout;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Response, Status};
+
+use crate::api::geo::messages::STAMP_HEADER;
 use crate::api::messages::{
     self, Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, Request, RequestOp, ResponseHeader, TargetUnion,
     TxnRequest, TxnResponse,
 };
-use crate::client::{call, stream};
+use crate::client::{call, call_with_metadata, stream};
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Doing, Found, Return, Step};
 
@@ -34,6 +38,14 @@ pub(super) fn endpoint(address: &str) -> Endpoint {
 /// Whether a request that failed with this status has no effect. After any other failure the effect is unknown.
 pub(super) fn is_refusal(status: &Status) -> bool {
     REFUSALS.contains(&status.message())
+}
+
+/// Gives up on a request after `limit`.
+pub(super) async fn within<T>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    timeout(limit, request).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
 }
 
 pub(super) fn found(kv: &KeyValue) -> Found {
@@ -108,6 +120,20 @@ pub(super) async fn snapshot_hash(channel: Channel) -> Result<Vec<u8>, Status> {
 
 /// Sends an operation to a member and returns its result.
 pub(super) async fn execute(channel: Channel, requested: &Call) -> Result<Return, Status> {
+    execute_stamped(channel, requested, &mut None).await
+}
+
+fn take_stamp<T>(response: Response<T>, stamp: &mut Option<String>) -> T {
+    *stamp = response.metadata().get(STAMP_HEADER).and_then(|stamp| stamp.to_str().ok()).map(str::to_owned);
+    response.into_inner()
+}
+
+/// As [`execute`], and sets `stamp` if the operation wrote a replicated key.
+pub(super) async fn execute_stamped(
+    channel: Channel,
+    requested: &Call,
+    stamp: &mut Option<String>,
+) -> Result<Return, Status> {
     let plain = |header, found| Return { succeeded: true, revision: revision(header), found };
     let (compares, then, otherwise) = match requested {
         Call::Read(keys) => match &keys[..] {
@@ -122,13 +148,16 @@ pub(super) async fn execute(channel: Channel, requested: &Call) -> Result<Return
             [Step::Get(read), Step::Put(key, value)] if compares.is_empty() && read == key => {
                 let (key_bytes, value) = (key.to_vec(), value.to_vec());
                 let put = PutRequest { key: key_bytes, value, prev_kv: true, ..PutRequest::default() };
-                let answer: PutResponse = call(channel, "/etcdserverpb.KV/Put", put).await?;
+                let answer: PutResponse =
+                    take_stamp(call_with_metadata(channel, "/etcdserverpb.KV/Put", put).await?, stamp);
                 return Ok(plain(answer.header, vec![(key.clone(), answer.prev_kv.as_ref().map(found))]));
             }
             [Step::Get(read), Step::Delete(key)] if compares.is_empty() && read == key => {
                 let delete = DeleteRangeRequest { key: key.to_vec(), range_end: Vec::new(), prev_kv: true };
-                let answer: DeleteRangeResponse =
-                    call(channel, "/etcdserverpb.KV/DeleteRange", delete).await?;
+                let answer: DeleteRangeResponse = take_stamp(
+                    call_with_metadata(channel, "/etcdserverpb.KV/DeleteRange", delete).await?,
+                    stamp,
+                );
                 return Ok(plain(answer.header, vec![(key.clone(), answer.prev_kvs.first().map(found))]));
             }
             then => (
@@ -140,7 +169,8 @@ pub(super) async fn execute(channel: Channel, requested: &Call) -> Result<Return
     };
     let compare = compares.iter().map(compare).collect();
     let txn = TxnRequest { compare, success: then, failure: otherwise };
-    let answer: TxnResponse = call(channel, "/etcdserverpb.KV/Txn", txn).await?;
+    let answer: TxnResponse =
+        take_stamp(call_with_metadata(channel, "/etcdserverpb.KV/Txn", txn).await?, stamp);
     let gets =
         requested.steps(answer.succeeded).zip(&answer.responses).filter_map(|(step, response)| {
             match (step, &response.response) {

@@ -60,11 +60,12 @@ impl Nemesis<'_> {
     }
 
     /// Runs `dkv config set` until it succeeds. A new cluster needs a moment to reach the feature level for it.
-    async fn configure(&mut self, name: &'static str, value: &str) -> Result<(), Error> {
+    pub(super) async fn configure(&mut self, name: &'static str, value: &str) -> Result<(), Error> {
         let mut command = Command::new(supervisor::current_exe()?);
         // The user's environment may name another cluster's certificates.
         command.env_clear().stdin(Stdio::null()).kill_on_drop(true);
-        command.args(["config", "set", name, value, "--endpoints", &self.members.slots[0].client_address]);
+        let address = &self.members.slots[self.members.occupied()[0]].client_address;
+        command.args(["config", "set", name, value, "--endpoints", address]);
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
             let reason = match command.output().await {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::lease_reads::LeaderReads;
+use super::linked::LinkActivity;
 use super::shards::ShardActivity;
 use super::stores::StoreActivity;
 use super::streams::Checked;
@@ -30,6 +32,12 @@ pub(crate) struct Summary {
     /// `None` if the cluster is not sharded.
     #[serde(skip_serializing_if = "Option::is_none")]
     shards: Option<ShardActivity>,
+    /// `None` unless the run had linked clusters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    links: Option<LinkActivity>,
+    /// `None` unless lease reads were on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) leader_reads: Option<LeaderReads>,
     /// The engines of the first members.
     pub(crate) engines: Vec<String>,
     /// `None` if all members were in memory.
@@ -83,7 +91,7 @@ impl Summary {
         });
         Summary {
             seed: options.seed,
-            members: options.nodes,
+            members: options.members(),
             seconds: run.elapsed.as_secs_f64(),
             interrupted: run.is_interrupted,
             answered: latencies.len(),
@@ -93,6 +101,8 @@ impl Summary {
             latency_ms: Latencies { p50, p99, max },
             checked: run.checked,
             shards: run.shards,
+            links: run.links.clone(),
+            leader_reads: run.leader_reads,
             engines: (0..options.nodes).map(|member| options.engines.of(member).to_string()).collect(),
             stores: run.stores,
             datagrams: run.datagrams,
@@ -107,7 +117,11 @@ impl Summary {
 
     /// What was checked, in figures.
     pub(crate) fn checked(&self) -> String {
-        self.shards.map_or_else(|| self.checked.to_string(), |activity| activity.to_string())
+        match (&self.shards, &self.links) {
+            (Some(shards), _) => shards.to_string(),
+            (_, Some(links)) => links.to_string(),
+            _ => self.checked.to_string(),
+        }
     }
 
     /// What a run without findings shows.

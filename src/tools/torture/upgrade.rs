@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::error::{ClusterError, Error};
-use super::nemesis::{Kind, Nemesis};
+use super::kind::Kind;
+use super::nemesis::Nemesis;
 
 /// How long the level may take to rise without any fault.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(60);

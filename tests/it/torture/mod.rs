@@ -4,6 +4,7 @@
 
 mod history;
 mod mistaken;
+mod regions;
 
 use std::fs;
 use std::path::Path;

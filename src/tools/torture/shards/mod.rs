@@ -17,14 +17,13 @@ use prost::Message;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 use tonic::{Request, Status};
 
 use self::clients::Client;
 use self::operator::{Changes, Operator};
 use super::checker::Finding;
 use super::history::Recorder;
-use super::requests::endpoint;
+use super::requests::{endpoint, within};
 use crate::api::sharded::PINNED_GROUP;
 use crate::client::call;
 use crate::cluster::random::Random;
@@ -102,8 +101,7 @@ where
     if let Some(group) = group {
         request.metadata_mut().insert(PINNED_GROUP, group.into());
     }
-    let answer = timeout(CALL_TIMEOUT, call::<I, O>(endpoint(address).connect_lazy(), method, request)).await;
-    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+    within(CALL_TIMEOUT, call::<I, O>(endpoint(address).connect_lazy(), method, request)).await
 }
 
 impl Load {

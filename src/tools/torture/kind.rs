@@ -1,0 +1,133 @@
+//! The kinds of fault, and the runs that each one suits.
+
+use std::fmt;
+
+/// A kind of fault. The comments are the help text of `--faults`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub(crate) enum Kind {
+    /// Kill a member and restart it
+    Kill,
+    /// Kill all members at once
+    PowerCut,
+    /// Pause a member with SIGSTOP
+    Pause,
+    /// Isolate a member in one direction or in both
+    Isolate,
+    /// Partition the members into two groups
+    Split,
+    /// Delay and reorder packets
+    Slow,
+    /// Drop and duplicate packets, and reset connections
+    Lossy,
+    /// Hold the packets of some links and deliver them later
+    Hold,
+    /// Kill, pause or isolate one leader after another
+    HuntLeaders,
+    /// Kill and restart members that have just voted, on a slow network
+    RestlessVotes,
+    /// Stop and restart each member in turn
+    RollingRestart,
+    /// Fill a member's disk
+    FullDisk,
+    /// Add a new member and remove another one
+    ReplaceMember,
+    /// Stop a member's log, apply, snapshot or flush thread, as a hung disk does
+    Stall,
+    /// Corrupt the snapshots that a lagging member needs
+    DamageSnapshot,
+    /// Keep members from writing and receiving snapshots
+    BlockSnapshot,
+    /// Swap the peer addresses of two members
+    CrossAddresses,
+    /// Kill a lagging member or its leader while it catches up; by default only with an engine on disk
+    InterruptCopy,
+    /// Kill every voter for good, one after another; needs --spares
+    LoseVoters,
+    /// Cut one direction of one link for longer than --dead-after; needs --spares
+    CutLink,
+    /// Take the links of a member down and up for longer than --dead-after; needs --spares
+    Flap,
+    /// Transfer the leadership, and sometimes isolate the old leader; by default only with --read-lease, --regions or --links
+    Transfer,
+    /// Cut a whole region off; needs --regions or --links
+    CutRegion,
+    /// Cut the link between two clusters; needs --links
+    CutPair,
+    /// Upgrade a member or roll it back. `--upgrade-from` selects this.
+    #[value(skip)]
+    SwitchRelease,
+}
+
+impl Kind {
+    /// Whether this fault triggers a known bug of release 0.1.0 (`docs/bugs-found.md`).
+    pub(super) fn breaks_old_release(self) -> bool {
+        matches!(self, Kind::Stall | Kind::DamageSnapshot | Kind::BlockSnapshot | Kind::CrossAddresses)
+    }
+
+    /// Whether this fault needs a cluster whose keys are all in one group.
+    pub(crate) fn needs_one_group(self) -> bool {
+        use Kind::{BlockSnapshot, DamageSnapshot, FullDisk, InterruptCopy, ReplaceMember};
+        matches!(self, FullDisk | ReplaceMember | DamageSnapshot | BlockSnapshot | InterruptCopy)
+    }
+
+    /// Whether this fault can be injected into a cluster with spares, or into one without. With spares, a fault must not
+    /// keep a living member silent for long, because the cluster would rightly evict it.
+    pub(crate) fn suits(self, has_spares: bool) -> bool {
+        match self {
+            Kind::LoseVoters | Kind::CutLink | Kind::Flap => has_spares,
+            Kind::Kill | Kind::PowerCut | Kind::Pause | Kind::Slow | Kind::Lossy | Kind::RollingRestart => {
+                true
+            }
+            _ => !has_spares,
+        }
+    }
+
+    /// Explains why this fault does not suit a run with or without `--regions` and `--links`.
+    pub(crate) fn region_conflict(self, has_regions: bool, has_links: bool) -> Option<&'static str> {
+        let is_unsuited_to_links =
+            self.needs_one_group() || matches!(self, Kind::Stall | Kind::CrossAddresses);
+        match self {
+            Kind::CutRegion if !has_regions && !has_links => Some("needs --regions or --links"),
+            Kind::CutPair if !has_links => Some("needs --links"),
+            Kind::ReplaceMember if has_regions => Some("cannot be used with --regions"),
+            _ => (has_links && is_unsuited_to_links).then_some("cannot be used with --links"),
+        }
+    }
+
+    /// The name on the command line.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Kind::Kill => "kill",
+            Kind::PowerCut => "power-cut",
+            Kind::Pause => "pause",
+            Kind::Isolate => "isolate",
+            Kind::Split => "split",
+            Kind::Slow => "slow",
+            Kind::Lossy => "lossy",
+            Kind::Hold => "hold",
+            Kind::HuntLeaders => "hunt-leaders",
+            Kind::RestlessVotes => "restless-votes",
+            Kind::RollingRestart => "rolling-restart",
+            Kind::FullDisk => "full-disk",
+            Kind::ReplaceMember => "replace-member",
+            Kind::Stall => "stall",
+            Kind::DamageSnapshot => "damage-snapshot",
+            Kind::BlockSnapshot => "block-snapshot",
+            Kind::CrossAddresses => "cross-addresses",
+            Kind::InterruptCopy => "interrupt-copy",
+            Kind::LoseVoters => "lose-voters",
+            Kind::CutLink => "cut-link",
+            Kind::Flap => "flap",
+            Kind::Transfer => "transfer",
+            Kind::CutRegion => "cut-region",
+            Kind::CutPair => "cut-pair",
+            Kind::SwitchRelease => "switch-release",
+        }
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
