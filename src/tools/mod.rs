@@ -8,6 +8,7 @@ pub(crate) mod certificates;
 pub(crate) mod doctor;
 pub(crate) mod inspect;
 pub(crate) mod json;
+pub(crate) mod mesh;
 mod proxy;
 pub(crate) mod shards;
 pub(crate) mod supervisor;

@@ -14,12 +14,13 @@
 //! In a sharded cluster each group has its own connections and its own ids. The proxy then learns the sender of an id from
 //! the peer address in its first connection, whose handshake passes without faults.
 //!
-//! [`udp`] applies the same link faults to the datagrams of QUIC.
+//! [`udp`] applies the same link faults to the datagrams of QUIC. [`wan`] delays and cuts any other TCP traffic.
 //!
 //! Left out: corrupt packets, which the checksums catch, and faults in peer RPCs (joins, forwarded membership changes, and
 //! requests for a group that the sender does not hold).
 
 pub(crate) mod udp;
+pub(super) mod wan;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -76,6 +77,8 @@ impl LinkFaults {
 
 /// A directed link between two members.
 struct Link {
+    /// The time that every packet over TCP takes, besides the delay of any fault.
+    latency: Duration,
     faults: watch::Sender<LinkFaults>,
     /// A packet must stay within its group and its lane.
     channels: Mutex<BTreeMap<Ids, Arc<Channel>>>,
@@ -194,16 +197,31 @@ impl Proxy {
             members,
             seed,
             if forwards_unknown { Senders::AssignedOrUnknown } else { Senders::Assigned },
+            &|_, _| Duration::ZERO,
         )
     }
 
     /// As [`new`](Proxy::new), for members whose ids are not known in advance: in a sharded cluster, or with `--join`.
     pub(super) fn learning(members: usize, seed: u64) -> Arc<Proxy> {
-        Proxy::with(members, seed, Senders::Learned)
+        Proxy::with(members, seed, Senders::Learned, &|_, _| Duration::ZERO)
     }
 
-    fn with(members: usize, seed: u64, senders: Senders) -> Arc<Proxy> {
-        let link = |_| Link { faults: watch::Sender::new(LinkFaults::default()), channels: Mutex::default() };
+    /// As [`learning`](Proxy::learning), with a fixed latency for each link `(from, to)`.
+    pub(super) fn delaying(members: usize, latency: &dyn Fn(usize, usize) -> Duration) -> Arc<Proxy> {
+        Proxy::with(members, 0, Senders::Learned, latency)
+    }
+
+    fn with(
+        members: usize,
+        seed: u64,
+        senders: Senders,
+        latency: &dyn Fn(usize, usize) -> Duration,
+    ) -> Arc<Proxy> {
+        let link = |at| Link {
+            latency: latency(at / members, at % members),
+            faults: watch::Sender::new(LinkFaults::default()),
+            channels: Mutex::default(),
+        };
         let (learned, listeners) = (Mutex::default(), Mutex::default());
         let links = (0..members * members).map(link).collect();
         let (slots, random) = (Mutex::default(), Mutex::new(Random::new(seed)));
@@ -374,9 +392,13 @@ impl Proxy {
                 continue;
             }
             if random.chance(faults.duplication) {
-                channel.push(faults.delivery_time(&mut random), packet.clone(), QUEUE_BYTES_MAX);
+                channel.push(
+                    faults.delivery_time(&mut random) + link.latency,
+                    packet.clone(),
+                    QUEUE_BYTES_MAX,
+                );
             }
-            channel.push(faults.delivery_time(&mut random), packet, QUEUE_BYTES_MAX);
+            channel.push(faults.delivery_time(&mut random) + link.latency, packet, QUEUE_BYTES_MAX);
         }
     }
 }
