@@ -1,14 +1,17 @@
-//! `dkv up`: runs a cluster on this machine.
+//! `dkv up`: runs a cluster, or one linked cluster for each region, on this machine.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::{FAILED, USAGE, engine_flags, fail, print};
 use crate::node::EngineKind;
 use crate::shard::GROUPS_MAX;
 use crate::tools::certificates;
+use crate::tools::mesh::{Region, RoundTrips};
 use crate::tools::supervisor::Engines;
 use crate::tools::up::{self, Change, Error, NODES_MAX, Notice, Options, Ready};
+
+const NOT_WITH_REGIONS: [&str; 6] = ["shards", "spares", "tls", "record", "demo", "demo_port"];
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -49,6 +52,15 @@ pub(super) struct Arguments {
     /// Port of the demo page [default: any free port]
     #[arg(long, value_name = "PORT", requires = "demo", value_parser = clap::value_parser!(u16).range(1024..))]
     demo_port: Option<u16>,
+    /// Run a cluster for each of 2 to 5 regions, such as eu,us,ap, and link them with delays between them
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', conflicts_with_all = NOT_WITH_REGIONS)]
+    regions: Vec<String>,
+    /// Round trips between regions, from 0 to 500 milliseconds [default: us-ap=120,eu-ap=200, and otherwise 80]
+    #[arg(long, value_name = "A-B=MS,…", value_delimiter = ',', requires = "regions", conflicts_with_all = NOT_WITH_REGIONS)]
+    rtt: Vec<String>,
+    /// Prefix of the keys that the regions replicate; may be repeated
+    #[arg(long, default_value = "/global/", requires = "regions", conflicts_with_all = NOT_WITH_REGIONS)]
+    prefix: Vec<String>,
 }
 
 /// Runs the cluster until it is interrupted.
@@ -65,38 +77,56 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         record: arguments.record.clone(),
         demo_port: arguments.demo.then(|| arguments.demo_port.unwrap_or(0)),
     };
-    match up::run(&options, &show) {
+    let result = if arguments.regions.is_empty() {
+        up::run(&options, &|notice| show("", notice))
+    } else {
+        let round_trips = match RoundTrips::parse(&arguments.regions, &arguments.rtt) {
+            Ok(round_trips) => round_trips,
+            Err(error) => return fail(USAGE, &error),
+        };
+        let notify = |region: &str, notice: Notice<'_>| show(&format!("{region}/"), notice);
+        up::regions::run(&options, &round_trips, &arguments.prefix, &notify, &|data, regions| {
+            print(&region_instructions(data, regions, &round_trips, &arguments.prefix)).unwrap_or(());
+        })
+    };
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ (Error::Engines(_) | Error::Shards(_))) => fail(USAGE, &error),
         Err(error) => fail(FAILED, &error),
     }
 }
 
-/// Prints a notice. The cluster keeps running if standard output is closed.
-fn show(notice: Notice<'_>) {
+/// Prints a notice, with `scope` before the name of a member. The cluster keeps running if standard output is closed.
+fn show(scope: &str, notice: Notice<'_>) {
     match notice {
         Notice::Ready(ready) => print(&instructions(&ready)).unwrap_or(()),
         Notice::Member { name, change } => match change {
-            Change::Serving { message } => print(&format!("{message}\n")).unwrap_or(()),
-            Change::Restarting(status) => eprintln!("dkv: {name} exited ({status}) and will be restarted"),
+            Change::Serving { message } => print(&format!("{scope}{message}\n")).unwrap_or(()),
+            Change::Restarting(status) => {
+                eprintln!("dkv: {scope}{name} exited ({status}) and will be restarted")
+            }
             Change::GivenUp(status) => {
                 eprintln!(
-                    "dkv: {name} exited ({status}) and will not be restarted: it keeps failing during startup"
+                    "dkv: {scope}{name} exited ({status}) and will not be restarted: it keeps failing during startup"
                 );
             }
             Change::Added => {}
-            Change::NotAdded(reason) => eprintln!("dkv: cannot add the spare {name} yet: {reason}"),
+            Change::NotAdded(reason) => eprintln!("dkv: cannot add the spare {scope}{name} yet: {reason}"),
             Change::Removed => {
-                print(&format!("{name} was removed from the cluster and will not be restarted\n"))
+                print(&format!("{scope}{name} was removed from the cluster and will not be restarted\n"))
                     .unwrap_or(());
             }
             Change::Failed(error) => eprintln!("dkv: {error}"),
         },
         Notice::Converting { name, from, to } => {
-            eprintln!("dkv: {name} converts its data from {from} to {to}")
+            eprintln!("dkv: {scope}{name} converts its data from {from} to {to}")
         }
         Notice::StillStarting { names, elapsed } => {
-            eprintln!("dkv: still waiting for {} after {} s", names.join(", "), elapsed.as_secs());
+            eprintln!(
+                "dkv: still waiting for {scope}{} after {} s",
+                names.join(&format!(", {scope}")),
+                elapsed.as_secs()
+            );
         }
         Notice::ClusterReplaced { data } => {
             eprintln!("dkv: the cluster in {} has lost all its data; starting a new one", data.display());
@@ -104,7 +134,7 @@ fn show(notice: Notice<'_>) {
         Notice::PortChanged { name, usual, port } => {
             let last = usual.saturating_add(2);
             eprintln!(
-                "dkv: {name} uses port {port} for this run, because a port from {usual} to {last} is in use"
+                "dkv: {scope}{name} uses port {port} for this run, because a port from {usual} to {last} is in use"
             );
         }
         Notice::NotSaved(error) => eprintln!("dkv: cannot record the state of the members: {error}"),
@@ -132,5 +162,31 @@ fn instructions(
         "{members}, data in {}\n\n  {page}\n  etcdctl {flags} put hello world\n  dkv get hello {flags}\n\n\
          Ctrl-C stops the cluster. The same command restarts it with its data.\n",
         data.display()
+    )
+}
+
+/// How to use linked clusters. There are at least two regions and one prefix.
+fn region_instructions(
+    data: &Path,
+    regions: &[Region],
+    round_trips: &RoundTrips,
+    prefixes: &[String],
+) -> String {
+    let width = regions.iter().map(|region| region.name.len()).max().unwrap_or_default();
+    let line = |Region { name, addresses }: &Region| {
+        format!("  {name:<width$}  {}  http://{}/\n", addresses.join(","), addresses[0])
+    };
+    let [here, there] = [0, 1].map(|region| &regions[region].addresses[0]);
+    let key = format!("'{}hello'", prefixes[0].replace('\'', r"'\''"));
+    format!(
+        "{} linked regions, data in {}\nRound trips: {round_trips}\n\n{}\n\
+         Every region can write the keys under {}. Of two concurrent writes to a key, one is lost.\n\n  \
+         dkv put {key} world --endpoints {here}\n  dkv get {key} --endpoints {there}\n  \
+         dkv geo status --endpoints {there}\n\n\
+         Ctrl-C stops the clusters. The same command restarts them with their data.\n",
+        regions.len(),
+        data.display(),
+        regions.iter().map(line).collect::<String>(),
+        prefixes.join(" and "),
     )
 }

@@ -2,10 +2,11 @@
 //!
 //! The [supervisor](super::supervisor) restarts a member that exits, and all members stop with this process.
 //! [`bootstrap`] keeps the cluster's size, token and ports between runs. [`spares`] adds spares and notices
-//! removals. [`demo`] serves a page that injects faults.
+//! removals. [`demo`] serves a page that injects faults. [`regions`] runs several linked clusters.
 
 mod bootstrap;
 mod demo;
+pub(crate) mod regions;
 mod spares;
 
 use std::collections::BTreeSet;
@@ -26,7 +27,7 @@ use super::supervisor::ports::{self, MemberPorts};
 pub(crate) use super::supervisor::restart::Change;
 use super::supervisor::restart::{Desired, keep_running};
 use super::supervisor::{self, Engines, MemberFlags, Process, WrongEngineCount};
-use super::{certificates, inspect};
+use super::{certificates, inspect, mesh};
 use crate::api::messages::{RangeRequest, RangeResponse};
 use crate::client::{ClientTls, Endpoints, submit};
 use crate::node::EngineKind;
@@ -116,6 +117,10 @@ pub(crate) enum Error {
     Certificates(#[from] certificates::Error),
     #[error(transparent)]
     Supervisor(#[from] supervisor::Error),
+    #[error("{} holds the regions {}: list them all in --regions, or use another --data", path.display(), regions.join(","))]
+    RegionOmitted { path: PathBuf, regions: Vec<String> },
+    #[error(transparent)]
+    Mesh(#[from] mesh::Error),
     #[error("no member is left running")]
     NoMemberLeft,
 }
@@ -174,12 +179,15 @@ pub(super) fn data_directory(given: Option<&Path>) -> Result<PathBuf, NoHome> {
 /// Runs the cluster until SIGINT or SIGTERM.
 pub(crate) fn run(options: &Options, notify: &dyn Fn(Notice<'_>)) -> Result<(), Error> {
     let data = data_directory(options.data.as_deref())?;
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::Runtime)?;
+    let runtime = runtime()?;
     // The lock on the directory keeps a second `dkv up` from supervising the same members.
     let directory = Directory::take(&data).map_err(Error::io(&data))?;
     let file = ClusterFile::open(&directory, &data, options.nodes, options.shards, notify)?;
     runtime.block_on(Cluster::prepare(options, &data, file, notify)?.supervise(notify))
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, Error> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::Runtime)
 }
 
 /// A cluster whose ports and certificates are ready.
@@ -190,6 +198,8 @@ struct Cluster<'a> {
     /// The initial members, and then the spares.
     slots: Vec<Slot>,
     certificates: Option<PathBuf>,
+    /// How many such clusters this process runs.
+    clusters: usize,
 }
 
 impl<'a> Cluster<'a> {
@@ -253,7 +263,7 @@ impl<'a> Cluster<'a> {
                 notify(Notice::Converting { name, from, to });
             }
         }
-        Ok(Cluster { options, data, file, slots, certificates })
+        Ok(Cluster { options, data, file, slots, certificates, clusters: 1 })
     }
 
     /// The current members, including the spares that are about to be added.
@@ -313,7 +323,7 @@ impl<'a> Cluster<'a> {
         // which apply their writes too.
         let used = (0..self.slots.len()).filter(|at| self.slots[*at].is_used() || *at == number);
         let in_memory = used.filter(|number| engines.of(*number) == EngineKind::Memory);
-        let quota = quota::default_bytes().checked_div(in_memory.count() as u64);
+        let quota = quota::default_bytes().checked_div((in_memory.count() * self.clusters) as u64);
         let quota = quota.map(|bytes| (QUOTA, bytes.to_string()));
         for (variable, value) in quota.into_iter().chain([(LOG_LEVEL, "warn".to_owned())]) {
             if env::var_os(variable).is_none() {
