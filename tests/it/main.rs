@@ -50,6 +50,7 @@ mod recipes;
 mod recording;
 mod reference;
 mod regions;
+mod region_tools;
 mod regressions;
 mod release;
 mod repair_commands;

@@ -1,7 +1,7 @@
 //! `dkv bench engine`: runs experiments on the engines, and prints or draws their results.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::ValueEnum;
@@ -43,9 +43,7 @@ fn data_size(text: &str) -> Result<u64, &'static str> {
 
 pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     let Arguments { experiments, data_bytes, directory, svg, json } = arguments;
-    if let Some(path) = svg {
-        fs::create_dir_all(path).map_err(|source| Error::File { path: path.clone(), source })?;
-    }
+    create_directory(svg.as_deref())?;
     let experiments = if experiments.is_empty() { Experiment::value_variants() } else { experiments };
     let figures = &engine::run(experiments.to_vec(), *data_bytes, directory.as_deref()).await?;
     let output = if *json {
@@ -54,13 +52,21 @@ pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
         figures.iter().map(table).collect::<Vec<_>>().join("\n")
     };
     let status = print(&output).err().unwrap_or(ExitCode::SUCCESS);
-    if let Some(directory) = svg {
-        for figure in figures {
-            let path = directory.join(format!("{}.svg", figure.name));
-            fs::write(&path, svg::draw(figure)).map_err(|source| Error::File { path, source })?;
-        }
-    }
-    Ok(status)
+    write_plots(svg.as_deref(), figures).map(|()| status)
+}
+
+/// Creates the directory of `--svg`, so that a bad one fails before the benchmark.
+pub(super) fn create_directory(directory: Option<&Path>) -> Result<(), Error> {
+    let Some(path) = directory else { return Ok(()) };
+    fs::create_dir_all(path).map_err(|source| Error::File { path: path.to_owned(), source })
+}
+
+pub(super) fn write_plots(directory: Option<&Path>, figures: &[Figure]) -> Result<(), Error> {
+    let Some(directory) = directory else { return Ok(()) };
+    figures.iter().try_for_each(|figure| {
+        let path = directory.join(format!("{}.svg", figure.name));
+        fs::write(&path, svg::draw(figure)).map_err(|source| Error::File { path, source })
+    })
 }
 
 /// A table with a row for each series.
@@ -77,7 +83,7 @@ fn table(Figure { title, conditions, x_label, x, y_label, series, .. }: &Figure)
     let separator = if y_label.is_empty() { "" } else { ": " };
     let mut text = format!("{title}{separator}{y_label}\n{conditions}\n{}", row(x_label, headings.clone()));
     for series in series {
-        text += &row(series.name, series.values.iter().copied().map(rounded).collect());
+        text += &row(&series.name, series.values.iter().copied().map(rounded).collect());
     }
     text
 }

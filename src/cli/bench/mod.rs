@@ -2,6 +2,7 @@
 
 mod engine;
 mod large;
+mod regions;
 mod shards;
 
 use std::path::PathBuf;
@@ -69,6 +70,8 @@ enum Command {
     Shards(shards::Arguments),
     /// Measure the put rate of local clusters whose members use QUIC, against TCP with TLS
     Transports(TransportsArguments),
+    /// Measure local clusters with delays between three regions: latency by layout, lease reads, failover and links
+    Regions(regions::Arguments),
 }
 
 #[derive(clap::Args, Debug)]
@@ -257,6 +260,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             Command::Failover(arguments) => print_unless_interrupted(run_failover(arguments)).await,
             Command::CatchUp(arguments) => print_unless_interrupted(run_catch_up(arguments)).await,
             Command::Transports(arguments) => print_unless_interrupted(run_transports(arguments)).await,
+            Command::Regions(arguments) => regions::run(arguments).await,
             Command::Large(arguments) => large::run(arguments).await,
             Command::Engine(arguments) => engine::run(arguments).await,
             Command::Shards(arguments) => print_unless_interrupted(shards::run(arguments)).await,

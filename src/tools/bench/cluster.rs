@@ -104,18 +104,34 @@ impl Cluster {
         let directory = data.join(format!("bench-{}-{first_port}", std::process::id()));
         let size = if let System::Sharded { members, .. } = system { members } else { MEMBERS };
         let ports = ports::assign(size, &[], first_port)?;
-        let scheme = if matches!(system, System::PeerTls { .. }) { "https" } else { "http" };
-        let peers =
-            ports.iter().map(|member| format!("{}={scheme}://{}", member.name, member.peer_address()));
-        let initial_cluster = peers.collect::<Vec<_>>().join(",");
-        let addresses = ports.iter().map(MemberPorts::client_address).collect();
-        let mut cluster = Cluster { system, members: Vec::new(), addresses, directory };
+        let mut cluster = Cluster::empty(system, directory);
         for member in &ports {
-            let mut process = system.process(member, &initial_cluster, &cluster.directory)?;
-            process.start()?;
-            cluster.members.push(process);
+            cluster.add(member, &ports, &[])?;
         }
         Ok(cluster)
+    }
+
+    /// A cluster whose members will have their data below `directory`.
+    pub(super) fn empty(system: System, directory: PathBuf) -> Cluster {
+        Cluster { system, members: Vec::new(), addresses: Vec::new(), directory }
+    }
+
+    /// Starts a member with further `flags`. `peers` is its initial cluster.
+    pub(super) fn add(
+        &mut self,
+        member: &MemberPorts,
+        peers: &[MemberPorts],
+        flags: &[&str],
+    ) -> Result<(), Error> {
+        let scheme = if matches!(self.system, System::PeerTls { .. }) { "https" } else { "http" };
+        let peers = peers.iter().map(|peer| format!("{}={scheme}://{}", peer.name, peer.peer_address()));
+        let mut process =
+            self.system.process(member, &peers.collect::<Vec<_>>().join(","), &self.directory)?;
+        process.command().args(flags);
+        process.start()?;
+        self.members.push(process);
+        self.addresses.push(member.client_address());
+        Ok(())
     }
 
     pub(super) fn endpoints(&self) -> Endpoints {

@@ -47,7 +47,8 @@ pub(crate) async fn run(setup: Setup<'_>, rounds: u16) -> Result<Failover, Error
     Ok(Failover { rounds, min_s, median_s, max_s })
 }
 
-async fn round(cluster: &mut Cluster) -> Result<Duration, Error> {
+/// Kills the leader of three members, and restarts it after the failover.
+pub(super) async fn round(cluster: &mut Cluster) -> Result<Duration, Error> {
     let leader = cluster.wait_for_leader().await?;
     cluster.kill(leader).await;
     let killed = Instant::now();

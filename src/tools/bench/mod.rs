@@ -3,7 +3,7 @@
 //! [`load`] runs clients against any cluster with etcd's API. Most others start their own three-member [`cluster`] on this
 //! machine. [`watch`], [`keys`] and [`leases`] measure etcd and dkv [`side_by_side`].
 //! [`large`] holds a member on disk to a memory limit, and [`engine`] measures the engines without a server.
-//! [`shards`] measures what sharding costs, and [`transports`] what QUIC costs.
+//! [`shards`] measures what sharding costs, [`transports`] what QUIC costs, and [`regions`] what distance costs.
 
 pub(crate) mod catch_up;
 mod cluster;
@@ -16,6 +16,7 @@ pub(crate) mod large;
 pub(crate) mod leases;
 pub(crate) mod load;
 mod progress;
+pub(crate) mod regions;
 mod scratch;
 pub(crate) mod shards;
 pub(crate) mod side_by_side;
@@ -43,7 +44,7 @@ pub(crate) use self::cluster::MEMBERS;
 use self::cluster::System;
 use self::load::Failures;
 use super::up::NoHome;
-use super::{certificates, supervisor};
+use super::{certificates, mesh, supervisor};
 use crate::client::{ClientError, EndpointError, call};
 use crate::kv::EngineError;
 use crate::node::EngineKind;
@@ -71,6 +72,10 @@ pub(crate) enum Error {
     Endpoint(#[from] EndpointError),
     #[error(transparent)]
     Client(#[from] ClientError),
+    #[error(transparent)]
+    Mesh(#[from] mesh::Error),
+    #[error("cannot open a port for the proxy: {0}")]
+    Proxy(#[source] io::Error),
     #[error("cannot connect to {}", addresses.join(", "))]
     Unreachable { addresses: Vec<String> },
     #[error(transparent)]

@@ -69,13 +69,16 @@ pub(crate) enum Axis {
 /// One value for each point of the axis, unless it does not apply there.
 #[derive(Serialize)]
 pub(crate) struct Series {
-    pub(crate) name: &'static str,
+    pub(crate) name: String,
     pub(crate) values: Vec<Option<f64>>,
 }
 
 impl Series {
-    fn new(name: &'static str, values: impl IntoIterator<Item = impl Into<Option<f64>>>) -> Series {
-        Series { name, values: values.into_iter().map(Into::into).collect() }
+    pub(super) fn new(
+        name: impl Into<String>,
+        values: impl IntoIterator<Item = impl Into<Option<f64>>>,
+    ) -> Series {
+        Series { name: name.into(), values: values.into_iter().map(Into::into).collect() }
     }
 }
 

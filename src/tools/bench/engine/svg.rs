@@ -27,7 +27,7 @@ pub(crate) fn draw(figure: &Figure) -> String {
     svg.text(16.0, 42.0, r##" fill="#555""##, &figure.conditions);
     let height = match &figure.x {
         Axis::Numbers(numbers) => svg.lines(figure, numbers),
-        Axis::Names(names) => svg.bars(&figure.series, names),
+        Axis::Names(names) => svg.bars(figure, names),
     };
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" viewBox=\"0 0 {WIDTH} {height}\" \
@@ -103,7 +103,7 @@ impl Svg {
     /// Returns the height.
     fn lines(&mut self, figure: &Figure, numbers: &[u64]) -> f64 {
         const MIDDLE: &str = r#" text-anchor="middle""#;
-        self.legend(figure.series.iter().map(|series| series.name));
+        self.legend(figure.series.iter().map(|series| series.name.as_str()));
         let across = Scale::new(numbers.iter().max().map_or(0.0, |number| *number as f64));
         let up = Scale::new(figure.series.iter().map(largest).fold(0.0, f64::max));
         for (value, label) in up.ticks() {
@@ -137,16 +137,18 @@ impl Svg {
         BOTTOM + 50.0
     }
 
-    /// Draws two panels in a row, each with its own scale. Returns the height.
-    fn bars(&mut self, all: &[Series], names: &[String]) -> f64 {
+    /// Draws two panels in a row. They share a scale if they share a unit. Returns the height.
+    fn bars(&mut self, figure: &Figure, names: &[String]) -> f64 {
+        let shared = figure.series.iter().map(largest).fold(0.0, f64::max);
         self.legend(names.iter().map(String::as_str));
         let mut top = TOP;
-        for row in all.chunks(2) {
+        for row in figure.series.chunks(2) {
             for (series, left) in row.iter().zip([16.0, WIDTH / 2.0 + 8.0]) {
-                self.text(left, top + 10.0, r#" font-weight="bold""#, series.name);
+                self.text(left, top + 10.0, r#" font-weight="bold""#, &series.name);
+                let longest = if figure.y_label.is_empty() { largest(series) } else { shared };
                 let mut y = top + 18.0;
                 for (value, colour) in series.values.iter().zip(COLOURS) {
-                    let length = value.map_or(0.0, |value| (BAR_LENGTH * value / largest(series)).max(1.0));
+                    let length = value.map_or(0.0, |value| (BAR_LENGTH * value / longest).max(1.0));
                     self.rectangle([left, y, length, 12.0], colour);
                     self.text(left + length + 5.0, y + 10.0, "", &rounded(*value));
                     y += BAR_PITCH;
