@@ -13,7 +13,7 @@ pub(crate) use self::round_trips::RoundTrips;
 use self::round_trips::pairs;
 use super::proxy::wan::Line;
 use crate::api::geo::messages::{
-    ChangeResponse, GeoStatus, GeoStatusRequest, HELLO, Hello, LINK, LinkRequest, STATUS,
+    ChangeResponse, GeoStatus, GeoStatusRequest, HELLO, LINK, LinkRequest, STATUS,
 };
 use crate::client::{ClientError, Endpoints, submit};
 
@@ -33,7 +33,7 @@ impl Region {
         let mut has_answered = false;
         for address in &self.addresses {
             match submit(&Endpoints::plain(vec![address.clone()]), HELLO, ()).await {
-                Ok(Hello { .. }) => has_answered = true,
+                Ok(()) => has_answered = true,
                 Err(ClientError::Unreachable(_)) => {}
                 Err(_) => return false,
             }
