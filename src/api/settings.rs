@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::repeated::Bounded;
 use super::{Api, errors};
-use crate::machine::{Command, Setting, Settings};
+use crate::machine::{Command, READ_LEASE_MAX, Region, Setting, Settings};
 
 /// Takes an empty request, and returns a [`SettingList`]. The read is linearizable.
 pub(crate) const LIST: &str = "/dkv.Settings/List";
@@ -21,6 +21,9 @@ pub(crate) const SET: &str = "/dkv.Settings/Set";
 /// The bounds of `dead-after`.
 const DEAD_AFTER_MIN: Duration = Duration::from_secs(1);
 const DEAD_AFTER_MAX: Duration = Duration::from_secs(365 * 86_400);
+
+/// The shortest `read-lease`. Each renewal is a log entry.
+const READ_LEASE_MIN: Duration = Duration::from_millis(50);
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct NamedValue {
@@ -57,7 +60,7 @@ struct Row {
     show: fn(&Settings) -> String,
 }
 
-const TABLE: [Row; 3] = [
+const TABLE: [Row; 5] = [
     Row {
         name: "auto-replace",
         expected: "on or off",
@@ -79,6 +82,30 @@ const TABLE: [Row; 3] = [
         expected: "on or off",
         parse: |text| parse_flag(text).map(Setting::OpenJoin),
         show: |settings| show_flag(settings.open_join),
+    },
+    Row {
+        name: "leader-region",
+        expected: "none, or a region's name of 1 to 32 characters from a-z, 0-9 and '-'",
+        parse: |text| {
+            Some(Setting::LeaderRegion(if text == "none" { None } else { Some(text.parse().ok()?) }))
+        },
+        show: |settings| settings.leader_region.as_ref().map_or("none", Region::as_str).to_owned(),
+    },
+    Row {
+        name: "read-lease",
+        expected: "off, or a duration from 50ms to 5s, such as 500ms",
+        parse: |text| {
+            if text == "off" {
+                return Some(Setting::ReadLeaseMillis(0));
+            }
+            let duration = humantime::parse_duration(text).ok()?;
+            let is_valid = (READ_LEASE_MIN..=READ_LEASE_MAX).contains(&duration);
+            is_valid.then_some(Setting::ReadLeaseMillis(duration.as_millis() as u32))
+        },
+        show: |settings| match settings.read_lease {
+            Duration::ZERO => show_flag(false),
+            duration => humantime::format_duration(duration).to_string(),
+        },
     },
 ];
 
@@ -118,13 +145,39 @@ impl Api {
     pub(super) async fn set_setting(&self, request: NamedValue) -> Result<SetResponse, Status> {
         let (row, setting) = parse(&request)?;
         self.require_history("a change of the settings").await?;
-        let note = (setting == Setting::AutoReplace(true) && !self.has_spare()).then(|| {
-            "the cluster has no spare, so a dead voter cannot be replaced yet: start one with `dkv serve --join \
-             ADDRESS --spare`"
-                .to_owned()
-        });
+        if self.shards.is_some()
+            && matches!(setting, Setting::LeaderRegion(Some(_)) | Setting::ReadLeaseMillis(1..))
+        {
+            let reason =
+                "would have no effect on the data groups of a sharded cluster: use a cluster without shards";
+            return Err(Status::failed_precondition(format!("{} {reason}", row.name)));
+        }
+        let note = self.note_on(&setting);
         self.submit(&Command::Configure(setting)).await?;
         Ok(SetResponse { value: (row.show)(&Settings::of(&self.client.view())?), note })
+    }
+
+    fn note_on(&self, setting: &Setting) -> Option<String> {
+        match setting {
+            Setting::AutoReplace(true) if !self.has_spare() => Some(
+                "the cluster has no spare, so a dead voter cannot be replaced yet: start one with `dkv serve --join \
+                 ADDRESS --spare`"
+                    .to_owned(),
+            ),
+            Setting::LeaderRegion(Some(region)) if !self.has_voter_in(region) => Some(format!(
+                "no voter is in region {region}, so the leader stays where it is: start one with `--region {region}`"
+            )),
+            &Setting::ReadLeaseMillis(millis) => {
+let delay = self.client.timeouts().failover_delay(Duration::from_millis(millis.into()));
+(!delay.is_zero()).then(|| format!("failover is slower by up to {delay:?}: the lease outlasts the election timeout"))
+}
+            _ => None,
+        }
+    }
+
+    fn has_voter_in(&self, region: &Region) -> bool {
+        let mut voters = self.client.members().into_iter().filter(|member| !member.is_learner);
+        voters.any(|voter| self.client.region(voter.id).as_deref() == Some(region.as_str()))
     }
 
     fn has_spare(&self) -> bool {

@@ -118,6 +118,7 @@ pub enum Input {
     /// Applied entries changed the members. This comes before the report of those entries.
     Roster(Roster),
     /// The state machine after it has applied entries or swept. This too comes before the report of that work.
+    /// After a start, the report of the restored state must precede every packet and receipt.
     Machine(Report),
     /// An [`ApplyWork::Sweep`] is done.
     Swept {
@@ -176,6 +177,13 @@ pub enum Effect {
     Dead(BTreeSet<NodeId>),
     /// Tell the operator that this repair is committed.
     Repaired(Repair),
+    /// Tell the operator that leadership is being transferred to this voter, which is in the preferred region.
+    MovingLeader(NodeId),
+    /// Count a client's linearizable read. Its reply follows.
+    ReadServed {
+        /// Whether the read lease confirmed it. Otherwise a quorum did.
+        by_lease: bool,
+    },
     /// Make this generation [durable](super::admission::Admission::reserve), and report
     /// [`Input::GenerationReserved`].
     ReserveGeneration(u64),

@@ -9,7 +9,7 @@
 
 use alloc::collections::BTreeMap;
 
-use super::metadata::advertised_level;
+use super::metadata::{advertised_level, advertised_region};
 use super::{Host, Rules};
 use crate::codec::to_bytes;
 use crate::machine::{Command, Level, members_digest};
@@ -69,10 +69,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         levels.is_new
     }
 
-    /// Whether this member's metadata has lost its level. An older release drops it from all initial members at each start.
+    /// Whether this member's metadata has lost its level or region. An older release drops them from all initial members
+    /// at each start.
     pub(super) fn must_advertise(&self) -> bool {
         let own = || self.roster.members.get(self.node().id());
-        self.levels.current < self.config.max_level
-            && own().is_some_and(|note| advertised_level(note) != self.config.max_level)
+        let (level, region) = (self.config.max_level, &self.config.region);
+        let may_be_lost =
+            self.levels.current < level || self.levels.current == Level::FIRST && region.is_some();
+        may_be_lost
+            && own().is_some_and(|note| advertised_level(note) != level || advertised_region(note) != *region)
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! metadata   version u8 = 1  flags u8 (1 becomes a voter, 2 removed, 4 spare)  name  advertised URL  peer URLs: list  client URLs: list
-//!            level u8, only above level 1
+//!            level u8, only above level 1 or before a region  region, if the member has one
 //! ```
 //!
 //! Each text is preceded by its length. The level is the highest feature level that the member agrees to. Release 0.1.0
-//! skips it and the spare flag, and drops both when it rewrites the metadata.
+//! skips it, the region and the spare flag, and drops them when it rewrites the metadata.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -14,9 +14,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::address::Address;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, Reader, Wire, Writer};
 use crate::kv::Members;
-use crate::machine::Level;
+use crate::machine::{Level, Region};
 use crate::raft::{Bytes, Configuration, NodeId};
 
 const VERSION: u8 = 1;
@@ -55,11 +55,14 @@ impl Metadata {
         bytes.into()
     }
 
-    /// Encodes the metadata with the level that the member advertises, and whether it offers itself as a spare.
-    pub(super) fn to_bytes_with(&self, level: Level, is_spare: bool) -> Bytes {
+    /// Encodes the metadata with the level that the member advertises, whether it is a spare, and its region.
+    pub(super) fn to_bytes_with(&self, level: Level, is_spare: bool, region: Option<&Region>) -> Bytes {
         let mut bytes = self.to_bytes().to_vec();
         bytes[1] |= if is_spare { SPARE } else { 0 };
-        bytes.extend((level > Level::FIRST).then_some(level.number()));
+        bytes.extend((level > Level::FIRST || region.is_some()).then_some(level.number()));
+        if let Some(region) = region {
+            region.encode(&mut bytes);
+        }
         bytes.into()
     }
 
@@ -113,6 +116,12 @@ pub fn advertised_level(bytes: &[u8]) -> Level {
     Metadata::read(&mut reader).and_then(|_| reader.u8()).map_or(Level::FIRST, Level)
 }
 
+/// A member's region, according to its encoded metadata.
+pub(super) fn advertised_region(bytes: &[u8]) -> Option<Region> {
+    let mut reader = Reader::new(bytes);
+    Metadata::read(&mut reader).and_then(|_| reader.u8()).and_then(|_| Region::decode(&mut reader)).ok()
+}
+
 /// Whether a member offers itself as a spare, according to its encoded metadata.
 pub(super) fn offers_to_vote(bytes: &[u8]) -> bool {
     matches!(bytes, [VERSION, flags, ..] if flags & SPARE != 0)
@@ -159,6 +168,12 @@ impl Roster {
     pub fn is_spare(&self, member: NodeId) -> bool {
         self.configuration.learners.contains(&member)
             && self.members.get(member).is_some_and(|note| offers_to_vote(note))
+    }
+
+    /// The region that a member named at its latest start.
+    #[must_use]
+    pub fn region(&self, member: NodeId) -> Option<String> {
+        advertised_region(self.members.get(member)?).map(|region| region.as_str().into())
     }
 
     /// Whether a member was removed.

@@ -10,6 +10,8 @@
 //! | which id a request gets | `ids` |
 //! | when a request is batched, tried again or given up | `requests` |
 //! | which reads share a ReadIndex, and when it is repeated | `reads` |
+//! | when a leader reads without a quorum, and how long its successor waits | `read_lease` |
+//! | in which region the leader and a new voter should be | `placement` |
 //! | what a member refuses while disks are full | `full_disk` |
 //! | when a thread counts as stalled, and what follows | `watchdog` |
 //! | whether a leader begins a configuration change | `changes` |
@@ -50,7 +52,9 @@ mod ids;
 mod leases;
 mod levels;
 pub mod metadata;
+mod placement;
 mod procedures;
+mod read_lease;
 mod reads;
 mod recorded;
 mod requests;
@@ -79,7 +83,11 @@ use self::ids::RequestIds;
 use self::leases::LeaseTimers;
 use self::levels::Levels;
 use self::metadata::{Metadata, Roster};
+use self::placement::Placement;
+pub use self::placement::critical_regions;
 use self::procedures::Procedures;
+pub use self::read_lease::CLOCK_DRIFT_PERCENT;
+use self::read_lease::ReadLease;
 #[cfg(any(feature = "std", loom, shuttle, threads))]
 pub(crate) use self::reads::ReadBatches;
 use self::reads::Reads;
@@ -96,7 +104,7 @@ use self::transfers::Transfers;
 pub use self::watchdog::Thread;
 use self::watchdog::Watchdog;
 use crate::engine::is_checkpoint;
-use crate::machine::{Level, Report, Response};
+use crate::machine::{Level, Region, Report, Response};
 use crate::raft::{Bytes, EntryId, Index, Message, Node, NodeId, Raft, Term, Timer};
 use crate::random::Random;
 use crate::replica::{self, Forward, Replica};
@@ -124,6 +132,12 @@ impl Timeouts {
     #[must_use]
     pub fn new(heartbeat: Duration, election: Duration) -> Timeouts {
         Timeouts { heartbeat, election, patience: Duration::from_secs(5) + 2 * election }
+    }
+
+    /// By how much a read lease of this duration can delay a failover.
+    #[must_use]
+    pub fn failover_delay(self, read_lease: Duration) -> Duration {
+        Shipped::read_lease_wait(read_lease).saturating_sub(self.election)
     }
 }
 
@@ -160,6 +174,8 @@ pub struct Config {
     pub is_spare: bool,
     /// Whether the cluster is sharded. A dead member is then removed only after [`Input::Released`] has named it.
     pub is_sharded: bool,
+    /// The region that this member publishes.
+    pub region: Option<Region>,
 }
 
 impl Config {
@@ -180,6 +196,7 @@ impl Config {
             is_on_disk: false,
             is_spare: false,
             is_sharded: false,
+            region: None,
         }
     }
 }
@@ -220,6 +237,8 @@ pub struct Host<R = Raft, H = Shipped> {
     history: History,
     chores: Chores,
     steward: Steward,
+    placement: Placement,
+    read_lease: ReadLease,
     rules: PhantomData<H>,
 }
 
@@ -245,6 +264,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             history: History::default(),
             chores: Chores::default(),
             steward: Steward::default(),
+            placement: Placement::default(),
+            read_lease: ReadLease::default(),
             replica,
             ids: RequestIds::new::<H>(&config),
             config: Arc::new(config),
@@ -261,6 +282,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             watchdog: Watchdog::default(),
             rules: PhantomData,
         };
+        let node = host.replica.node();
+        let unapplied = node.log().entries().filter(|entry| entry.id.index > node.applied_index());
+        host.read_lease.receive::<H>(now, unapplied);
         host.pass_on(effects, out);
         // A sole voter has no leader to wait for. On disk, the election timeout would be most of its restart.
         let configuration = host.node().configuration();
@@ -288,7 +312,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.timers
             .into_iter()
             .chain(own)
-            .chain([self.compaction.deadline(self.now), self.history.deadline()])
+            .chain([self.compaction.deadline(self.now), self.history.deadline(), self.read_lease_deadline()])
             .flatten()
             .min()
     }
@@ -302,7 +326,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             && self.compaction.is_idle()
     }
 
-    /// Takes one input at time `now` and returns what to do, in order.
+    /// Takes one input at time `now` and returns what to do, in order. Read the clock after the input has arrived.
     #[must_use = "dropping effects loses writes, packets and replies"]
     pub fn step(&mut self, now: Duration, input: Input) -> Vec<Effect> {
         let mut out = Output::default();
@@ -314,6 +338,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub fn step_into(&mut self, now: Duration, input: Input, out: &mut Output) {
         let elapsed = now.saturating_sub(self.now);
         self.now += elapsed;
+        self.read_lease.expire::<H>(self.now, self.now - elapsed);
         self.run_lease_timers(elapsed);
         self.note_pause(elapsed);
         match input {
@@ -365,6 +390,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.requests.unpark();
         }
         self.steward.settings.clone_from(&report.settings);
+        if report.lists_all_leases {
+            self.read_lease.receive_store::<H>(self.now, report.settings.longest_read_lease);
+        }
         self.lease_timers.follow(report);
         self.history.follow(report);
     }
@@ -383,9 +411,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Does everything that the last input made possible. An outcome can queue further requests, so this loops.
     fn settle(&mut self, out: &mut Output) {
         loop {
+            self.follow_read_lease(out);
             self.follow_leadership();
             self.repeat_read_under_new_leader(out);
             self.follow_suspects(out);
+            self.follow_leader_region(out);
             self.advance_procedures(out);
             self.follow_transfers(out);
             self.advance_compaction(out);
@@ -401,6 +431,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     fn step_replica(&mut self, input: ReplicaInput, out: &mut Output) {
+        if self.holds_back(&input) {
+            return;
+        }
         self.snapshots.observe(&input);
         let effects = out.record(input, |input| self.replica.step(input));
         self.pass_on(effects, out);
@@ -411,6 +444,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Translates the effects of one replica step, keeping their order.
     fn pass_on(&mut self, effects: ReplicaEffects, out: &mut Output) {
+        if !self.node().is_leader() {
+            self.read_lease.forget_own();
+            self.read_lease.receive::<H>(self.now, effects.write.iter().flat_map(|write| &write.entries));
+        }
         if let Some(write) = effects.write {
             self.snapshots.written::<H>(write.snapshot.as_ref().map(|snapshot| snapshot.last));
             out.effects.push(Effect::Write(write));

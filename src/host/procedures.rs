@@ -22,7 +22,7 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 use super::address::Address;
-use super::metadata::{Metadata, Roster, advertised_level, offers_to_vote};
+use super::metadata::{Metadata, Roster, advertised_level, advertised_region, offers_to_vote};
 use super::requests::{Caller, Operation};
 use super::{Effect, Host, MembershipError, Outcome, Output, Repair, Reply, Request, Rules, Ticket};
 use crate::codec::to_bytes;
@@ -337,12 +337,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             }
             Step::Edit(id, edit) => {
                 let known = roster.members.get(*id);
-                let (level, is_spare) = match (&*edit, known) {
-                    (Edit::Announce, _) => (self.config.max_level, self.config.is_spare),
-                    (_, Some(known)) => (advertised_level(known), offers_to_vote(known)),
-                    (_, None) => (Level::FIRST, false),
+                let (level, is_spare, region) = match (&*edit, known) {
+                    (Edit::Announce, _) => {
+                        (self.config.max_level, self.config.is_spare, self.config.region.clone())
+                    }
+                    (_, Some(known)) => {
+                        (advertised_level(known), offers_to_vote(known), advertised_region(known))
+                    }
+                    (_, None) => (Level::FIRST, false, None),
                 };
-                let edited = self.edited(*id, edit).to_bytes_with(level, is_spare);
+                let edited = self.edited(*id, edit).to_bytes_with(level, is_spare, region.as_ref());
                 if known != Some(&edited) {
                     return swap_metadata(*id, known.cloned(), edited);
                 }

@@ -161,6 +161,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
         let (mut proposals, holds_writes) = (Vec::new(), self.awaits_first_raise());
         for key in take(&mut self.requests.queued) {
+            if let Some(Pending { operation: Operation::Transfer(_), .. }) = self.requests.pending.get(&key) {
+                self.release_read_lease(out);
+            }
             let leadership = self.leadership();
             let Some(pending) = self.requests.pending.get_mut(&key) else { continue };
             if !self.ids.is_available::<H>() {
@@ -187,7 +190,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                     self.step_replica(ReplicaInput::Request(request), out);
                 }
                 Operation::Propose(command) => proposals.push((self.begin_attempt(key), command)),
-                Operation::Read => self.reads.join::<H>(key),
+                Operation::Read => {
+                    if !self.read_under_lease(key) {
+                        self.reads.join::<H>(key);
+                    }
+                }
                 Operation::Change { changes, is_forwarded } => self.change(key, changes, is_forwarded, out),
                 Operation::Repair(repair) if self.due_repair() == Some(repair) || !H::rechecks_repair() => {
                     self.change(key, repair.changes::<H>(), true, out);
@@ -219,9 +226,19 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.conclude(key, outcome, out);
         } else {
             for key in self.reads.end(request) {
-                self.conclude(key, outcome.clone(), out);
+                self.conclude_read(key, outcome.clone(), false, out);
             }
         }
+    }
+
+    /// Ends an attempt to read, and counts a client's read that succeeds.
+    pub(super) fn conclude_read(&mut self, key: Key, outcome: Outcome, by_lease: bool, out: &mut Output) {
+        if outcome.is_ok()
+            && let Some(Pending { caller: Caller::Client(_), .. }) = self.requests.pending.get(&key)
+        {
+            out.effects.push(Effect::ReadServed { by_lease });
+        }
+        self.conclude(key, outcome, out);
     }
 
     /// Ends an attempt. The request is either answered or tried again.

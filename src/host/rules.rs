@@ -4,6 +4,7 @@ use core::fmt::Debug;
 use core::hash::Hash;
 use core::time::Duration;
 
+use super::CLOCK_DRIFT_PERCENT;
 use super::admission::LogPosition;
 use crate::raft::{Index, Refusal};
 use crate::replica::Failure;
@@ -187,6 +188,62 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
 
     /// Whether a member of a sharded cluster stays until its replicas have moved. A data group may need it for a quorum.
     fn removal_waits_for_replicas() -> bool {
+        true
+    }
+
+    /// Whether a spare is passed over if its vote would make the quorum depend on another region.
+    fn replacement_keeps_placement() -> bool {
+        true
+    }
+
+    /// Whether a voter in the preferred region keeps up. Writes wait while the target of a transfer catches up.
+    fn may_get_leadership(matched: Index, committed_earlier: Index) -> bool {
+        matched >= committed_earlier
+    }
+
+    /// The pause after a transfer to the preferred region, given how many have failed in this term. It doubles from 10
+    /// to 320 election timeouts.
+    fn leader_move_cool_down(election: Duration, failures: u32) -> Duration {
+        election * (10 << failures.min(5))
+    }
+
+    /// From when a leader counts its read lease. A successor may have received the entry right after its proposal.
+    fn read_lease_start(proposed_at: Duration, _applied_at: Duration) -> Duration {
+        proposed_at
+    }
+
+    /// For how long a leader uses a read lease. Its clock may be slow.
+    fn read_lease_use(duration: Duration) -> Duration {
+        duration * (100 - CLOCK_DRIFT_PERCENT) / 100
+    }
+
+    /// For how long after it received a read lease a successor commits nothing. Its clock may be fast.
+    fn read_lease_wait(duration: Duration) -> Duration {
+        duration * (100 + CLOCK_DRIFT_PERCENT) / 100
+    }
+
+    /// The time at which the lease must be valid for a read. The process may have been paused since its previous step.
+    fn read_lease_clock(now: Duration, _previous_step: Duration) -> Duration {
+        now
+    }
+
+    /// The entry that a lease read must see. A follower may have applied more than the leader.
+    fn lease_read_index(committed: Index, _applied: Index) -> Index {
+        committed
+    }
+
+    /// Whether a restart or a snapshot counts as receiving the longest read lease.
+    fn store_counts_as_read_lease() -> bool {
+        true
+    }
+
+    /// Whether a new leader waits while it has yet to load its snapshot, and so does not know the leases in it.
+    fn unloaded_snapshot_may_hold_lease() -> bool {
+        true
+    }
+
+    /// Whether a leader stops using its read lease when it logs the release.
+    fn release_stops_lease_reads() -> bool {
         true
     }
 

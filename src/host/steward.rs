@@ -14,6 +14,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::placement::keeps_placement;
 use super::{Effect, Host, Output, Rules};
 use crate::machine::Settings;
 use crate::raft::{Index, MemberChange, NodeId, Term};
@@ -127,10 +128,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         repairs.min_by_key(|repair| repair.spare.is_some())
     }
 
-    /// The first spare that works, and has at least the entries that were committed when `dead` became a suspect.
+    /// A spare that works, keeps the placement, and has the entries that were committed when `dead` became a suspect.
+    /// One in the region of `dead` comes first.
     fn spare_for(&self, dead: NodeId) -> Option<NodeId> {
         let (&(_, goal), progress) = (self.steward.suspects.get(&dead)?, self.node().progress()?);
-        self.roster.configuration.learners.iter().copied().find(|id| {
+        let spares = self.roster.configuration.learners.iter().copied().filter(|id| {
             let has_caught_up = progress.get(id).is_some_and(|progress| progress.match_index >= goal);
             let changes = [MemberChange::Promote(*id), MemberChange::Remove(dead)];
             self.roster.is_spare(*id)
@@ -138,6 +140,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 && !self.steward.hinted.contains(id)
                 && !self.has_full_disk(*id)
                 && self.replica.objection(&changes, |peer| self.is_reachable(peer)).is_none()
-        })
+                && (keeps_placement(&self.roster, dead, *id) || !H::replacement_keeps_placement())
+        });
+        spares.min_by_key(|id| self.roster.region(*id) != self.roster.region(dead))
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! command   version:1=2  0 raise level:1 digest:4 | 1 put | 2 txn | 3 compact revision:8 | 4 grant id:8 ttl:8
 //!           | 5 revoke id:8 | 6 renew list(id:8) | 7 expire term:8 list(id:8 renewed:8) | 8 tick count:8
-//!           | 9 configure setting
+//!           | 9 configure setting | 10 read lease term:8 milliseconds:4 | 11 release term:8
 //! txn       compares:list  then:list(op)  otherwise:list(op)
 //! op        0 range revision:option(8) | 1 put | 2 delete | 3 txn
 //! response  version:1=2  revision:8  0 txn succeeded:flag list(result) | 1 renewed list(ttl:8) | 2 refusal | 3 shard:bytes
@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use super::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome};
 use super::meta::Level;
 use crate::codec::kv::{RESPONSE_VERSION, wire_variants};
-use crate::codec::{DecodeError, Reader, Wire, Writer};
+use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes};
 use crate::kv::{self, LeaseId, TXN_OPS_MAX};
 use crate::raft::Index;
 
@@ -28,6 +28,11 @@ const VERSION: u8 = 2;
 /// Whether these bytes are a command or response of level 1, or at least none of a later level.
 pub(super) fn is_level_1(bytes: &[u8]) -> bool {
     bytes.first() != Some(&VERSION)
+}
+
+/// Decodes a read lease or its release. Any other command costs only a look at its tag.
+pub(crate) fn read_lease_command(bytes: &[u8]) -> Option<Command> {
+    if let [VERSION, 10 | 11, ..] = bytes { from_bytes(bytes).ok() } else { None }
 }
 
 /// Consumes the version if it is 2.
@@ -60,6 +65,8 @@ impl Wire for Command {
             Command::Expire { term, leases } => variant!(out, 7, term, leases),
             Command::Tick(count) => variant!(out, 8, count),
             Command::Configure(setting) => variant!(out, 9, setting),
+            Command::ReadLease { term, millis } => variant!(out, 10, term, millis),
+            Command::ReleaseReadLease(term) => variant!(out, 11, term),
         }
     }
 
@@ -67,7 +74,7 @@ impl Wire for Command {
         if !take_version(reader) {
             return kv::Command::decode(reader).map(Command::Store);
         }
-        Ok(match reader.tag(10)? {
+        Ok(match reader.tag(12)? {
             0 => {
                 let unknown = reader.error("the cluster has a feature level that needs a later release");
                 Command::Raise { level: Level::new(reader.u8()?).ok_or(unknown)?, digest: reader.u32()? }
@@ -80,7 +87,9 @@ impl Wire for Command {
             6 => Command::Renew(Wire::decode(reader)?),
             7 => Command::Expire { term: Wire::decode(reader)?, leases: Wire::decode(reader)? },
             8 => Command::Tick(reader.u64()?),
-            _ => Command::Configure(Wire::decode(reader)?),
+            9 => Command::Configure(Wire::decode(reader)?),
+            10 => Command::ReadLease { term: Wire::decode(reader)?, millis: reader.u32()? },
+            _ => Command::ReleaseReadLease(Wire::decode(reader)?),
         })
     }
 }

@@ -50,6 +50,15 @@ pub enum Command {
     Tick(u64),
     /// Changes a replicated setting.
     Configure(Setting),
+    /// Lets a leader serve reads without a quorum. It changes no state: the [hosts](crate::host) act on the entry.
+    ReadLease {
+        /// The leader's term.
+        term: Term,
+        /// The lease's duration. It is a value that [`Setting::ReadLeaseMillis`] has had.
+        millis: u32,
+    },
+    /// The leader of this term no longer uses its earlier read leases.
+    ReleaseReadLease(Term),
 }
 
 impl Command {

@@ -166,6 +166,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
                 }
             }
             Command::Configure(setting) => self.journal.rows.push(setting.to_change(base)?),
+            Command::ReadLease { .. } | Command::ReleaseReadLease(_) => {}
         }
         Ok(Outcome::Store(kv::Outcome::NoOp))
     }

@@ -11,7 +11,7 @@
 //! | `command`, `codec`, `snapshot` | commands, responses and their encodings |
 //! | `tables`, `reference`, `counts` | the storage interface, its plainest engine, and fast counts of ranges |
 //! | `check`, `evaluate`, `journal` | validate a command, evaluate it, and derive the rows of its changes |
-//! | `meta`, `settings`, `history`, `leases` | the content of the tables |
+//! | `meta`, `settings`, `region`, `history`, `leases` | the content of the tables |
 //! | [`watch`] | delivers events to watchers; it reads views and is not replicated |
 //! | `rules` | the decisions that a checker overrides one at a time |
 //!
@@ -32,6 +32,7 @@ mod journal;
 mod leases;
 mod meta;
 mod reference;
+mod region;
 mod rules;
 mod settings;
 mod snapshot;
@@ -42,6 +43,7 @@ use alloc::vec::Vec;
 use core::marker::PhantomData;
 
 pub use self::check::check_txn;
+pub(crate) use self::codec::read_lease_command;
 #[cfg(feature = "std")]
 pub(crate) use self::command::txn_bytes;
 pub use self::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome, for_each_op};
@@ -56,7 +58,9 @@ use self::journal::{Journaled, writes_in_order};
 pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
 pub use self::meta::{Level, Meta, members_digest};
 pub use self::reference::ReferenceEngine;
+pub use self::region::{InvalidRegion, Region};
 pub use self::rules::{Rules, Shipped};
+pub(crate) use self::settings::READ_LEASE_MAX;
 pub use self::settings::{Setting, Settings};
 #[cfg(feature = "std")]
 pub(crate) use self::snapshot::{

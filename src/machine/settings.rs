@@ -1,19 +1,26 @@
 //! The cluster's replicated settings, which `dkv config` changes. One row lists those that were ever set.
 //!
 //! ```text
-//! setting   0 auto-replace:flag | 1 dead-after milliseconds:8 | 2 open-join:flag
+//! setting   0 auto-replace:flag | 1 dead-after milliseconds:8 | 2 open-join:flag | 3 leader-region:option(text)
+//!           | 4 read-lease milliseconds:4
 //! ```
+//!
+//! If `read-lease` was ever longer than it is now, its longest value stays in the list, before the current one.
 
 use alloc::vec::Vec;
 use core::mem::discriminant;
 use core::time::Duration;
 
+use super::region::Region;
 use super::tables::{Row, RowChange, Table, Tables};
 use crate::codec::kv::wire_variants;
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
 use crate::kv::EngineError;
 
 pub(super) const KEY: &[u8] = b"state/settings";
+
+/// The longest read lease. A new leader that cannot read the settings yet relies on this bound.
+pub(crate) const READ_LEASE_MAX: Duration = Duration::from_secs(5);
 
 /// One setting with its value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,6 +32,10 @@ pub enum Setting {
     DeadAfterMillis(u64),
     /// See [`Settings::open_join`].
     OpenJoin(bool),
+    /// See [`Settings::leader_region`].
+    LeaderRegion(Option<Region>),
+    /// See [`Settings::read_lease`].
+    ReadLeaseMillis(u32),
 }
 
 wire_variants! {
@@ -32,6 +43,8 @@ wire_variants! {
         0 => AutoReplace { 0: is_on };
         1 => DeadAfterMillis { 0: millis };
         2 => OpenJoin { 0: is_on };
+        3 => LeaderRegion { 0: region };
+        4 => ReadLeaseMillis { 0: millis };
     }
 }
 
@@ -45,11 +58,24 @@ pub struct Settings {
     pub dead_after: Duration,
     /// Whether a process without a peer certificate may add itself to the cluster.
     pub open_join: bool,
+    /// The region in which the leader should be.
+    pub leader_region: Option<Region>,
+    /// The duration of the leader's read leases. Zero turns lease reads off.
+    pub read_lease: Duration,
+    /// The highest value that `read_lease` has had. No lease in the applied log is longer.
+    pub longest_read_lease: Duration,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
-        Settings { auto_replace: false, dead_after: Duration::from_secs(300), open_join: false }
+        Settings {
+            auto_replace: false,
+            dead_after: Duration::from_secs(300),
+            open_join: false,
+            leader_region: None,
+            read_lease: Duration::ZERO,
+            longest_read_lease: Duration::ZERO,
+        }
     }
 }
 
@@ -62,6 +88,11 @@ impl Settings {
                 Setting::AutoReplace(is_on) => settings.auto_replace = is_on,
                 Setting::DeadAfterMillis(millis) => settings.dead_after = Duration::from_millis(millis),
                 Setting::OpenJoin(is_on) => settings.open_join = is_on,
+                Setting::LeaderRegion(region) => settings.leader_region = region,
+                Setting::ReadLeaseMillis(millis) => {
+                    settings.read_lease = Duration::from_millis(millis.into()).min(READ_LEASE_MAX);
+                    settings.longest_read_lease = settings.longest_read_lease.max(settings.read_lease);
+                }
             }
         }
         Ok(settings)
@@ -81,7 +112,9 @@ impl Setting {
     /// The change that stores this value in `view`.
     pub(super) fn to_change(&self, view: &impl Tables) -> Result<RowChange, EngineError> {
         let mut settings = stored(view)?;
-        settings.retain(|other| discriminant(other) != discriminant(self));
+        let highest = settings.extract_if(.., |other| discriminant(other) == discriminant(self)).max();
+        settings
+            .extend(highest.filter(|highest| matches!(self, Setting::ReadLeaseMillis(_)) && highest > self));
         settings.push(self.clone());
         let row = Row { bytes: to_bytes(&settings).into(), ..Row::default() };
         Ok(RowChange { table: Table::Meta, key: KEY.into(), row: Some(row) })

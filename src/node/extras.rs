@@ -4,7 +4,7 @@ use super::monitor::quota;
 use super::storage::engine::{EngineKind, Options};
 pub use crate::host::Keep;
 use crate::host::Retention;
-use crate::machine::Level;
+use crate::machine::{Level, Region};
 
 /// The part of the quota that history may take before the leader compacts it.
 const HISTORY_SHARE: u64 = 4;
@@ -20,6 +20,7 @@ pub struct Extras {
     /// Whether the server is one group of a sharded cluster.
     pub(crate) is_sharded: bool,
     pub(crate) is_spare: bool,
+    pub(crate) region: Option<Region>,
 }
 
 impl Default for Extras {
@@ -32,6 +33,7 @@ impl Default for Extras {
             engine: Options::new(EngineKind::Memory),
             is_sharded: false,
             is_spare: false,
+            region: None,
         }
     }
 }
@@ -80,6 +82,12 @@ impl Extras {
     #[must_use]
     pub fn spare(self, is_spare: bool) -> Extras {
         Extras { is_spare, ..self }
+    }
+
+    /// Sets the region that this member publishes.
+    #[must_use]
+    pub fn region(self, region: Option<Region>) -> Extras {
+        Extras { region, ..self }
     }
 
     pub(super) fn retention(&self, quota_bytes: u64) -> Retention {

@@ -176,6 +176,7 @@ impl<R: Rules> Server<R> {
         (config.max_level, config.retention) = (client.max_level, client.retention);
         config.is_on_disk = extras.engine.is_on_disk();
         (config.is_spare, config.is_sharded) = (extras.is_spare, extras.is_sharded);
+        config.region.clone_from(&extras.region);
         let group = standby.start(config, &process);
         Ok(Server { client, group, events, admission, guard, withdrawals, linger: settings.pace.election })
     }

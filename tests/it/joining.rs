@@ -16,14 +16,14 @@ const QUIC: &str = "--peer-transport quic --peer-cert-file certs/all.crt --peer-
                     --peer-trusted-ca-file certs/ca.crt";
 
 /// A process with the data directory `name`, which may still be waiting for its cluster.
-struct Process {
+pub(crate) struct Process {
     running: Guest,
-    name: &'static str,
-    client: u16,
-    peer: u16,
+    pub(crate) name: &'static str,
+    pub(crate) client: u16,
+    pub(crate) peer: u16,
 }
 
-fn spawn(dkv: &Program, name: &'static str, peer: u16, flags: &str) -> Process {
+pub(crate) fn spawn(dkv: &Program, name: &'static str, peer: u16, flags: &str) -> Process {
     let (client, log) =
         (free_port(), File::create(dkv.path(&format!("{name}.log"))).unwrap_or_else(|it| panic!("{it}")));
     let mut command = dkv.command(&format!(
@@ -34,7 +34,7 @@ fn spawn(dkv: &Program, name: &'static str, peer: u16, flags: &str) -> Process {
     Process { running: Guest(child.expect("it runs")), name, client, peer }
 }
 
-fn seeds(ports: &[u16]) -> String {
+pub(crate) fn seeds(ports: &[u16]) -> String {
     let addresses: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     format!("--join {}", addresses.join(","))
 }
@@ -51,19 +51,19 @@ fn bootstrap(dkv: &Program, flags: &str) -> [Process; 3] {
 }
 
 impl Process {
-    fn ask(&self, dkv: &Program, line: &str) -> String {
+    pub(crate) fn ask(&self, dkv: &Program, line: &str) -> String {
         let line = format!("{line} --endpoints 127.0.0.1:{}", self.client);
         let output = eventually(&line, || Some(dkv.run(&line)).filter(|output| output.status.success()));
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    fn members(&self, dkv: &Program) -> Vec<Value> {
+    pub(crate) fn members(&self, dkv: &Program) -> Vec<Value> {
         let list: Value = serde_json::from_str(&self.ask(dkv, "member list --json")).expect("it is JSON");
         list["members"].as_array().expect("it lists members").clone()
     }
 
     /// Waits until the members have these roles and states, in alphabetical order.
-    fn await_members(&self, dkv: &Program, expected: &str) {
+    pub(crate) fn await_members(&self, dkv: &Program, expected: &str) {
         let describe = |member: &Value| {
             let role = ["spare", "learner"].into_iter().find(|role| member[role] == true).unwrap_or("voter");
             format!("{role} {}", member["liveness"].as_str().unwrap_or_default())
@@ -85,7 +85,7 @@ impl Process {
         assert_eq!(self.running.0.wait().expect("it was started").code(), Some(1));
     }
 
-    fn metric(&self, name: &str) -> u64 {
+    pub(crate) fn metric(&self, name: &str) -> u64 {
         let mut lines = http(self.client, "GET /metrics", "", "").body;
         lines
             .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())

@@ -62,7 +62,10 @@ fn settings_are_validated_and_stored() {
         let member = alone(&scratch, flags);
         let config =
             |line: &str| member.asked(&[&["config"], &line.split(' ').collect::<Vec<_>>()[..]].concat());
-        assert_eq!(config("get").1, "auto-replace  off\ndead-after    5m\nopen-join     off\n");
+        assert_eq!(
+            config("get").1,
+            "auto-replace   off\ndead-after     5m\nleader-region  none\nopen-join      off\nread-lease     off\n"
+        );
         await_value(&json!([true, "dead-after is now 1m 30s\n"]), || json!(config("set dead-after 90s")));
         for (line, message) in [
             ("set dead-after 999ms", "expected a duration from 1s"),
@@ -85,7 +88,10 @@ fn settings_are_validated_and_stored() {
         let stored = alone(&scratch, flags).asked(&["config", "get", "--json"]).1;
         assert_eq!(
             parse(&stored),
-            json!({ "auto-replace": "on", "dead-after": "1m 30s", "open-join": "on" })
+            json!({
+                "auto-replace": "on", "dead-after": "1m 30s", "open-join": "on",
+                "leader-region": "none", "read-lease": "off",
+            })
         );
     }
 }

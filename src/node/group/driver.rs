@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Running;
 use super::backlog::Backlog;
+use super::clock::Clock;
 use super::pulse::Pulse;
 use super::recorder::Recorder;
 use super::snapshot_worker::Job;
@@ -87,8 +88,7 @@ pub(super) struct Channels {
 /// A host with its channels.
 pub(crate) struct Driver<R> {
     host: Host<R>,
-    /// The moment from which the host counts time.
-    epoch: Instant,
+    clock: Clock,
     output: Output,
     channels: Channels,
     recorder: Recorder,
@@ -124,7 +124,7 @@ impl<R: Rules> Driver<R> {
             status: RaftStatus::of(host.replica().node()),
             status_version: 0,
             host,
-            epoch,
+            clock: Clock::start(),
             output,
             channels,
             recorder,
@@ -143,7 +143,7 @@ impl<R: Rules> Driver<R> {
             is_disk_full: false,
         };
         driver.recorder.record(&mut driver.output);
-        driver.execute(epoch);
+        driver.execute();
         driver.connect_to_members();
         driver
     }
@@ -152,10 +152,10 @@ impl<R: Rules> Driver<R> {
     pub(crate) async fn run(mut self) {
         let (mut calls, mut reports, mut packets) = (Vec::new(), Vec::new(), Vec::new());
         let mut levels = Vec::new();
-        let mut timer = pin!(sleep_until(self.epoch));
+        let mut timer = pin!(sleep_until(self.sample_at));
         loop {
             let sample_by = self.sample_at + self.channels.sample_slack;
-            let wake_at = self.host.deadline().map_or(sample_by, |at| sample_by.min(self.epoch + at));
+            let wake_at = self.host.deadline().map_or(sample_by, |at| sample_by.min(self.clock.instant(at)));
             if timer.deadline() != wake_at {
                 timer.as_mut().reset(wake_at);
             }
@@ -186,7 +186,7 @@ impl<R: Rules> Driver<R> {
             self.backlog.applied(self.host.replica().node().applied_index());
             levels.drain(..).for_each(|(peer, level)| self.step(Input::PeerLevel(peer, level)));
             packets.drain(..).for_each(|packet| self.receive(packet));
-            if self.host.deadline().is_some_and(|at| at <= self.epoch.elapsed()) {
+            if self.host.deadline().is_some_and(|at| at <= self.clock.now()) {
                 self.step(Input::Tick);
             }
             self.submit(&mut calls);
@@ -196,10 +196,9 @@ impl<R: Rules> Driver<R> {
     }
 
     fn step(&mut self, input: Input) {
-        let now = Instant::now();
-        self.host.step_into(now - self.epoch, input, &mut self.output);
+        self.host.step_into(self.clock.now(), input, &mut self.output);
         self.recorder.record(&mut self.output);
-        self.execute(now);
+        self.execute();
     }
 
     fn follow_disk(&mut self) {
@@ -214,6 +213,7 @@ impl<R: Rules> Driver<R> {
         let now = Instant::now();
         if self.sample_at <= now {
             self.sample_at = now + SAMPLE_INTERVAL;
+            self.clock.align();
             let mut are_stuck: [bool; Thread::ALL.len()] =
                 std::array::from_fn(|at| self.channels.pulses[at].is_stuck(&mut self.samples[at]));
             // An idle member writes only to admit a peer. If that write hangs, so would the log's.
@@ -277,7 +277,7 @@ impl<R: Rules> Driver<R> {
     }
 
     /// Carries out the effects in order. A push fails only if its worker is gone, and then the server is stopping.
-    fn execute(&mut self, now: Instant) {
+    fn execute(&mut self) {
         let mut effects = take(&mut self.output.effects);
         for effect in effects.drain(..) {
             let Channels { log, apply, snapshots, copy, peers, .. } = &mut self.channels;
@@ -292,7 +292,7 @@ impl<R: Rules> Driver<R> {
                     if let Packet::Raft { envelope, .. } = &packet
                         && let Message::Heartbeat { .. } = envelope.message
                     {
-                        self.heartbeats.entry(envelope.to).or_insert(now);
+                        self.heartbeats.entry(envelope.to).or_insert_with(Instant::now);
                     }
                     peers.send(packet);
                 }
@@ -336,6 +336,15 @@ impl<R: Rules> Driver<R> {
                     }
                 }
                 Effect::Repaired(repair) => self.report_repair(repair),
+                Effect::MovingLeader(to) => {
+                    let line = format!(
+                        "transferring leadership to {}, which is in the leader-region",
+                        self.name(to)
+                    );
+                    self.channels.process.report(Event::Warning(line));
+                }
+                Effect::ReadServed { by_lease: true } => self.metrics.lease_reads.add(1),
+                Effect::ReadServed { by_lease: false } => self.metrics.quorum_reads.add(1),
                 Effect::ReserveGeneration(generation) => {
                     let (responder, reserved) = answer();
                     drop(self.channels.admission.push(admission::Command::Reserve(generation, responder)));

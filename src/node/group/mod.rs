@@ -16,6 +16,7 @@
 
 pub(crate) mod apply;
 mod backlog;
+mod clock;
 mod copier;
 pub(crate) mod donations;
 pub(crate) mod driver;

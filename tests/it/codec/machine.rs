@@ -6,7 +6,8 @@ use dkv::kv::{
     TXN_OPS_MAX,
 };
 use dkv::machine::{
-    Command, Level, Machine, Op, OpOutcome, Outcome, Refusal, Response, Snapshot, Txn, TxnOutcome, check_txn,
+    Command, Level, Machine, Op, OpOutcome, Outcome, Refusal, Response, Setting, Snapshot, Txn, TxnOutcome,
+    check_txn,
 };
 use dkv::raft::{Index, Term};
 use proptest::collection::vec;
@@ -111,6 +112,10 @@ fn commands_keep_their_bytes() {
         (Command::Renew(vec![id, LeaseId(-1)]), "02 06 2:4 7:8 ffffffffffffffff"),
         (Command::Expire { term: Term(3), leases: vec![(id, Index(4))] }, "02 07 3:8 1:4 7:8 4:8"),
         (Command::Tick(6), "02 08 6:8"),
+        (Command::Configure(Setting::LeaderRegion("eu".parse().ok())), "02 09 03 01 2:4 6575"),
+        (Command::Configure(Setting::ReadLeaseMillis(500)), "02 09 04 500:4"),
+        (Command::ReadLease { term: Term(3), millis: 500 }, "02 0a 3:8 500:4"),
+        (Command::ReleaseReadLease(Term(3)), "02 0b 3:8"),
     ];
     for (command, text) in pinned {
         assert_eq!(to_bytes(&command), bytes_of(text), "{command:?}");
