@@ -204,6 +204,45 @@ bugs! {
     RemovedWithReplicas "removed-with-replicas"
         "A dead member of a sharded cluster is removed while it holds replicas."
         in Some("host-evict-sharded"), breaks [ReplicasMovedFirst]
+    ReplacementIgnoresRegions "replacement-ignores-regions"
+        "A replacement puts a majority of the voters into one region."
+        in Some("host-region-replace"), breaks [PlacementKept]
+    LeaderMovedToLaggard "leader-moved-to-laggard"
+        "Leadership is transferred to a voter in the preferred region that lags."
+        in Some("host-region-lagging"), breaks [LeaderMoveTarget]
+    LeadershipFlaps "leadership-flaps"
+        "Transfers to the preferred region have no cool-down."
+        in Some("host-region-leader"), breaks [LeaderMovesApart]
+    ReadLeaseFromCommit "read-lease-from-commit"
+        "A leader counts its read lease from the commit."
+        in Some("host-read-lease"), breaks [Linearizable]
+    HolderWithoutMargin "holder-without-margin"
+        "A leader uses its read lease for the whole duration."
+        in Some("host-read-lease"), breaks [Linearizable]
+    SuccessorWithoutMargin "successor-without-margin"
+        "A new leader waits only for the duration of a read lease."
+        in Some("host-read-lease"), breaks [Linearizable]
+    SuccessorDoesNotWait "successor-does-not-wait"
+        "A new leader commits while its predecessor holds a read lease."
+        in Some("host-read-lease"), breaks [Linearizable]
+    ClockReadBeforeRequest "clock-read-before-request"
+        "A read lease is checked against a time from before the read arrived."
+        in Some("host-read-lease"), breaks [Linearizable]
+    DriftBeyondBound "drift-beyond-bound"
+        "The code is as it ships, but the clocks drift by one percent more than lease reads allow."
+        in Some("host-read-lease"), breaks [Linearizable]
+    LeaseReadSkipsApply "lease-read-skips-apply"
+        "A lease read does not wait until the committed entries are applied."
+        in Some("host-read-lease-writes"), breaks [Linearizable]
+    RestartForgetsReadLease "restart-forgets-read-lease"
+        "A member that restarts forgets the read leases that it has applied."
+        in Some("host-read-lease-restart"), breaks [Linearizable]
+    SnapshotHidesReadLease "snapshot-hides-read-lease"
+        "A new leader commits before it has loaded a snapshot that covers a read lease."
+        in Some("host-read-lease-snapshot"), breaks [Linearizable]
+    ReadLeaseUsedAfterRelease "read-lease-used-after-release"
+        "A leader goes on using a read lease that it has released."
+        in Some("host-read-lease-transfer"), breaks [Linearizable]
     BootstrapOnMajority "bootstrap-on-majority"
         "A cluster starts when a majority of the seeds has recorded its list."
         in Some("host-seeds"), breaks [OneCluster]
@@ -378,6 +417,58 @@ impl Rules for Injected {
 
     fn removal_waits_for_replicas() -> bool {
         !is(HostBug::RemovedWithReplicas) && Shipped::removal_waits_for_replicas()
+    }
+
+    fn replacement_keeps_placement() -> bool {
+        !is(HostBug::ReplacementIgnoresRegions) && Shipped::replacement_keeps_placement()
+    }
+
+    fn may_get_leadership(matched: Index, committed_earlier: Index) -> bool {
+        is(HostBug::LeaderMovedToLaggard) || Shipped::may_get_leadership(matched, committed_earlier)
+    }
+
+    fn leader_move_cool_down(election: Duration, failures: u32) -> Duration {
+        if is(HostBug::LeadershipFlaps) {
+            Duration::ZERO
+        } else {
+            Shipped::leader_move_cool_down(election, failures)
+        }
+    }
+
+    fn read_lease_start(proposed: Duration, applied: Duration) -> Duration {
+        if is(HostBug::ReadLeaseFromCommit) { applied } else { Shipped::read_lease_start(proposed, applied) }
+    }
+
+    fn read_lease_use(duration: Duration) -> Duration {
+        if is(HostBug::HolderWithoutMargin) { duration } else { Shipped::read_lease_use(duration) }
+    }
+
+    fn read_lease_wait(duration: Duration) -> Duration {
+        match ACTIVE.get() {
+            Some(HostBug::SuccessorWithoutMargin) => duration,
+            Some(HostBug::SuccessorDoesNotWait) => Duration::ZERO,
+            _ => Shipped::read_lease_wait(duration),
+        }
+    }
+
+    fn read_lease_clock(now: Duration, previous: Duration) -> Duration {
+        if is(HostBug::ClockReadBeforeRequest) { previous } else { Shipped::read_lease_clock(now, previous) }
+    }
+
+    fn lease_read_index(committed: Index, applied: Index) -> Index {
+        if is(HostBug::LeaseReadSkipsApply) { applied } else { Shipped::lease_read_index(committed, applied) }
+    }
+
+    fn store_counts_as_read_lease() -> bool {
+        !is(HostBug::RestartForgetsReadLease) && Shipped::store_counts_as_read_lease()
+    }
+
+    fn unloaded_snapshot_may_hold_lease() -> bool {
+        !is(HostBug::SnapshotHidesReadLease) && Shipped::unloaded_snapshot_may_hold_lease()
+    }
+
+    fn release_stops_lease_reads() -> bool {
+        !is(HostBug::ReadLeaseUsedAfterRelease) && Shipped::release_stops_lease_reads()
     }
 
     fn bootstrap_needs_agreement(agreed: usize, seeds: usize) -> bool {

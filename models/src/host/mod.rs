@@ -15,16 +15,16 @@ mod seeds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dkv::host::{Outcome, Reply, Ticket};
+use dkv::host::{CLOCK_DRIFT_PERCENT, Outcome, Reply, Ticket};
 use dkv::machine::ReferenceEngine;
 use dkv::raft::Refusal;
 use dkv::replica::Failure;
-use dkv::sim::servers::{self, Action, Situation};
+use dkv::sim::servers::{self, Action, Interval, Situation};
 use stateright::{Model, Property};
 
 use self::bugs::{HostBug, Injected, with_bug};
+use self::scenarios::{FAST_CLOCKS, Step, Subject};
 pub use self::scenarios::{SCENARIOS, Scenario};
-use self::scenarios::{Step, Subject};
 use crate::checker::exhaust::{Counters, Explored, watched};
 use crate::checker::report::Report;
 use crate::search::progress::Watch;
@@ -88,9 +88,17 @@ impl HostModel {
         let hints = self.scenario.hints_about.iter().filter(|_| state.hints_left > 0);
         actions.extend(hints.map(|&(at, id)| Action::Hint(at, id, !cluster.hints(at).contains(&id))));
         let sequences = self.scenario.sequences.iter().zip(&state.done).enumerate();
-        let scripted = sequences.filter_map(|(number, (steps, done))| match steps.get(*done)? {
-            Step::WhenIdle(_) if !is_idle => None,
-            Step::Now(action) | Step::WhenIdle(action) => Some((*action, Some(number))),
+        let drift = CLOCK_DRIFT_PERCENT + u32::from(self.bug == Some(HostBug::DriftBeyondBound));
+        let scripted = sequences.flat_map(|(number, (steps, done))| {
+            let choices = match steps.get(*done) {
+                Some(Step::Now(action)) => vec![*action],
+                Some(Step::WhenIdle(action)) if is_idle => vec![*action],
+                Some(Step::Time(real)) => {
+                    FAST_CLOCKS.map(|fast| Action::Pass(Interval::new(*real, drift, fast))).to_vec()
+                }
+                Some(Step::WhenIdle(_)) | None => Vec::new(),
+            };
+            choices.into_iter().map(move |action| (action, Some(number)))
         });
         actions.into_iter().map(|action| (action, None)).chain(scripted).collect()
     }
@@ -178,7 +186,8 @@ impl Model for HostModel {
             StateMachineSafety ExactlyOnce RefusedHasNoEffect Linearizable AnsweredInTime FullDiskRefuses SnapshotFiles
             RetriesBackOff TransferCompletes QuorumReachable StaleDirectoryRefused OwnDirectoryAdmitted StrangerHarmless
             OldMemberSpared LevelAdvertised LeaseLastsItsTtl PauseSparesLeases ExpiryByLeader DeathConfirmed
-            VotersKept SpareCaughtUp OneReplacementAtATime ReplicasMovedFirst Progress
+            VotersKept SpareCaughtUp OneReplacementAtATime ReplicasMovedFirst PlacementKept LeaderMoveTarget
+            LeaderMovesApart Progress
         };
         let witness = |model: &HostModel, state: &State| (model.scenario.witness.1)(state);
         properties.push(Property::sometimes(self.scenario.witness.0, witness));

@@ -37,6 +37,13 @@ fn the_simulation_finds_bugs_of_the_steward_too() {
 }
 
 #[test]
+fn the_simulation_finds_stale_lease_reads_too() {
+    for bug in [HostBug::SuccessorDoesNotWait, HostBug::ClockReadBeforeRequest] {
+        assert!(bug.simulate(&Watch::default()).is_some(), "{}", bug.name());
+    }
+}
+
+#[test]
 fn every_rule_has_a_bug() {
     let names = |text: &'static str| {
         let signatures = text.lines().filter_map(|line| line.strip_prefix("    fn "));

@@ -9,7 +9,7 @@ use crate::cluster::links::Link;
 use crate::codec::to_bytes;
 use crate::host::{Request, Ticket};
 use crate::kv::{self, Delete, KeyRange, LeaseId, Put};
-use crate::machine::{Command, Level, Op, Setting, Txn};
+use crate::machine::{Command, Level, Op, Region, Setting, Txn};
 use crate::raft::{Bytes, NodeId};
 
 /// Names a client that watches.
@@ -31,6 +31,32 @@ pub enum Release {
 impl Release {
     pub(super) fn max_level(self) -> Level {
         if self == Release::Latest { Level::LATEST } else { Level::FIRST }
+    }
+}
+
+/// The name of the region with this number.
+pub(super) fn region_name(number: u64) -> Region {
+    format!("region-{number}").parse().expect("the name is valid")
+}
+
+/// A span of real time in which each clock is either fast or slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Interval {
+    real: Duration,
+    drift_percent: u32,
+    fast: u64,
+}
+
+impl Interval {
+    /// A member's clock is fast if `fast` has the bit of its id, modulo 64. The drift is at most 100 percent.
+    #[must_use]
+    pub fn new(real: Duration, drift_percent: u32, fast: u64) -> Interval {
+        Interval { real, drift_percent, fast }
+    }
+
+    pub(super) fn on_clock_of(self, id: NodeId) -> Duration {
+        let drift = self.real * self.drift_percent / 100;
+        if self.fast >> (id.0 % 64) & 1 == 1 { self.real + drift } else { self.real - drift }
     }
 }
 
@@ -72,12 +98,20 @@ pub enum Call {
     AutoReplace(bool),
     /// Set `dead-after` to this many milliseconds.
     DeadAfter(u64),
+    /// Set `leader-region` to the region with this number.
+    LeaderRegion(Option<u64>),
+    /// Set `read-lease` to this many milliseconds. Time must then advance by [`Action::Pass`].
+    ReadLease(u32),
 }
 
 impl Call {
     /// Whether the API refuses the call at level 1.
     pub(super) fn needs_history(self) -> bool {
-        self != Call::Write && self.is_write() || matches!(self, Call::AutoReplace(_) | Call::DeadAfter(_))
+        self != Call::Write && self.is_write()
+            || matches!(
+                self,
+                Call::AutoReplace(_) | Call::DeadAfter(_) | Call::LeaderRegion(_) | Call::ReadLease(_)
+            )
     }
 
     pub(super) fn is_write(self) -> bool {
@@ -132,6 +166,8 @@ impl Call {
             Call::Defragment => Request::Defragment,
             Call::AutoReplace(is_on) => configure(Setting::AutoReplace(is_on)),
             Call::DeadAfter(millis) => configure(Setting::DeadAfterMillis(millis)),
+            Call::LeaderRegion(number) => configure(Setting::LeaderRegion(number.map(region_name))),
+            Call::ReadLease(millis) => configure(Setting::ReadLeaseMillis(millis)),
         }
     }
 }
@@ -152,6 +188,8 @@ pub enum Action {
     Work(NodeId, Worker),
     /// Advance a member's clock.
     Elapse(NodeId, Duration),
+    /// Advance all clocks. A member notices that at its next input, and its timers fire at its next `Elapse`.
+    Pass(Interval),
     /// Send a request to a member. Tickets are unique and below 2⁶².
     Call(NodeId, Ticket, Call),
     /// The client of a request goes away.
@@ -202,6 +240,11 @@ impl fmt::Display for Action {
             Action::Cut((from, to), true) => write!(f, "cut {from} -> {to}"),
             Action::Cut((from, to), false) => write!(f, "restore {from} -> {to}"),
             Action::Work(id, worker) => write!(f, "{id} runs its {worker:?} worker"),
+            Action::Pass(Interval { real, drift_percent, fast }) => write!(
+                f,
+                "{real:?} pass; clocks {fast:#b} are {drift_percent} % fast, and the others as slow"
+            ),
+            Action::Elapse(id, Duration::ZERO) => write!(f, "{id} checks its timers"),
             Action::Elapse(id, duration) => write!(f, "the clock of {id} advances by {duration:?}"),
             Action::Call(id, ticket, call) => write!(f, "request {ticket} at {id}: {call:?}"),
             Action::Abandon(id, ticket) => write!(f, "request {ticket} at {id} is abandoned"),

@@ -75,6 +75,12 @@ pub enum Property {
     OneReplacementAtATime,
     /// A leader of a sharded cluster removes a dead member only after its replicas have moved.
     ReplicasMovedFirst,
+    /// After a replacement the cluster survives the loss of every region whose loss it survived before.
+    PlacementKept,
+    /// A leader moves leadership only to a voter in the preferred region that has what was committed when it began to look.
+    LeaderMoveTarget,
+    /// A process makes at most one such move in ten election timeouts.
+    LeaderMovesApart,
     /// Two clusters that start from the same seeds share no directory and no id, and the second starts only when no
     /// directory of the first is left. Only the model of the bootstrap checks this.
     OneCluster,
@@ -113,6 +119,9 @@ impl Property {
             Property::SpareCaughtUp => "spare_caught_up",
             Property::OneReplacementAtATime => "one_replacement_at_a_time",
             Property::ReplicasMovedFirst => "replicas_moved_first",
+            Property::PlacementKept => "placement_kept",
+            Property::LeaderMoveTarget => "leader_move_target",
+            Property::LeaderMovesApart => "leader_moves_apart",
             Property::OneCluster => "one_cluster",
             Property::Progress => "progress",
         }

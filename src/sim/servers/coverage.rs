@@ -50,4 +50,8 @@ situations! {
     LearnerEvicted "learners_evicted" "A leader evicted a learner."
     RunningMemberRemoved "running_members_removed" "A leader appended the removal of a silent member that was running."
     LostMemberRemoved "lost_members_removed" "A member that was destroyed left the cluster without an operator."
+    RegionCut "regions_cut" "A whole region was cut off."
+    LeaderMoved "leader_moves" "A leader began a transfer to the preferred region."
+    LeaseRead "lease_reads" "A leader served a read from its lease."
+    ReadAtDeposedLeader "reads_at_deposed_leaders" "A leader that was replaced during a pause got a read as its first input."
 }

@@ -24,7 +24,7 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 
-pub use self::action::{Action, Call, Release, WatchClient};
+pub use self::action::{Action, Call, Interval, Release, WatchClient};
 pub use self::checker::{Property, Violation};
 pub use self::cluster::{Cluster, Settings};
 pub use self::coverage::Situation;

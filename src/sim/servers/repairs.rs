@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use super::checker::{Checked, Property, Violation};
 use crate::host::Input;
-use crate::machine::Settings;
+use crate::machine::{Region, Settings};
 use crate::raft::{Bytes, Index, Node, NodeId, Raft};
 
 /// What one process has been told about the other members. Times are by its own clock.
@@ -18,11 +18,19 @@ pub(super) struct Observer {
     hinted: BTreeMap<NodeId, (Duration, Index)>,
     pub(super) released: BTreeSet<NodeId>,
     replaced_at: Option<Duration>,
+    /// The commit index from when this process began to lead with a preferred region.
+    prefers_since: Option<Index>,
+    pub(super) moved_leader_at: Option<Duration>,
 }
 
 impl Observer {
     pub(super) fn hints(&self) -> BTreeSet<NodeId> {
         self.hinted.keys().copied().collect()
+    }
+
+    /// The preferred region, and the entry that the next leader must have.
+    pub(super) fn preference(&self) -> Option<(&Region, Index)> {
+        self.settings.leader_region.as_ref().zip(self.prefers_since)
     }
 
     /// The host is about to take this input.
@@ -38,6 +46,8 @@ impl Observer {
             Input::Machine(report) => self.settings.clone_from(&report.settings),
             _ => {}
         }
+        let prefers = node.is_leader() && self.settings.leader_region.is_some();
+        self.prefers_since = prefers.then(|| self.prefers_since.unwrap_or(node.commit_index()));
         if !node.is_leader() {
             self.discount_silence(now, node);
         }

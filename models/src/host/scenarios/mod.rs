@@ -2,6 +2,7 @@
 
 mod leases;
 mod levels;
+mod regions;
 mod repairs;
 
 use std::time::Duration;
@@ -33,12 +34,17 @@ const ELECTION: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
+/// The choices of fast clocks in a [`Step::Time`].
+pub(super) const FAST_CLOCKS: [u64; 2] = [1 << A.0, 1 << B.0 | 1 << C.0];
+
 /// When an action of a sequence may happen.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
     Now(Action),
     /// Only when no message is in flight and no worker has work.
     WhenIdle(Action),
+    /// This much real time passes, at any moment. The clock of `A` is slow and the others are fast, or the reverse.
+    Time(Duration),
 }
 
 const TICK_A: Step = WhenIdle(Elapse(A, HEARTBEAT));
@@ -67,6 +73,7 @@ pub struct Scenario {
     releases: &'static [Release],
     first_spare: Option<NodeId>,
     is_sharded: bool,
+    regions: u64,
     /// Leads to the initial state. After each action, this many heartbeat intervals pass at the leader.
     setup: &'static [(Action, u8)],
     /// Follows the setup. After each action, everything happens except the work of the slow workers.
@@ -103,6 +110,7 @@ const DEFAULT: Scenario = Scenario {
     releases: &[],
     first_spare: None,
     is_sharded: false,
+    regions: 0,
     setup: &[],
     prelude: &[],
     sequences: &[],
@@ -121,7 +129,7 @@ const DEFAULT: Scenario = Scenario {
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 38] = [
+pub static SCENARIOS: [Scenario; 47] = [
     Scenario {
         name: "host-restart",
         pinned: (16_985, 33_960),
@@ -383,6 +391,15 @@ pub static SCENARIOS: [Scenario; 38] = [
     repairs::HUNG_SPARE,
     repairs::FAILOVER,
     repairs::TWO_DEAD,
+    regions::DRIFT,
+    regions::WRITES,
+    regions::RESTART,
+    regions::SNAPSHOT,
+    regions::TRANSFER,
+    regions::LATE_TRANSFER,
+    regions::LEADER,
+    regions::LAGGING,
+    regions::REPLACE,
 ];
 
 impl Scenario {
@@ -393,6 +410,7 @@ impl Scenario {
         settings.ids_per_generation = 2;
         settings.initial_releases = self.releases.to_vec();
         (settings.first_spare, settings.is_sharded) = (self.first_spare, self.is_sharded);
+        settings.regions = self.regions;
         let mut cluster = Cluster::new(settings, empty_engine(), FIRST_SEED);
         let mut perform = |action, held: &[(NodeId, Worker)]| {
             cluster.perform(action);

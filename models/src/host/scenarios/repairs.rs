@@ -11,16 +11,16 @@ use super::Step::{Now, WhenIdle};
 use super::{A, B, C, DEFAULT, ELECTION, HEARTBEAT, Scenario, Step, TICK_A, TICK_B, TIMEOUT};
 
 const D: NodeId = NodeId(4);
-const E: NodeId = NodeId(5);
-const F: NodeId = NodeId(6);
+pub(super) const E: NodeId = NodeId(5);
+pub(super) const F: NodeId = NodeId(6);
 const G: NodeId = NodeId(7);
 
 /// Half of `dead-after`.
 const HALF: Duration = Duration::from_millis(500);
 const HALF_A: Step = Now(Elapse(A, HALF));
-const WAIT_A: Step = WhenIdle(Elapse(A, ELECTION));
+pub(super) const WAIT_A: Step = WhenIdle(Elapse(A, ELECTION));
 
-const ESTABLISH: (Action, u8) = (Elapse(A, HEARTBEAT), 10);
+pub(super) const ESTABLISH: (Action, u8) = (Elapse(A, HEARTBEAT), 10);
 const ADD: (Action, u8) = (Call(A, 9, AddLearner), 0);
 const SET_WAIT: (Action, u8) = (Call(A, 8, DeadAfter(1000)), 0);
 const TURN_ON: (Action, u8) = (Call(A, 7, AutoReplace(true)), 1);
@@ -37,7 +37,7 @@ const EVICTION: Scenario = Scenario {
 };
 
 /// Voter `C` is lost, and `D` is a spare.
-const REPLACEMENT: Scenario = Scenario {
+pub(super) const REPLACEMENT: Scenario = Scenario {
     members: 3,
     first_spare: Some(D),
     setup: &[

@@ -18,6 +18,7 @@ use crate::machine::watch::Watchers;
 use crate::machine::{self, Level, Machine, TableEngine};
 use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, RequestId};
 use crate::replica::{Forward, Replica};
+use crate::sim::servers::action::region_name;
 use crate::sim::servers::checker::{Checker, Property, Violation};
 use crate::sim::servers::repairs::Observer;
 use crate::sim::servers::server::{Directory, Process, Server, level_2_command, load, meta};
@@ -120,6 +121,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             retention,
             is_spare,
             is_sharded,
+            region: self.region(id).filter(|_| !is_old).map(region_name),
             ..config
         };
         let mut output = Output::default();

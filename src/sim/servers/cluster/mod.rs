@@ -1,6 +1,7 @@
 //! The simulated servers and their network, advanced one [`Action`] at a time.
 
 mod lifecycle;
+mod regions;
 mod releases;
 mod repairs;
 mod watches;
@@ -53,6 +54,8 @@ pub struct Settings {
     pub first_spare: Option<NodeId>,
     /// See [`Config::is_sharded`](crate::host::Config::is_sharded). Only the meta group is simulated.
     pub is_sharded: bool,
+    /// The number of regions, or 0. A member's region is its id modulo this.
+    pub regions: u64,
 }
 
 impl Settings {
@@ -70,6 +73,7 @@ impl Settings {
             retention: Retention::default(),
             first_spare: None,
             is_sharded: false,
+            regions: 0,
         }
     }
 
@@ -242,6 +246,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             Action::Cut(link, false) => return Ok(self.cuts.remove(&link)),
             Action::Work(id, worker) => return self.work(id, worker),
             Action::Elapse(id, duration) => return self.elapse(id, duration),
+            Action::Pass(interval) => self.pass(interval),
             Action::Call(at, _, call) if call.needs_history() && self.level_at(at) < Some(Level::HISTORY) => {
                 return Ok(false);
             }
@@ -370,15 +375,21 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         Ok(true)
     }
 
-    fn elapse(&mut self, id: NodeId, duration: Duration) -> Result<bool, Violation> {
+    /// Returns the member's new time, if it runs.
+    fn advance_clock(&mut self, id: NodeId, duration: Duration) -> Option<Duration> {
         let election = self.settings.timeouts.election;
-        let Some(process) = self.process_mut(id) else { return Ok(false) };
+        let process = self.process_mut(id)?;
         process.clock += duration;
         let now = process.clock;
         if duration > election {
             process.observer.discount_silence(now, process.host.replica().node());
         }
         self.checker.leases.elapse(id, duration, election);
+        Some(now)
+    }
+
+    fn elapse(&mut self, id: NodeId, duration: Duration) -> Result<bool, Violation> {
+        let Some(now) = self.advance_clock(id, duration) else { return Ok(false) };
         let sample = self.server_mut(id).expect("it runs").sample();
         self.step(id, sample)?;
         if self.host(id).and_then(Host::deadline).is_some_and(|deadline| deadline <= now) {
@@ -416,6 +427,10 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
                 Effect::Apply(work) => process.apply.push_back(work),
                 Effect::Snapshot(work) => process.snapshots.push_back(SnapshotJob::Host(work)),
                 Effect::Stalled(..) => {}
+                Effect::MovingLeader(to) => self.check_leader_move(id, to)?,
+                Effect::ReadServed { by_lease } => {
+                    self.checker.seen.extend(by_lease.then_some(Situation::LeaseRead))
+                }
                 Effect::Dead(members) => {
                     for dead in &members {
                         process.observer.check_dead(process.clock, *dead)?;

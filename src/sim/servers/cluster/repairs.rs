@@ -54,6 +54,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
                     format!("{leader} removes voter {dead} and promotes no spare")
                 })?;
                 self.check_repair(leader, dead, spare)?;
+                self.check_placement(leader, previous, next)?;
             }
         }
         Ok(())

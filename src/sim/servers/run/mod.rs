@@ -4,9 +4,10 @@
 //! and a recovery phase without faults. After the recovery, a write and a read must succeed at every member.
 //!
 //! Every fourth seed stays at level 1. The others add the events and checks of `features`, and a third of them
-//! also those of `repairs`.
+//! also those of `repairs`. Two seeds in eight add `regions`, one with repairs and one without.
 
 mod features;
+mod regions;
 mod repairs;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Action, Call, Cluster, Settings, Situation, Violation, Worker};
-use crate::host::{Reply, Rules, Ticket, Timeouts};
+use crate::host::{CLOCK_DRIFT_PERCENT, Reply, Rules, Ticket, Timeouts};
 use crate::machine::{self, TableEngine};
 use crate::raft::NodeId;
 use crate::raft::progress::Flow;
@@ -132,6 +133,10 @@ pub struct Run<E, H, M = machine::Shipped> {
     has_features: bool,
     /// Whether the cluster replaces dead members by itself.
     has_repairs: bool,
+    /// Whether the cluster has regions and lease reads.
+    has_regions: bool,
+    /// Which clocks are fast in this round, in such a cluster.
+    fast_clocks: u64,
     /// The tickets of the latest grants, the newest first.
     leases: Vec<Ticket>,
     report: Report,
@@ -160,6 +165,10 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
         if has_repairs {
             repairs::draw_settings(&mut random, &mut settings);
         }
+        let has_regions = seed % 8 >= 6;
+        if has_regions {
+            regions::draw_settings(&mut random, &mut settings);
+        }
         let cluster = Cluster::new(settings, engine, random.next_u64());
         let (added, stalled, report) = (Vec::new(), BTreeSet::new(), Report::default());
         Run {
@@ -171,6 +180,8 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
             has_small_window,
             has_features,
             has_repairs,
+            has_regions,
+            fast_clocks: 0,
             leases: Vec::new(),
             report,
             trace: None,
@@ -199,8 +210,10 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
         let repair_rates = self.has_repairs.then(|| draw_rates(&mut self.random, repairs::RATES));
         if self.has_repairs {
             self.await_quiescence(0);
-            self.enable_repairs();
+            self.enable_repairs(None);
         }
+        let region_rates = self.has_regions.then(|| draw_rates(&mut self.random, regions::RATES));
+        let preferred_region = if self.has_regions { self.enable_regions() } else { None };
         let rates = draw_rates(&mut self.random, RATES);
         let feature_rates = self.has_features.then(|| draw_rates(&mut self.random, features::RATES));
         for _ in 0..self.random.between(FAULT_STEPS_MAX / 10, FAULT_STEPS_MAX) {
@@ -209,6 +222,9 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
             }
             if let Some(event) = repair_rates.and_then(|rates| draw_event(&mut self.random, &rates)) {
                 self.disturb_steward(event);
+            }
+            if let Some(event) = region_rates.and_then(|rates| draw_event(&mut self.random, &rates)) {
+                self.disturb_regions(event);
             }
             match draw_event(&mut self.random, &rates) {
                 Some(event) => self.happen(event),
@@ -219,6 +235,9 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
             self.upgrade_all();
         }
         self.recover();
+        if self.has_regions {
+            self.probe_regions(preferred_region);
+        }
         if self.random.chance(300) {
             self.stall_leader();
             self.recover();
@@ -280,10 +299,11 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
             return;
         }
         let millis = self.random.between(1, 100);
+        let has_passed = self.pass_together(Duration::from_millis(millis));
         for id in self.cluster.members().collect::<Vec<_>>() {
-            // Clocks drift by up to a quarter.
+            // Independent clocks drift by up to a quarter.
             let elapsed = Duration::from_micros(millis * self.random.between(750, 1250));
-            self.perform(Action::Elapse(id, elapsed));
+            self.perform(Action::Elapse(id, if has_passed { Duration::ZERO } else { elapsed }));
             if self.cluster.host(id).is_none() && self.random.chance(250) {
                 self.start(id);
             }
@@ -337,7 +357,9 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
             }
             (Event::Pause, _) => {
                 let pause = Duration::from_millis(self.random.between(100, 2500));
-                self.perform(Action::Elapse(id, pause));
+                if !self.pass_together(pause) {
+                    self.perform(Action::Elapse(id, pause));
+                }
             }
             (Event::StaleDirectory, _) if self.random.chance(500) => self.perform(Action::Copy(id)),
             (Event::StaleDirectory, _) => {
@@ -408,6 +430,9 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
 
     /// Advances each clock in turn, and lets the cluster react.
     fn pass(&mut self, duration: Duration) {
+        // The checks of liveness count on even a slow clock to advance that far.
+        let real = (duration * 100 / (100 - CLOCK_DRIFT_PERCENT)) + Duration::from_micros(1);
+        let duration = if self.pass_together(real) { Duration::ZERO } else { duration };
         for id in self.cluster.members().collect::<Vec<_>>() {
             self.perform(Action::Elapse(id, duration));
             self.drain();

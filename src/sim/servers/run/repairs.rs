@@ -3,6 +3,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 
+use super::regions::REGIONS_MAX;
 use super::{Run, TIMEOUTS};
 use crate::host::Rules;
 use crate::machine::{self, TableEngine};
@@ -67,20 +68,21 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
         }
     }
 
-    fn configuration(&self) -> Option<Configuration> {
+    pub(super) fn configuration(&self) -> Option<Configuration> {
         Some(self.cluster.host(self.cluster.leader()?)?.replica().node().configuration().clone())
     }
 
-    /// Turns auto-replace on in a healthy cluster, and adds a spare if there is none.
-    pub(super) fn enable_repairs(&mut self) {
+    /// Turns auto-replace on in a healthy cluster, and adds a spare if there is none, or none in `region`.
+    pub(super) fn enable_repairs(&mut self, region: Option<u64>) {
         let dead_after = *self.random.pick(&DEAD_AFTER);
         for call in [Call::DeadAfter(dead_after), Call::AutoReplace(true)] {
             self.cluster.leader().into_iter().for_each(|leader| self.call(leader, call));
             self.drain();
         }
         // The first member that is added may be a plain learner.
-        for _ in 0..2 {
-            let has_spare = self.cluster.configured().any(|id| self.cluster.is_spare(id));
+        for _ in 0..=region.map_or(1, |_| REGIONS_MAX) {
+            let is_placed = |id| region.is_none() || self.cluster.region(id) == region;
+            let has_spare = self.cluster.configured().any(|id| self.cluster.is_spare(id) && is_placed(id));
             let Some(leader) = self.cluster.leader().filter(|_| !has_spare) else { return };
             let known = self.added.len();
             self.call(leader, Call::AddLearner);
@@ -106,7 +108,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
             self.disturb_steward(event);
         }
         self.recover();
-        self.enable_repairs();
+        self.enable_repairs(self.cluster.region(lost).filter(|_| voters.contains(&lost)));
         for _ in 0..REPAIR_HEARTBEATS_MAX {
             if self.configuration().is_some_and(|configuration| !configuration.contains(lost)) {
                 self.count(Situation::LostMemberRemoved);

@@ -1,0 +1,68 @@
+//! Advances all clocks together, as lease reads need it, and checks the decisions that leaders base on regions.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::Cluster;
+use crate::host::Rules;
+use crate::host::admission::LogPosition;
+use crate::machine::{self, TableEngine};
+use crate::raft::{Configuration, NodeId};
+use crate::sim::servers::checker::{Checked, Property};
+use crate::sim::servers::{Interval, Situation};
+
+impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+    /// The number of a member's region, if the cluster has regions.
+    pub(in crate::sim::servers) fn region(&self, id: NodeId) -> Option<u64> {
+        id.0.checked_rem(self.settings.regions)
+    }
+
+    pub(super) fn pass(&mut self, interval: Interval) {
+        for id in self.members().collect::<Vec<_>>() {
+            self.advance_clock(id, interval.on_clock_of(id));
+        }
+    }
+
+    /// A leader has decided to transfer leadership to the preferred region.
+    pub(super) fn check_leader_move(&mut self, leader: NodeId, to: NodeId) -> Checked {
+        self.checker.seen.push(Situation::LeaderMoved);
+        let election = self.settings.timeouts.election;
+        let last = self.servers.get(&to).map(|server| LogPosition::by(server.directory.disk.synced()).last);
+        let process = self.process_mut(leader).expect("it runs");
+        let is_fit = process.observer.preference().is_some_and(|(region, committed)| {
+            process.roster.region(to).as_deref() == Some(region.as_str())
+                && last.is_none_or(|last| last >= committed)
+        });
+        Property::LeaderMoveTarget.require(is_fit, || {
+            format!("{leader} moves leadership to {to}, which lags or is in another region")
+        })?;
+        let interval = process.observer.moved_leader_at.replace(process.clock).map(|at| process.clock - at);
+        interval.filter(|interval| *interval < 10 * election).map_or(Ok(()), |interval| {
+            Err(Property::LeaderMovesApart
+                .violated(format!("{leader} moves leadership twice in {interval:?}")))
+        })
+    }
+
+    /// A leader has appended a repair.
+    pub(super) fn check_placement(
+        &self,
+        leader: NodeId,
+        previous: &Configuration,
+        next: &Configuration,
+    ) -> Checked {
+        let roster = &self.process(leader).expect("it runs").roster;
+        next.voters.iter().filter_map(|id| roster.region(*id)).try_for_each(|lost| {
+            let survives = |voters: &BTreeSet<NodeId>| {
+                voters.iter().filter(|id| roster.region(**id).as_ref() != Some(&lost)).count()
+                    > voters.len() / 2
+            };
+            Property::PlacementKept.require(survives(&next.voters) || !survives(&previous.voters), || {
+                format!(
+                    "{leader} chooses the voters {:?}, which do not survive the loss of {lost}",
+                    next.voters
+                )
+            })
+        })
+    }
+}

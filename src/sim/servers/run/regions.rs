@@ -1,0 +1,148 @@
+//! The part of a run that has regions and lease reads. All clocks advance together here, each at a limit of the drift that
+//! lease reads allow.
+
+use alloc::format;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::{Run, TIMEOUTS};
+use crate::host::{CLOCK_DRIFT_PERCENT, Rules};
+use crate::machine::{self, TableEngine};
+use crate::raft::NodeId;
+use crate::random::Random;
+use crate::sim::servers::{Action, Call, Interval, Release, Settings, Situation};
+
+pub(super) const REGIONS_MAX: u64 = 3;
+
+/// The values of `read-lease`, in milliseconds. The last two outlast an election.
+const READ_LEASES: [u32; 4] = [0, 300, 1000, 1500];
+
+/// After this many heartbeat intervals the longest lease has ended on every clock.
+const LEASE_HEARTBEATS: u64 = 20;
+
+/// For how many heartbeat intervals the leader may stay outside its region. This exceeds the longest cool-down.
+const MOVE_HEARTBEATS_MAX: u64 = 1500;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Event {
+    /// A region is cut off from the others, or connected again.
+    CutRegion,
+    /// Each member that takes itself for the leader gets a read.
+    ReadAtLeaders,
+    /// The leader stops while the others go on. Its first input afterwards is a read.
+    PauseLeader,
+    SetLease,
+}
+
+/// Each event with its highest rate, per thousand steps.
+pub(super) const RATES: [(Event, u64); 4] =
+    [(Event::CutRegion, 10), (Event::ReadAtLeaders, 100), (Event::PauseLeader, 10), (Event::SetLease, 5)];
+
+pub(super) fn draw_settings(random: &mut Random, settings: &mut Settings) {
+    (settings.release, settings.initial_releases) = (Release::Latest, Vec::new());
+    settings.regions = *random.pick(&[2, REGIONS_MAX, REGIONS_MAX]);
+}
+
+impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
+    /// Lets real time pass if the clocks advance together. Returns whether they do.
+    pub(super) fn pass_together(&mut self, real: Duration) -> bool {
+        if self.has_regions {
+            self.perform(Action::Pass(Interval::new(real, CLOCK_DRIFT_PERCENT, self.fast_clocks)));
+        }
+        self.has_regions
+    }
+
+    /// Draws a round's settings and clock rates. Returns the preferred region.
+    pub(super) fn enable_regions(&mut self) -> Option<u64> {
+        self.fast_clocks = self.random.next_u64();
+        let lease = *self.random.pick(&READ_LEASES[1..]);
+        let region = self.random.chance(500).then(|| self.random.below(REGIONS_MAX));
+        self.configure_regions(lease, region);
+        region
+    }
+
+    fn configure_regions(&mut self, lease: u32, region: Option<u64>) {
+        self.await_quiescence(0);
+        for call in [Call::ReadLease(lease), Call::LeaderRegion(region)] {
+            self.cluster.leader().into_iter().for_each(|leader| self.call(leader, call));
+            self.drain();
+        }
+    }
+
+    pub(super) fn disturb_regions(&mut self, event: Event) {
+        let members: Vec<NodeId> = self.cluster.members().collect();
+        let Some(id) = self.pick(&members) else { return };
+        match event {
+            Event::CutRegion => {
+                let is_cut = self.random.chance(500);
+                let (inside, outside): (Vec<_>, Vec<_>) =
+                    members.iter().partition(|other| self.cluster.region(**other) == self.cluster.region(id));
+                self.cut_between(&inside, &outside, is_cut);
+                if is_cut {
+                    self.count(Situation::RegionCut);
+                }
+            }
+            Event::ReadAtLeaders => {
+                for id in members {
+                    if self.cluster.host(id).is_some_and(|host| host.replica().node().is_leader()) {
+                        self.call(id, Call::Read);
+                    }
+                }
+            }
+            Event::PauseLeader => self.pause_leader(members),
+            Event::SetLease => {
+                let lease = *self.random.pick(&READ_LEASES);
+                self.call(id, Call::ReadLease(lease));
+            }
+        }
+    }
+
+    fn cut_between(&mut self, inside: &[NodeId], outside: &[NodeId], is_cut: bool) {
+        for link in inside.iter().flat_map(|a| outside.iter().flat_map(|b| [(*a, *b), (*b, *a)])) {
+            self.perform(Action::Cut(link, is_cut));
+        }
+    }
+
+    fn pause_leader(&mut self, mut others: Vec<NodeId>) {
+        let Some(leader) = self.cluster.leader() else { return };
+        others.retain(|id| *id != leader);
+        self.call(leader, Call::Read);
+        self.drain();
+        self.cut_between(&[leader], &others, true);
+        for _ in 0..self.random.between(1, LEASE_HEARTBEATS) {
+            self.pass_together(TIMEOUTS.heartbeat);
+            for id in &others {
+                self.start(*id);
+                self.perform(Action::Elapse(*id, Duration::ZERO));
+                self.drain();
+            }
+        }
+        if self.cluster.leader() != Some(leader) {
+            self.count(Situation::ReadAtDeposedLeader);
+        }
+        self.call(leader, Call::Read);
+        self.cut_between(&[leader], &others, false);
+    }
+
+    /// Requires the leader of a healthy cluster to reach the preferred region. Then turns both settings off, because the
+    /// other checks of liveness allow no time for a transfer or a lease.
+    pub(super) fn probe_regions(&mut self, preferred: Option<u64>) {
+        let mut waited = 0;
+        while let Some(region) = preferred.filter(|region| self.should_move_to(*region)) {
+            if waited == MOVE_HEARTBEATS_MAX {
+                return self.cluster.fail_progress(format!("the leader does not move to region {region}"));
+            }
+            self.pass(TIMEOUTS.heartbeat);
+            waited += 1;
+        }
+        self.configure_regions(0, None);
+        self.await_quiescence(LEASE_HEARTBEATS);
+    }
+
+    fn should_move_to(&self, region: u64) -> bool {
+        let is_there = |id: NodeId| self.cluster.region(id) == Some(region);
+        let voters = self.configuration().unwrap_or_default().voters;
+        !self.cluster.leader().is_some_and(is_there)
+            && self.cluster.configured().any(|id| voters.contains(&id) && is_there(id))
+    }
+}
