@@ -270,7 +270,7 @@ impl Api {
             settings::LIST => intake.unary(request, |()| self.list_settings()).await,
             settings::SET => intake.unary(request, |request| self.set_setting(request)).await,
             diagnostics::METHOD => intake.unary(request, |()| async { Ok(self.problems()) }).await,
-            path if path.starts_with("/dkv.Geo/") => Box::pin(self.call_geo(request)).await,
+            path if path.starts_with(geo::SERVICE) => Box::pin(self.call_geo(request)).await,
             path => Status::unimplemented(format!("dkv does not implement {path}")).into_http(),
         }
     }

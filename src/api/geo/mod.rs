@@ -30,6 +30,9 @@ pub(super) use self::source::PULLS_MAX;
 use super::Api;
 use crate::geo;
 
+/// The start of the paths of all its methods.
+pub(super) const SERVICE: &str = "/dkv.Geo/";
+
 impl Api {
     /// Sets the files for links with `https` URLs.
     pub(crate) fn with_link_tls(self, link_tls: Option<LinkTls>) -> Api {
