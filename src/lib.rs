@@ -42,6 +42,8 @@ pub mod cluster;
 pub mod codec;
 #[doc(hidden)]
 pub mod engine;
+#[doc(hidden)]
+pub mod geo;
 #[cfg(any(feature = "std", loom, shuttle, threads))]
 #[doc(hidden)]
 pub mod handoff;

@@ -325,7 +325,7 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     } else if layout.is_some() && store.leases > 0 {
         return Err(SnapshotError::HasLeases(store.leases));
     }
-    store.head = bump.apply(&store.head)?.without_members();
+    store.head = bump.apply(&store.head)?.for_new_cluster();
     let identity = beginning_with(identity, &store, *shards);
     let place = directory.display();
     let founding = NewMember {

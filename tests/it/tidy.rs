@@ -14,10 +14,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("replica", &["raft", "kv", "codec"]),
     ("machine", &["raft", "kv", "codec"]),
     ("shard", &["raft", "kv", "codec", "machine", "replica"]),
+    ("geo", &["raft", "kv", "codec", "machine"]),
     ("engine", &["raft"]),
     ("host", &["raft", "kv", "codec", "machine", "engine", "replica"]),
     ("cluster", &["raft", "kv", "codec", "replica"]),
-    ("sim", &["raft", "kv", "codec", "machine", "shard", "replica", "host", "cluster"]),
+    ("sim", &["raft", "kv", "codec", "machine", "shard", "geo", "replica", "host", "cluster"]),
     ("recording", &["raft", "kv", "codec", "replica", "cluster"]),
     (
         "node",
@@ -27,6 +28,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "codec",
             "machine",
             "shard",
+            "geo",
             "engine",
             "replica",
             "host",
@@ -35,13 +37,13 @@ const ARROWS: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("api", &["raft", "kv", "codec", "machine", "shard", "replica", "node", "tls"]),
+    ("api", &["raft", "kv", "codec", "machine", "shard", "geo", "replica", "node", "tls"]),
     ("client", &["api", "tls"]),
     (
         "tools",
         &[
             "raft", "kv", "codec", "machine", "engine", "replica", "host", "cluster", "sim", "node", "api",
-            "tls", "client", "shard",
+            "tls", "client", "shard", "geo",
         ],
     ),
     (
@@ -62,6 +64,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "client",
             "tools",
             "shard",
+            "geo",
         ],
     ),
 ];

@@ -10,7 +10,7 @@ use crate::machine::history::is_obsolete;
 use crate::machine::{Level, Meta, Row, RowChange, Shipped, Table, Tables};
 
 /// Streams what [`write_snapshot`] would write for a store that has the `key_count` keys and the rows of the snapshot
-/// in `more`. The position, the sessions, the members and the [`Meta`] row come from `head`, which holds nothing else.
+/// in `more`. The position, the sessions, the members and the rows of the `Meta` table come from `head`, which holds nothing else.
 pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
     more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
     (head, key_count): (&impl Tables, usize),
@@ -37,9 +37,8 @@ pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
                 piece.extend(is_tagged.then_some(KEY));
                 kv.encode(&mut piece);
             }
-            Item::Row(change) => {
-                let is_meta = change.table == Table::Meta && *change.key == *crate::machine::meta::KEY;
-                let RowChange { table, key, row } = if is_meta { meta.to_change() } else { change };
+            Item::Row(RowChange { table, key, row }) => {
+                let row = if table == Table::Meta { head.row(table, &key)? } else { row };
                 if let Some(row) = row.filter(|row| !is_obsolete::<Shipped>(&meta, table, &key, row)) {
                     put_row(table, &key, &row, &mut piece);
                 }

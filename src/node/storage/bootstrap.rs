@@ -73,7 +73,7 @@ pub fn draw() -> io::Result<[u64; 2]> {
 /// # Errors
 /// The disk failed or is full. No member can start from the files that remain.
 pub fn found<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
-    let state = member.state.without_members();
+    let state = member.state.for_new_cluster();
     found_with(disk, member, |put| write_snapshot::<Shipped, _>(&state, CHUNK_BYTES, put))
 }
 

@@ -90,11 +90,12 @@ impl SharedEngine {
         self.layers.flushed(base, id, durable);
     }
 
-    /// The same store without member metadata, for a new cluster.
+    /// The same store without member metadata and without links to other clusters.
     #[must_use]
-    pub(crate) fn without_members(&self) -> SharedEngine {
+    pub(crate) fn for_new_cluster(&self) -> SharedEngine {
         let mut engine = self.clone();
         engine.head.replicated.members = Members::default();
+        crate::geo::detach(&mut engine).expect("the Meta table is in memory");
         engine
     }
 

@@ -1,0 +1,96 @@
+//! The encoding of commands, replies, batches and the stored state. Fields follow each other in the listed order.
+//!
+//! A command begins with the version 4, which tells it from those of the [state machine](crate::machine) and of shards.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::message::{Batch, Change, Command, Conflict, Cursor, Pull, Refusal, Reply};
+use super::stamp::{Frontier, Stamp, Version};
+use super::state::{Link, Peer, Phase, Space, State};
+use crate::codec::kv::{wire_fields, wire_variants};
+use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes};
+
+pub(super) const VERSION: u8 = 4;
+
+impl Command {
+    /// The bytes of the command's log entry.
+    #[must_use]
+    pub fn to_entry(&self) -> Vec<u8> {
+        let mut bytes = alloc::vec![VERSION];
+        self.encode(&mut bytes);
+        bytes
+    }
+
+    /// Decodes the bytes of a log entry.
+    pub fn of_entry(bytes: &[u8]) -> Result<Command, DecodeError> {
+        from_bytes(bytes.strip_prefix(&[VERSION]).ok_or(DecodeError::new(0, "not a command of a link"))?)
+    }
+}
+
+impl Wire for String {
+    const MIN_BYTES: usize = 4;
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_bytes(self.as_bytes());
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<String, DecodeError> {
+        String::from_utf8(reader.bytes()?.to_vec()).map_err(|_| reader.error("the text is not UTF-8"))
+    }
+}
+
+wire_fields! {
+    Stamp<>, 16, { time, origin };
+    Frontier<>, 4, { stamps };
+    Version<>, 17, { stamp, value };
+    Change<>, 21, { key, version };
+    Cursor<>, 17, { origin, sequence, copying };
+    Pull<>, 45, { source, target, target_origin, prefix, cursor };
+    Batch<>, 88, { pull, next, copied_from, changes, is_complete, clock, frontier, acknowledged };
+    Conflict<>, 37, { key, winner, loser, is_overwritten };
+    Peer<>, 16, { name, id, urls };
+    Link<>, 65, { peer, cursor, acknowledged, merged, conflicts, overwritten, state_merges };
+    Space<>, 69, { prefix, phase, first_origin, origin, clock, frontier, sequence, swept, collected, tombstones, links };
+    State<>, 24, { id, origins, peers, spaces };
+}
+
+wire_variants! {
+    Phase, 1, {
+        0 => Stamping { 0: from };
+        1 => Active {};
+        2 => Forgetting {};
+    }
+    Command, 5, {
+        0 => Write { clock: clock, command: command };
+        1 => Identify { 0: random };
+        2 => Link { peer: peer, prefixes: prefixes };
+        3 => Unlink { name: name, prefix: prefix };
+        4 => Forget { 0: prefix };
+        5 => Merge { 0: batch };
+        6 => Tidy { 0: random };
+    }
+    Reply, 1, {
+        0 => Done {};
+        1 => More {};
+        2 => Id { 0: id };
+        3 => Written { 0: stamp, 1: response };
+        4 => Merged { 0: conflicts };
+        5 => Refused { 0: refusal };
+    }
+    Refusal, 1, {
+        0 => LevelTooLow {};
+        1 => Itself {};
+        2 => LinkedAs { 0: name };
+        3 => Overlaps { 0: prefix };
+        4 => TooLarge {};
+        5 => NotLinked {};
+        6 => NotReplicated {};
+        7 => StillLinked {};
+        8 => Busy {};
+        9 => OtherCluster {};
+        10 => Behind {};
+        11 => Stale {};
+        12 => Malformed {};
+    }
+}

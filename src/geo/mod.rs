@@ -1,0 +1,57 @@
+//! Asynchronous replication of key prefixes between clusters, without I/O.
+//!
+//! A replicated prefix is a last-writer-wins map. Each write gets a [`Stamp`] from a hybrid logical clock, and a delete
+//! leaves a tombstone. A cluster lists its changed keys in a *feed*. A linked cluster pulls [`Batch`]es from that feed,
+//! and merges them through its own log. The feed includes merged changes, so writes also travel around a cut link.
+//!
+//! | file | content |
+//! |---|---|
+//! | `stamp` | stamps, frontiers, and which of two versions wins |
+//! | `state`, `rows` | the links and prefixes; the tables of stamps and the feed |
+//! | `message`, `codec` | commands, replies, batches and their encodings |
+//! | `machine` | applies entries, and stamps local writes |
+//! | `source`, `merge` | reads a batch, and merges one |
+//! | `tidy` | stamps existing keys, collects tombstones, and forgets a prefix |
+//! | `rules` | the decisions that a checker overrides one at a time |
+//!
+//! # What an executor does
+//!
+//! * While [`State::is_replicating`], it wraps writes in [`Command::Write`], and passes their responses to [`unwrap`].
+//!   It refuses a command for which [`State::leased_prefix`] finds a prefix.
+//! * To link, it proposes [`Command::Identify`] on both clusters, and then [`Command::Link`] with the other's id.
+//! * The leader sends [`State::pull`] to each linked cluster. The source answers with [`read_batch`], and may go on from
+//!   [`Batch::next_pull`] without waiting. Any view of the source will do.
+//! * The leader proposes [`Command::Merge`] for each batch that [has news](State::has_news) and
+//!   [is not too far ahead](Batch::is_too_far_ahead). If its own pull then differs from the batch's next, it pulls anew.
+//! * From time to time the leader proposes [`Command::Tidy`] if that [is due](State::is_tidy_due), and at once after a
+//!   link or a [`Reply::More`].
+//!
+//! # Guarantees
+//!
+//! * Clusters that are connected by links hold the same values once no batch has news. Each key has the write with the
+//!   highest stamp.
+//! * A write outranks every write that its cluster has merged, whatever the clocks show.
+//! * A value that a cluster has overwritten or deleted never returns there, not even from a restored backup.
+//! * A lost, repeated or late batch has no effect on the cursor or the keys.
+//!
+//! Left out: a tombstone waits only for the clusters that are linked. A cluster that is linked after its collection may
+//! bring a concurrent write with a lower stamp, and that write survives.
+
+mod codec;
+mod machine;
+mod merge;
+mod message;
+mod rows;
+mod rules;
+mod source;
+mod stamp;
+mod state;
+mod tidy;
+
+pub use self::machine::{apply_entry, detach, is_command, unwrap};
+pub use self::message::{Batch, Change, Command, Conflict, Cursor, Pull, Refusal, Reply};
+pub use self::rows::versions;
+pub use self::rules::{Rules, Shipped};
+pub use self::source::read_batch;
+pub use self::stamp::{CLOCK_AHEAD_MAX, Frontier, Stamp, Version};
+pub use self::state::{LINKS_MAX, Link, PREFIX_BYTES_MAX, PREFIXES_MAX, Peer, Phase, Space, State};

@@ -1,0 +1,147 @@
+//! The two tables of replicated keys. Each key or tombstone has one row in each.
+//!
+//! | table | key | words | bytes |
+//! |---|---|---|---|
+//! | `Stamps` | the key | time, origin, sequence, is deleted | the unsettled stamps, if any |
+//! | `Feed` | first origin, sequence | sequence, sender, is deleted | the key |
+
+use alloc::vec::Vec;
+
+use super::message::Change;
+use super::stamp::{Frontier, Stamp, Version};
+use super::state::Space;
+use crate::codec::{from_bytes, to_bytes};
+use crate::kv::{EngineError, Key};
+use crate::machine::{Row, RowChange, Table, Tables};
+use crate::raft::Bytes;
+
+/// The sender of a change that no other cluster is known to have.
+pub(super) const NO_SENDER: u64 = 0;
+
+/// A row of the `Stamps` table.
+#[derive(Clone, Debug)]
+pub(super) struct Stamped {
+    pub(super) stamp: Stamp,
+    pub(super) sequence: u64,
+    pub(super) is_deleted: bool,
+    /// Earlier values of the key that the frontier did not cover. They came in batches that were not complete. Only this
+    /// row shows that they were replaced.
+    pub(super) unsettled: Frontier,
+}
+
+impl Stamped {
+    fn of_row(Row { words: [time, origin, sequence, is_deleted], bytes }: Row) -> Stamped {
+        let unsettled = from_bytes(&bytes).unwrap_or_default();
+        Stamped { stamp: Stamp { time, origin }, sequence, is_deleted: is_deleted != 0, unsettled }
+    }
+
+    pub(super) fn get(view: &impl Tables, key: &[u8]) -> Result<Option<Stamped>, EngineError> {
+        Ok(view.row(Table::Stamps, key)?.map(Stamped::of_row))
+    }
+
+    pub(super) fn version(&self, view: &impl Tables, key: &[u8]) -> Result<Version, EngineError> {
+        let found = if self.is_deleted { None } else { view.get(key)? };
+        Ok(Version { stamp: self.stamp, value: found.map(|found| found.record.value) })
+    }
+}
+
+/// The stamps of a prefix in key order, from the key `from` on.
+pub(super) fn stamps(
+    view: &impl Tables,
+    prefix: Key,
+    from: Key,
+) -> impl Iterator<Item = Result<(Key, Stamped), EngineError>> {
+    view.rows(Table::Stamps, from.max(prefix.clone()))
+        .take_while(move |found| found.as_ref().map_or(true, |(key, _)| key.starts_with(&prefix)))
+        .map(|found| found.map(|(key, row)| (key, Stamped::of_row(row))))
+}
+
+/// The values and tombstones of a replicated prefix in key order, from the key `from` on.
+pub fn versions(
+    view: &impl Tables,
+    prefix: Key,
+    from: Key,
+) -> impl Iterator<Item = Result<Change, EngineError>> {
+    stamps(view, prefix, from).map(move |found| {
+        let (key, stamped) = found?;
+        Ok(Change { version: stamped.version(view, &key)?, key })
+    })
+}
+
+/// A row of the `Feed` table.
+pub(super) struct Listed {
+    pub(super) key: Key,
+    pub(super) sequence: u64,
+    /// The origin of the cluster that sent this version, and so does not need it.
+    pub(super) sender: u64,
+    pub(super) is_deleted: bool,
+}
+
+fn feed_key(feed: u64, sequence: u64) -> Key {
+    (u128::from(feed) << 64 | u128::from(sequence)).to_be_bytes()[..].into()
+}
+
+/// The changes of a feed after the sequence number `after`.
+pub(super) fn feed(
+    view: &impl Tables,
+    feed: u64,
+    after: u64,
+) -> impl Iterator<Item = Result<Listed, EngineError>> {
+    view.rows(Table::Feed, feed_key(feed, after.saturating_add(1)))
+        .take_while(move |found| found.as_ref().map_or(true, |(key, _)| key.starts_with(&feed.to_be_bytes())))
+        .map(|found| {
+            let (_, Row { words: [sequence, sender, is_deleted, _], bytes }) = found?;
+            Ok(Listed { key: (&bytes).into(), sequence, sender, is_deleted: is_deleted != 0 })
+        })
+}
+
+/// A new version of a key, without its value.
+pub(super) struct Update {
+    pub(super) key: Key,
+    pub(super) stamp: Stamp,
+    pub(super) is_deleted: bool,
+    pub(super) sender: u64,
+}
+
+impl Space {
+    /// Replaces the key's row `old`, and moves the key to the end of the feed.
+    pub(super) fn record(&mut self, update: Update, old: Option<Stamped>, rows: &mut Vec<RowChange>) {
+        let Update { key, stamp, is_deleted, sender } = update;
+        let mut unsettled = Frontier::default();
+        if let Some(old) = old {
+            self.unlist(&old, rows);
+            unsettled = old.unsettled;
+            if !old.is_deleted {
+                unsettled.advance(old.stamp);
+            }
+            unsettled.stamps.retain(|stamp| !self.frontier.covers(*stamp));
+        }
+        if self.tombstones == 0 {
+            self.swept = self.sequence;
+        }
+        self.sequence += 1;
+        self.tombstones += u64::from(is_deleted);
+        let listed =
+            Row { words: [self.sequence, sender, is_deleted.into(), 0], bytes: key.as_slice().into() };
+        let feed_key = feed_key(self.first_origin, self.sequence);
+        rows.push(RowChange { table: Table::Feed, key: feed_key, row: Some(listed) });
+        let bytes = if unsettled.stamps.is_empty() { Bytes::default() } else { to_bytes(&unsettled).into() };
+        let stamped = Row { words: [stamp.time, stamp.origin, self.sequence, is_deleted.into()], bytes };
+        rows.push(RowChange { table: Table::Stamps, key, row: Some(stamped) });
+    }
+
+    /// Removes both rows of a key.
+    pub(super) fn erase(&mut self, key: Key, old: &Stamped, rows: &mut Vec<RowChange>) {
+        self.unlist(old, rows);
+        rows.push(RowChange { table: Table::Stamps, key, row: None });
+    }
+
+    fn unlist(&mut self, old: &Stamped, rows: &mut Vec<RowChange>) {
+        self.tombstones -= u64::from(old.is_deleted);
+        rows.push(RowChange {
+            table: Table::Feed,
+            key: feed_key(self.first_origin, old.sequence),
+            row: None,
+        });
+    }
+}

@@ -1,0 +1,326 @@
+//! The replicated prefixes and their links, which share one row of the `Meta` table.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::message::{Batch, Cursor, Pull, Refusal};
+use super::rules::Rules;
+use super::stamp::{Frontier, Stamp};
+use crate::codec::{from_bytes, to_bytes};
+use crate::kv::{EngineError, Key, LeaseId, Put};
+use crate::machine::{self, Op, Row, RowChange, Table, Tables, for_each_op};
+use crate::random::Random;
+
+const KEY: &[u8] = b"state/geo";
+
+/// How many prefixes a cluster can replicate.
+pub const PREFIXES_MAX: usize = 16;
+/// The longest replicated prefix.
+pub const PREFIX_BYTES_MAX: usize = 256;
+/// How many clusters a cluster can be linked to.
+pub const LINKS_MAX: usize = 8;
+
+/// The time of the keys that existed before their prefix was replicated. Every write outranks them.
+pub(super) const EXISTING_TIME: u64 = 1;
+
+/// All that a cluster knows about its replication.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct State {
+    /// A random id, or 0 if the cluster has not needed one since it was created or restored. Raft's cluster id would not
+    /// do, because clusters with equal names and tokens share it.
+    pub id: u64,
+    /// How many origins were derived from the id.
+    pub(super) origins: u64,
+    /// The linked clusters.
+    pub peers: Vec<Peer>,
+    /// The replicated prefixes. No two overlap.
+    pub spaces: Vec<Space>,
+}
+
+/// A linked cluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Peer {
+    /// The name that the operator gave the link.
+    pub name: String,
+    /// The cluster's [id](State::id).
+    pub id: u64,
+    /// Its client URLs.
+    pub urls: Vec<String>,
+}
+
+impl Peer {
+    /// Describes a cluster.
+    #[must_use]
+    pub fn new(name: String, id: u64, urls: Vec<String>) -> Peer {
+        Peer { name, id, urls }
+    }
+}
+
+/// One replicated prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Space {
+    /// The prefix.
+    pub prefix: Key,
+    /// Whether it is ready for batches.
+    pub phase: Phase,
+    /// The first origin. It names the feed's rows, and stamps the keys that existed before.
+    pub(super) first_origin: u64,
+    /// The origin of local writes.
+    pub origin: u64,
+    /// The hybrid logical clock. No stamp of this prefix is later.
+    pub clock: u64,
+    /// The writes that this cluster has seen.
+    pub frontier: Frontier,
+    /// The last change of the feed.
+    pub sequence: u64,
+    /// How far the feed was searched for tombstones.
+    pub(super) swept: u64,
+    /// The place in the feed of the last collected tombstone.
+    pub(super) collected: u64,
+    /// The number of tombstones.
+    pub tombstones: u64,
+    /// The clusters from which it is pulled.
+    pub links: Vec<Link>,
+}
+
+/// The stage of a prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Phase {
+    /// The existing keys from this one on still need their stamps.
+    Stamping(Key),
+    /// Batches are served and merged.
+    Active,
+    /// The stamps are being removed.
+    Forgetting,
+}
+
+/// The progress of one prefix from one cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Link {
+    /// The [id](Peer::id) of that cluster.
+    pub peer: u64,
+    /// How far its feed is merged here.
+    pub cursor: Cursor,
+    /// How far it had merged this cluster's feed, as of its last complete batch.
+    pub acknowledged: u64,
+    /// The number of puts and deletes that merges have made.
+    pub merged: u64,
+    /// The number of merged writes that were concurrent with the local version.
+    pub conflicts: u64,
+    /// The number of conflicts that the local version lost.
+    pub overwritten: u64,
+    /// The number of merges of whole states that have begun.
+    pub state_merges: u64,
+}
+
+impl Space {
+    fn new(prefix: Key, origin: u64) -> Space {
+        Space {
+            phase: Phase::Stamping(prefix.clone()),
+            prefix,
+            first_origin: origin,
+            origin,
+            clock: EXISTING_TIME,
+            frontier: Frontier { stamps: alloc::vec![Stamp { time: EXISTING_TIME, origin }] },
+            sequence: 0,
+            swept: 0,
+            collected: 0,
+            tombstones: 0,
+            links: Vec::new(),
+        }
+    }
+
+    /// Whether writes of this key get stamps.
+    pub(super) fn stamps(&self, key: &[u8]) -> bool {
+        self.phase != Phase::Forgetting && key.starts_with(&self.prefix)
+    }
+
+    /// Issues the stamp of a local write whose proposer's clock showed `clock`.
+    pub(super) fn next_stamp(&mut self, clock: u64) -> Stamp {
+        self.clock = clock.max(self.clock.saturating_add(1));
+        let stamp = Stamp { time: self.clock, origin: self.origin };
+        self.frontier.advance(stamp);
+        stamp
+    }
+
+    /// The link to the cluster with this id.
+    #[must_use]
+    pub fn link(&self, peer: u64) -> Option<&Link> {
+        self.links.iter().find(|link| link.peer == peer)
+    }
+
+    /// How far in the feed tombstones may go. A prefix without links keeps them, since it may be linked again.
+    pub(super) fn collectable<R: Rules>(&self) -> u64 {
+        R::collects_up_to(self.links.iter().map(|link| link.acknowledged).min().unwrap_or(0), self.sequence)
+    }
+
+    pub(super) fn is_tidy_due<R: Rules>(&self) -> bool {
+        self.phase != Phase::Active || self.tombstones > 0 && self.swept < self.collectable::<R>()
+    }
+}
+
+impl State {
+    /// Reads the state of a view.
+    pub fn of(view: &impl Tables) -> Result<State, EngineError> {
+        let Some(row) = view.row(Table::Meta, KEY)? else { return Ok(State::default()) };
+        from_bytes(&row.bytes)
+            .map_err(|error| EngineError { reason: format!("the links are malformed: {error}") })
+    }
+
+    /// Whether a view has a replicated prefix. This decodes nothing.
+    pub fn is_replicating(view: &impl Tables) -> Result<bool, EngineError> {
+        Ok(view.row(Table::Meta, KEY)?.is_some_and(|row| row.words[0] > 0))
+    }
+
+    pub(super) fn to_change(&self) -> RowChange {
+        let row = Row { words: [self.spaces.len() as u64, 0, 0, 0], bytes: to_bytes(self).into() };
+        RowChange { table: Table::Meta, key: KEY.into(), row: Some(row) }
+    }
+
+    /// The replicated prefix that equals `prefix`.
+    #[must_use]
+    pub fn space(&self, prefix: &[u8]) -> Option<&Space> {
+        self.spaces.iter().find(|space| *space.prefix == *prefix)
+    }
+
+    pub(super) fn space_mut(&mut self, prefix: &[u8]) -> Result<&mut Space, Refusal> {
+        self.spaces.iter_mut().find(|space| *space.prefix == *prefix).ok_or(Refusal::NotReplicated)
+    }
+
+    /// The request for the next batch of a link, if the link exists and its prefix is ready.
+    #[must_use]
+    pub fn pull(&self, source: u64, prefix: &[u8]) -> Option<Pull> {
+        let space = self.space(prefix).filter(|space| space.phase == Phase::Active)?;
+        let cursor = space.link(source)?.cursor.clone();
+        Some(Pull {
+            source,
+            target: self.id,
+            target_origin: space.origin,
+            prefix: space.prefix.clone(),
+            cursor,
+        })
+    }
+
+    /// Whether a merge of this batch would change anything. Idle links write nothing to the log.
+    #[must_use]
+    pub fn has_news(&self, batch: &Batch) -> bool {
+        let Some(space) = self.space(&batch.pull.prefix) else { return false };
+        let frees_tombstones = |link: &Link| space.tombstones > 0 && batch.acknowledged > link.acknowledged;
+        batch.next != batch.pull.cursor
+            || !space.frontier.covers_all(&batch.frontier)
+            || space.link(batch.pull.source).is_some_and(frees_tombstones)
+    }
+
+    /// Whether a [`Tidy`](super::Command::Tidy) has work.
+    #[must_use]
+    pub fn is_tidy_due<R: Rules>(&self) -> bool {
+        self.spaces.iter().any(|space| self.id == 0 || space.is_tidy_due::<R>())
+    }
+
+    /// A replicated prefix in which the command may attach a key to a lease. Other clusters do not have that lease.
+    #[must_use]
+    pub fn leased_prefix(&self, command: &machine::Command) -> Option<&Key> {
+        let of =
+            |put: &Put| self.spaces.iter().find(|space| put.lease != LeaseId::NONE && space.stamps(&put.key));
+        let mut found = None;
+        match command {
+            machine::Command::Put(put) => found = of(put),
+            machine::Command::Txn(txn) => for_each_op(txn, &mut |op| {
+                if let Op::Put(put) = op {
+                    found = found.or(of(put));
+                }
+            }),
+            _ => {}
+        }
+        found.map(|space| &space.prefix)
+    }
+
+    /// Chooses an id, if the cluster has none. The prefixes of a restored cluster get new origins with it.
+    pub(super) fn identify<R: Rules>(&mut self, random: u64) {
+        if self.id == 0 {
+            let earlier = self.spaces.first().map_or(0, |space| space.origin);
+            self.id = Random::new(random ^ earlier).next_u64().max(1);
+            for at in (0..self.spaces.len()).filter(|_| R::restore_changes_origin()) {
+                self.spaces[at].origin = self.next_origin();
+            }
+        }
+    }
+
+    fn next_origin(&mut self) -> u64 {
+        self.origins += 1;
+        self.id.wrapping_add(self.origins).max(1)
+    }
+
+    pub(super) fn link(&mut self, peer: &Peer, prefixes: &[Key]) -> Result<(), Refusal> {
+        if peer.id == self.id {
+            return Err(Refusal::Itself);
+        } else if let Some(other) = self.peers.iter().find(|it| it.id == peer.id && it.name != peer.name) {
+            return Err(Refusal::LinkedAs(other.name.clone()));
+        }
+        let new_link = Link { peer: peer.id, ..Link::default() };
+        match self.peers.iter_mut().find(|known| known.name == peer.name) {
+            Some(known) => {
+                let old_id = core::mem::replace(known, peer.clone()).id;
+                let links = self.spaces.iter_mut().flat_map(|space| &mut space.links);
+                links
+                    .filter(|it| it.peer == old_id && old_id != peer.id)
+                    .for_each(|it| it.clone_from(&new_link));
+            }
+            None => self.peers.push(peer.clone()),
+        }
+        for prefix in prefixes {
+            let space = self.space_for(prefix)?;
+            if space.link(peer.id).is_none() {
+                space.links.push(new_link.clone());
+            }
+        }
+        self.drop_unused_peers();
+        if self.peers.len() > LINKS_MAX { Err(Refusal::TooLarge) } else { Ok(()) }
+    }
+
+    /// The space of a prefix, which is created if it is new.
+    fn space_for(&mut self, prefix: &Key) -> Result<&mut Space, Refusal> {
+        let overlaps = |space: &&Space| space.prefix.starts_with(prefix) || prefix.starts_with(&space.prefix);
+        match self.spaces.iter().find(overlaps) {
+            Some(space) if space.phase == Phase::Forgetting => return Err(Refusal::Busy),
+            Some(space) if space.prefix != *prefix => return Err(Refusal::Overlaps(space.prefix.clone())),
+            Some(_) => {}
+            None if self.spaces.len() >= PREFIXES_MAX || prefix.len() > PREFIX_BYTES_MAX => {
+                return Err(Refusal::TooLarge);
+            }
+            None => {
+                let origin = self.next_origin();
+                self.spaces.push(Space::new(prefix.clone(), origin));
+            }
+        }
+        self.space_mut(prefix)
+    }
+
+    pub(super) fn unlink(&mut self, name: &str, prefix: Option<&Key>) -> Result<(), Refusal> {
+        let id = self.peers.iter().find(|peer| peer.name == name).ok_or(Refusal::NotLinked)?.id;
+        let mut result = Err(Refusal::NotLinked);
+        for space in &mut self.spaces {
+            if prefix.is_none_or(|prefix| *prefix == space.prefix) && space.link(id).is_some() {
+                space.links.retain(|link| link.peer != id);
+                result = Ok(());
+            }
+        }
+        self.drop_unused_peers();
+        result
+    }
+
+    fn drop_unused_peers(&mut self) {
+        self.peers.retain(|peer| self.spaces.iter().any(|space| space.link(peer.id).is_some()));
+    }
+
+    pub(super) fn forget(&mut self, prefix: &[u8]) -> Result<(), Refusal> {
+        let space = self.space_mut(prefix)?;
+        space.links.is_empty().then(|| space.phase = Phase::Forgetting).ok_or(Refusal::StillLinked)
+    }
+}
