@@ -62,7 +62,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [widen, random-walks, simulation-conformance, etcd, torture, engines, shards, shard-torture, repair-torture, region-torture, kubernetes-on-disk, upgrade, large, planted, mutants]
+        step: [widen, random-walks, simulation-conformance, etcd, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, upgrade, large, planted, mutants]
     env:
       DKV_SEED: ${{ needs.seed.outputs.seed }}
     steps:

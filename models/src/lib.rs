@@ -8,6 +8,7 @@
 //! | [`bug_search`] | searches for every injected bug |
 //! | [`explorer`] | stateright's Explorer, and traces as text |
 //! | [`suite`] | runs configurations and auxiliary models in parallel |
+//! | [`geo`] | the model of the replication between clusters |
 //! | [`shard`] | the model of transactions across groups, and of moves of slots |
 //! | [`engine`] | the model of the disk engines |
 //! | [`machine`] | models of history, leases and watches in the state machine |
@@ -90,6 +91,7 @@ pub mod configurations;
 pub mod direct;
 pub mod engine;
 pub mod explorer;
+pub mod geo;
 pub mod host;
 pub mod inputs;
 pub mod machine;

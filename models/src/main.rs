@@ -17,6 +17,7 @@ use clap::{Parser, Subcommand};
 use dkv_models::bugs::Bug;
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::engine::bugs::EngineBug;
+use dkv_models::geo::bugs::GeoBug;
 use dkv_models::host::bugs::HostBug;
 use dkv_models::machine::bugs::MachineBug;
 use dkv_models::shard::bugs::ShardBug;
@@ -177,6 +178,11 @@ enum Command {
     /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
     /// interrupted.
     Shard(cli::scenarios::Arguments<ShardBug>),
+    /// Checks the model of linked clusters: merges, the collection of tombstones, and restores.
+    ///
+    /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
+    /// interrupted.
+    Geo(cli::scenarios::Arguments<GeoBug>),
     /// Lists the configurations.
     List {
         /// List the injected bugs instead.
@@ -222,6 +228,7 @@ fn main() -> ExitCode {
         Command::Host(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Machine(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Engine(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
+        Command::Geo(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Shard(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Bugs { bugs, json, save, threads, sharding } => {
             let threads = threads.unwrap_or_else(cores);

@@ -37,10 +37,13 @@ pub mod action;
 mod agenda;
 mod client;
 pub mod coverage;
+mod group;
 pub mod history;
 #[doc(hidden)]
 pub mod isolation;
 pub mod linearizable;
+#[doc(hidden)]
+pub mod links;
 mod nemesis;
 mod oracle;
 mod patience;

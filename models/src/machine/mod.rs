@@ -43,7 +43,7 @@ macro_rules! invariants {
         ]
     };
 }
-use invariants;
+pub(crate) use invariants;
 
 impl Scenario {
     /// The scenario with this name.

@@ -22,6 +22,7 @@ const LAYERS: &[&str] = &[
     "machine",
     "engine",
     "shard",
+    "geo",
     "suite",
     "explorer",
     "bug_search",

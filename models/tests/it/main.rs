@@ -15,6 +15,7 @@ mod explorer;
 mod gate;
 mod headline;
 mod histories;
+mod geo_model;
 mod host;
 mod layout;
 mod machine;

@@ -1,10 +1,10 @@
 //! `dkv sim`: runs seeded simulations with fault injection, or replays one seed.
 
 mod bench;
+mod groups;
 mod logs;
 mod replay;
 mod servers;
-mod shards;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -15,6 +15,7 @@ use super::{FAILED, USAGE, fail, print};
 use crate::cluster::Shipped;
 use crate::sim::BriefSessions;
 use crate::sim::shard::Shard;
+use crate::tools::campaign::groups::Kind;
 use crate::tools::campaign::scenario_file::{NoScenario, write_scenario};
 use crate::tools::campaign::summary::{self, Finding};
 use crate::tools::campaign::{self, Campaign, interrupt, report};
@@ -71,7 +72,9 @@ enum Command {
     /// Simulate whole servers, with their timeouts, retries, membership changes and admission of peers
     Servers(servers::Arguments),
     /// Simulate sharded clusters, and check their transactions for anomalies while slots move
-    Shards(shards::Arguments),
+    Shards(groups::Arguments),
+    /// Simulate three linked clusters, cut regions off, and check that they converge
+    Links(groups::Arguments),
     /// Measure steps per second on one thread, and the memory of a long run
     Bench(bench::Arguments),
 }
@@ -96,7 +99,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         Some(Command::Bench(arguments)) => return bench::run(arguments),
         Some(Command::Logs(arguments)) => return logs::run(arguments),
         Some(Command::Servers(arguments)) => return servers::run(arguments),
-        Some(Command::Shards(arguments)) => return shards::run(arguments),
+        Some(Command::Shards(arguments)) => return groups::run(Kind::Shards, arguments),
+        Some(Command::Links(arguments)) => return groups::run(Kind::Links, arguments),
         None => {}
     }
     // clap waives what an option requires when that conflicts with another one that is there.

@@ -12,7 +12,6 @@
 //!
 //! Not simulated: the server's own driver of the procedures, moves of replicas, watches and the engines on disk.
 
-mod groups;
 mod tasks;
 
 use alloc::collections::BTreeMap;
@@ -21,8 +20,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use self::groups::{ELECTION_MS, Group, IN_MEMORY, REPLICAS};
 use self::tasks::{Event, Task, Waiter, Work, change};
+use super::group::{ELECTION_MS, Group, IN_MEMORY, REPLICAS};
 use super::isolation::workload::{Observation, Operation, Workload};
 use super::isolation::{Anomaly, Transaction};
 use crate::kv::{KeyRange, View};

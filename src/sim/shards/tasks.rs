@@ -6,7 +6,6 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::groups::{ELECTION_MS, NOT_RUNNING};
 use super::{Run, TICK_MS};
 use crate::machine::OpOutcome;
 use crate::replica::Failure;
@@ -14,6 +13,7 @@ use crate::shard::{
     Answer, Call, Change, Command, Coordinator, GroupId, Map, Mover, Next, Pause, Procedure, Query, Recovery,
     Reply, Request, Rules, Step, TxnError,
 };
+use crate::sim::group::{ELECTION_MS, NOT_RUNNING};
 use crate::sim::isolation::workload::{Operation, Outcome};
 
 /// How long a task waits for the replies of one round.

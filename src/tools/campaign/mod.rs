@@ -6,6 +6,7 @@
 pub(crate) mod bench;
 mod coverage;
 pub(crate) mod format;
+pub(crate) mod groups;
 pub(crate) mod interrupt;
 pub(crate) mod observed;
 pub(crate) mod progress;
@@ -13,7 +14,6 @@ pub(crate) mod report;
 pub(crate) mod scenario_file;
 mod seeds;
 pub(crate) mod servers;
-pub(crate) mod shards;
 mod stopwatch;
 pub(crate) mod summary;
 pub(crate) mod trial;

@@ -1,4 +1,4 @@
-//! Runs the [simulation of a sharded cluster](crate::sim::shards) for many seeds.
+//! Runs a simulation of several Raft groups for many seeds.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,24 @@ use super::format::grouped;
 use super::trial::{NO_PANIC, catch};
 use super::{Campaign, seeds};
 use crate::sim::isolation::Anomaly;
+use crate::sim::links;
 use crate::sim::shards::{Report, Run, SmallPages};
+
+/// What the groups are.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Kind {
+    Shards,
+    Links,
+}
+
+impl Kind {
+    fn command(self) -> &'static str {
+        match self {
+            Kind::Shards => "shards",
+            Kind::Links => "links",
+        }
+    }
+}
 
 /// The totals over all seeds.
 #[derive(Debug, Default, Serialize)]
@@ -34,7 +51,7 @@ pub(crate) struct Failure {
 
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "sharded clusters: seeds {}, steps {}", grouped(self.seeds), grouped(self.steps))?;
+        writeln!(f, "seeds {}, steps {}", grouped(self.seeds), grouped(self.steps))?;
         self.counts
             .iter()
             .try_for_each(|(name, count)| writeln!(f, "{:>12}  {}", grouped(*count), name.replace('_', " ")))
@@ -44,25 +61,31 @@ impl fmt::Display for Totals {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Failure { seed, name, detail, replay } = self;
-        write!(
-            f,
-            "seed {seed} of the shard simulation shows {name}: {detail}\nTo see its steps, run: {replay}"
-        )
+        write!(f, "seed {seed} shows {name}: {detail}\nTo see its steps, run: {replay}")
     }
 }
 
 /// Runs one seed. Also returns its trace, which is empty unless `is_traced`.
-pub(crate) fn run_seed(seed: u64, is_traced: bool) -> (Report, Vec<String>) {
-    let mut run = Run::<SmallPages>::new(seed, is_traced);
-    let report = catch(|| run.run()).unwrap_or_else(|panic| Report {
+pub(crate) fn run_seed(kind: Kind, seed: u64, is_traced: bool) -> (Report, Vec<String>) {
+    let (report, trace) = match kind {
+        Kind::Shards => {
+            let mut run = Run::<SmallPages>::new(seed, is_traced);
+            (catch(|| run.run()), run.take_trace())
+        }
+        Kind::Links => {
+            let mut run = links::Run::new(seed, is_traced);
+            (catch(|| run.run()), run.take_trace())
+        }
+    };
+    let report = report.unwrap_or_else(|panic| Report {
         violations: vec![Anomaly { name: NO_PANIC, witness: panic.to_string() }],
         ..Report::default()
     });
-    (report, run.take_trace())
+    (report, trace)
 }
 
 impl Totals {
-    pub(crate) fn add(&mut self, seed: u64, report: Report) {
+    pub(crate) fn add(&mut self, kind: Kind, seed: u64, report: Report) {
         self.seeds += 1;
         self.steps += report.steps;
         report.counts.into_iter().for_each(|(name, count)| *self.counts.entry(name).or_default() += count);
@@ -70,19 +93,19 @@ impl Totals {
             seed,
             name,
             detail: witness,
-            replay: format!("dkv sim shards --seed {seed} --trace"),
+            replay: format!("dkv sim {} --seed {seed} --trace", kind.command()),
         });
         self.failure = self.failure.take().into_iter().chain(failure).min_by_key(|failure| failure.seed);
     }
 }
 
 /// Runs the seeds of a campaign until the first failure or an interrupt.
-pub(crate) fn run(campaign: Campaign, may_draw: bool) -> Totals {
+pub(crate) fn run(kind: Kind, campaign: Campaign, may_draw: bool) -> Totals {
     let mut totals = Totals::default();
     let add = |(seed, report)| {
-        totals.add(seed, report);
+        totals.add(kind, seed, report);
         if totals.failure.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(totals.steps) }
     };
-    seeds::run_all(campaign, may_draw, |seed| (seed, run_seed(seed, false).0), add);
+    seeds::run_all(campaign, may_draw, |seed| (seed, run_seed(kind, seed, false).0), add);
     totals
 }

@@ -1,11 +1,11 @@
-//! `dkv sim shards`: simulates sharded clusters, or prints the requests and faults of one seed.
+//! `dkv sim shards` and `dkv sim links`: simulate many seeds, or print the requests and faults of one.
 
 use std::process::ExitCode;
 
 use serde::Serialize;
 
 use crate::cli::{FAILED, fail, print};
-use crate::tools::campaign::shards::{self, Totals};
+use crate::tools::campaign::groups::{self, Kind, Totals};
 use crate::tools::campaign::{Campaign, interrupt};
 use crate::tools::json;
 
@@ -35,19 +35,19 @@ struct TotalsJson<'a> {
     interrupted: bool,
 }
 
-pub(super) fn run(arguments: &Arguments) -> ExitCode {
+pub(super) fn run(kind: Kind, arguments: &Arguments) -> ExitCode {
     let Arguments { seed, seeds, threads, trace, json } = *arguments;
     interrupt::watch();
     let (mut totals, mut printed) = (Totals::default(), Ok(()));
     if trace {
-        let (report, lines) = shards::run_seed(seed, true);
+        let (report, lines) = groups::run_seed(kind, seed, true);
         printed = print(&(lines.join("\n") + "\n"));
-        totals.add(seed, report);
+        totals.add(kind, seed, report);
     } else {
         // A seed lasts for a fixed virtual time, not for a number of steps.
         let campaign =
             Campaign { first_seed: seed, seeds, steps: 0, threads: threads.unwrap_or_else(super::cores) };
-        totals = shards::run(campaign, !json);
+        totals = groups::run(kind, campaign, !json);
     }
     let interrupted = interrupt::is_requested();
     let summary = if json {

@@ -1,20 +1,23 @@
-//! The Raft groups of a simulated sharded cluster, and their faults.
+//! One simulated Raft group with its faults: a shard, or a region among linked clusters.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt::Display;
 use core::marker::PhantomData;
 
+use super::links::SmallBatches;
 use crate::cluster::{Cluster, Options, Outcome};
 use crate::codec::from_bytes;
 use crate::codec::kv::ApplyError;
+use crate::geo;
 use crate::kv::EngineError;
 use crate::machine::{self, Machine, Meta, Response, Snapshot};
-use crate::raft::{Bytes, Entry, EntryId, NodeId, Payload, Refusal, RequestId};
+use crate::raft::{Bytes, Entry, EntryId, Index, NodeId, Payload, Refusal, RequestId};
 use crate::random::Random;
 use crate::replica::{Failure, SnapshotPolicy, StateMachine};
-use crate::shard::{self, GroupId, Query, Reply, Request, Rules};
+use crate::shard::{self, Query, Reply, Request, Rules};
 
 pub(super) const REPLICAS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 pub(super) const ELECTION_MS: u64 = 80;
@@ -27,9 +30,9 @@ pub(super) const IN_MEMORY: &str = "an engine in memory does not fail";
 
 /// The state machine of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct ShardMachine<R>(Machine, PhantomData<R>);
+struct GroupMachine<R>(Machine, PhantomData<R>);
 
-impl<R: Rules> StateMachine for ShardMachine<R> {
+impl<R: Rules> StateMachine for GroupMachine<R> {
     type Command = Bytes;
     type Response = Response;
     type Query = Query;
@@ -38,7 +41,11 @@ impl<R: Rules> StateMachine for ShardMachine<R> {
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Response, ApplyError> {
         let entry = Entry { id, payload: Payload::Command(command.clone()) };
-        let response = shard::apply_entry::<R, _, _>(&mut self.0, &entry)?;
+        let response = if shard::is_command(command) {
+            shard::apply_entry::<R, _, _>(&mut self.0, &entry)?
+        } else {
+            geo::apply_entry::<SmallBatches, _, _>(&mut self.0, &entry)?
+        };
         if let Some(compacted) = Meta::of(self.0.engine()).map_err(ApplyError::Engine)?.compacted {
             self.0.sweep(compacted, 2).map_err(ApplyError::Engine)?;
         }
@@ -70,7 +77,7 @@ impl<R: Rules> StateMachine for ShardMachine<R> {
 
 /// One group. `W` identifies the task that waits for a reply.
 pub(super) struct Group<R: Rules, W> {
-    cluster: Cluster<ShardMachine<R>>,
+    cluster: Cluster<GroupMachine<R>>,
     /// The replica, the deadline and the waiter of each request.
     pending: BTreeMap<RequestId, (NodeId, u64, W)>,
     /// When the current faults end.
@@ -117,6 +124,18 @@ impl<R: Rules, W> Group<R, W> {
         self.pending.insert(id, (at, self.cluster.time_ms() + REQUEST_MS, waiter));
     }
 
+    /// Proposes an entry that is not a command of sharding.
+    pub(super) fn propose(&mut self, entry: Bytes, waiter: W, random: &mut Random) {
+        let at = self.pick(random);
+        self.pending
+            .insert(self.cluster.submit(at, entry), (at, self.cluster.time_ms() + REQUEST_MS, waiter));
+    }
+
+    /// A committed entry, until all replicas have durably purged it.
+    pub(super) fn committed(&self, index: Index) -> Option<&Entry<Bytes>> {
+        self.cluster.ledger().entry(index)
+    }
+
     /// Fires the timers that are due, and lets most disks sync and most packets travel one hop. Returns the new replies.
     pub(super) fn tick(&mut self, now_ms: u64, loss_permille: u64, random: &mut Random) -> Vec<(W, Reply)> {
         self.cluster.advance_to(now_ms);
@@ -161,6 +180,7 @@ impl<R: Rules, W> Group<R, W> {
                     response: Response { outcome: machine::Outcome::Shard(bytes), .. },
                     ..
                 } => from_bytes(&bytes).expect("a reply decodes"),
+                Outcome::Applied { .. } => Reply::Done,
                 Outcome::Read(reply) => reply,
                 Outcome::Failed(failure) => Reply::Failed(failure),
                 other => unreachable!("no request of a group has the outcome {other:?}"),
@@ -204,7 +224,7 @@ impl<R: Rules, W> Group<R, W> {
     }
 
     /// A violated invariant of Raft, or the failure of a state machine.
-    pub(super) fn violation(&self, group: GroupId) -> Option<String> {
+    pub(super) fn violation(&self, group: impl Display) -> Option<String> {
         let fault = || self.cluster.members().values().find_map(|member| member.fault()).map(String::from);
         let violation = self.cluster.violation().map(|violation| format!("{violation}")).or_else(fault);
         violation.map(|violation| format!("in group {group}: {violation}"))

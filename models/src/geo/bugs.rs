@@ -1,0 +1,132 @@
+//! Injected bugs of the replication between clusters. Each replaces one of the [`Rules`].
+
+use std::cell::Cell;
+
+use dkv::geo::{Rules, Shipped, Version};
+
+use crate::checker::injection::bugs;
+
+bugs! {
+    /// A bug of the replication between clusters.
+    GeoBug:
+    NoTieBreak "no-tie-break"
+        "Of two writes with the same time, each region keeps its own."
+        in "geo-conflict", breaks no_write_lost | no_outranked_value | healed_regions_converge;
+    TombstoneKeepsOlderStamp "tombstone-keeps-older-stamp"
+        "A tombstone is not replaced by a later one."
+        in "geo-chain", breaks no_outranked_value | healed_regions_converge;
+    TombstonesCollectedByAge "tombstones-collected-by-age"
+        "A tombstone is collected although a linked region has not merged it."
+        in "geo-delete", breaks no_outranked_value | no_value_returns | healed_regions_converge;
+    ClockIgnoresMerges "clock-ignores-merges"
+        "A merge does not advance the clock."
+        in "geo-conflict", breaks writes_outrank_what_they_saw;
+    CursorOutsideBatch "cursor-outside-batch"
+        "The cursor moves to the end of the feed, although the batch ends earlier."
+        in "geo-batches", breaks no_write_lost | no_outranked_value;
+    CursorUnchecked "cursor-unchecked"
+        "A batch is merged although the one before it was lost."
+        in "geo-batches", breaks no_write_lost | no_outranked_value;
+    MergedWritesRestamped "merged-writes-restamped"
+        "A merged write gets a new stamp, and travels on as a new write."
+        in "geo-conflict", breaks only_clients_write;
+    StateMergeWithoutTombstones "state-merge-without-tombstones"
+        "A merge of whole states leaves out tombstones."
+        in "geo-first-link", breaks no_outranked_value;
+    BackupRevivesKeys "backup-revives-keys"
+        "A merge keeps a value that the other region has seen and deleted."
+        in "geo-restore", breaks no_value_returns | healed_regions_converge;
+    RestoreKeepsOrigin "restore-keeps-origin"
+        "A restored region goes on writing under its old origin."
+        in "geo-restore", breaks no_write_lost | healed_regions_converge;
+    UnsettledTombstoneCollected "unsettled-tombstone-collected"
+        "A tombstone is collected although the frontier does not cover the value that it replaced."
+        in "geo-lost-region", breaks no_value_returns;
+    WinningTombstoneNotRepeated "winning-tombstone-not-repeated"
+        "A region does not tell the sender of a value that a tombstone has defeated it."
+        in "geo-relink", breaks healed_regions_converge;
+}
+
+thread_local! {
+    static ACTIVE: Cell<Option<GeoBug>> = const { Cell::new(None) };
+}
+
+/// Runs `body` with this bug active in this thread.
+pub(super) fn with_bug<T>(bug: Option<GeoBug>, body: impl FnOnce() -> T) -> T {
+    let outer = ACTIVE.replace(bug);
+    let result = body();
+    ACTIVE.set(outer);
+    result
+}
+
+fn is(bug: GeoBug) -> bool {
+    ACTIVE.get() == Some(bug)
+}
+
+/// The rules that ship, except for the active bug and batches of one key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Injected;
+
+impl Rules for Injected {
+    fn outranks(remote: &Version, local: &Version) -> bool {
+        match ACTIVE.get() {
+            Some(GeoBug::NoTieBreak) => remote.stamp.time > local.stamp.time,
+            Some(GeoBug::TombstoneKeepsOlderStamp) if remote.value.is_none() && local.value.is_none() => {
+                false
+            }
+            _ => Shipped::outranks(remote, local),
+        }
+    }
+
+    fn drops_replaced_values() -> bool {
+        !is(GeoBug::BackupRevivesKeys) && Shipped::drops_replaced_values()
+    }
+
+    fn clock_follows_merges() -> bool {
+        !is(GeoBug::ClockIgnoresMerges) && Shipped::clock_follows_merges()
+    }
+
+    fn restamps_merged_writes() -> bool {
+        is(GeoBug::MergedWritesRestamped) || Shipped::restamps_merged_writes()
+    }
+
+    fn checks_cursor() -> bool {
+        !is(GeoBug::CursorUnchecked) && Shipped::checks_cursor()
+    }
+
+    fn cursor_after(last_in_batch: u64, last_in_feed: u64) -> u64 {
+        if is(GeoBug::CursorOutsideBatch) {
+            last_in_feed
+        } else {
+            Shipped::cursor_after(last_in_batch, last_in_feed)
+        }
+    }
+
+    fn copies_tombstones() -> bool {
+        !is(GeoBug::StateMergeWithoutTombstones) && Shipped::copies_tombstones()
+    }
+
+    fn collects_up_to(acknowledged: u64, last_in_feed: u64) -> u64 {
+        if is(GeoBug::TombstonesCollectedByAge) {
+            last_in_feed
+        } else {
+            Shipped::collects_up_to(acknowledged, last_in_feed)
+        }
+    }
+
+    fn keeps_unsettled_tombstones() -> bool {
+        !is(GeoBug::UnsettledTombstoneCollected) && Shipped::keeps_unsettled_tombstones()
+    }
+
+    fn repeats_winning_tombstones() -> bool {
+        !is(GeoBug::WinningTombstoneNotRepeated) && Shipped::repeats_winning_tombstones()
+    }
+
+    fn restore_changes_origin() -> bool {
+        !is(GeoBug::RestoreKeepsOrigin) && Shipped::restore_changes_origin()
+    }
+
+    fn keys_per_step() -> usize {
+        1
+    }
+}

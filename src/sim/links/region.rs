@@ -1,0 +1,217 @@
+//! One linked cluster as a single state machine, with the checks that the simulation and the model share.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use crate::codec::to_bytes;
+use crate::geo::{self, Batch, Change, Command, Peer, Pull, Reply, Rules, State, Version};
+use crate::kv::{self, Delete, Key, KeyRange, Members, Put, View};
+use crate::machine::{self, Level, Machine, Table, Tables, members_digest};
+use crate::raft::{Bytes, Entry, EntryId, Payload, Term};
+use crate::sim::group::IN_MEMORY;
+use crate::sim::isolation::Anomaly;
+
+/// The replicated prefix.
+pub const PREFIX: &str = "/";
+
+/// The writes of all clients in all regions.
+pub type Writes = BTreeSet<Change>;
+
+/// The entry that raises a new cluster to the level that links need.
+#[must_use]
+pub fn raise() -> Bytes {
+    let digest = members_digest(&Members::default());
+    to_bytes(&machine::Command::Raise { level: Level::HISTORY, digest }).into()
+}
+
+/// A put, or a delete if there is no value.
+#[must_use]
+pub fn write(key: &str, value: Option<&str>, clock: u64) -> Command {
+    let op = match value {
+        Some(value) => kv::Op::Put(Put::new(key, value)),
+        None => kv::Op::Del(Delete::new(KeyRange::One(key.into()))),
+    };
+    Command::Write { clock, command: to_bytes(&kv::Command::new(op)).into() }
+}
+
+/// Ends the link to the region with this number.
+#[must_use]
+pub fn unlink(number: usize) -> Command {
+    Command::Unlink { name: format!("r{number}"), prefix: None }
+}
+
+fn require(holds: bool, name: &'static str, witness: impl FnOnce() -> String) -> Result<(), Anomaly> {
+    if holds { Ok(()) } else { Err(Anomaly { name, witness: witness() }) }
+}
+
+/// A cluster's state machine, and the versions that it has ever held.
+#[derive(Clone, Debug, Default)]
+pub struct Region {
+    machine: Machine,
+    held: BTreeSet<Change>,
+}
+
+/// Leaves out the log index, the revisions, the history and the links' counters. No decision of `geo` reads them.
+impl Hash for Region {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let mut state = self.state();
+        for link in state.spaces.iter_mut().flat_map(|space| &mut space.links) {
+            (link.merged, link.conflicts, link.overwritten, link.state_merges) = (0, 0, 0, 0);
+        }
+        (to_bytes(&state), self.values(), &self.held).hash(hasher);
+        for table in [Table::Stamps, Table::Feed] {
+            self.machine.engine().rows(table, "".into()).for_each(|row| row.expect(IN_MEMORY).hash(hasher));
+        }
+    }
+}
+
+impl Region {
+    /// A cluster at feature level 2.
+    #[must_use]
+    pub fn raised() -> Region {
+        let mut region = Region::default();
+        region.machine.apply(region.next_id(), &raise()).expect(IN_MEMORY);
+        region
+    }
+
+    /// The state machine.
+    #[must_use]
+    pub fn machine(&self) -> &Machine {
+        &self.machine
+    }
+
+    /// Its links and prefixes.
+    #[must_use]
+    pub fn state(&self) -> State {
+        State::of(self.machine.engine()).expect(IN_MEMORY)
+    }
+
+    /// Its keys and values.
+    #[must_use]
+    pub fn values(&self) -> BTreeMap<Key, Bytes> {
+        let all = KeyRange::all();
+        let found = self.machine.engine().range(&all).map(|found| found.expect(IN_MEMORY));
+        found.map(|found| (found.key, found.record.value)).collect()
+    }
+
+    fn versions(&self) -> BTreeSet<Change> {
+        let versions = geo::versions(self.machine.engine(), PREFIX.into(), PREFIX.into());
+        versions.collect::<Result<_, _>>().expect(IN_MEMORY)
+    }
+
+    /// The command that links another region to this one, which has this number.
+    #[must_use]
+    pub fn link(&self, number: usize) -> Command {
+        let peer = Peer::new(format!("r{number}"), self.state().id, Vec::new());
+        Command::Link { peer, prefixes: alloc::vec![PREFIX.into()] }
+    }
+
+    /// The answer to a pull, unless it is refused.
+    #[must_use]
+    pub fn answer<R: Rules>(&self, pull: &Pull) -> Option<Batch> {
+        geo::read_batch::<R>(self.machine.engine(), pull).expect(IN_MEMORY).ok()
+    }
+
+    /// The next batch from `source`, if the two are linked and it has news.
+    #[must_use]
+    pub fn news<R: Rules>(&self, source: &Region) -> Option<Batch> {
+        let state = self.state();
+        source
+            .answer::<R>(&state.pull(source.state().id, PREFIX.as_bytes())?)
+            .filter(|batch| state.has_news(batch))
+    }
+
+    /// The cluster that a restore makes of a backup of this one.
+    #[must_use]
+    pub fn restored(&self) -> Region {
+        let backup = machine::Snapshot::from_bytes(&self.machine.snapshot().expect(IN_MEMORY));
+        let mut restored = Region { held: self.held.clone(), ..Region::default() };
+        restored.machine.restore(backup.expect("a snapshot decodes")).expect(IN_MEMORY);
+        geo::detach(restored.machine.engine_mut()).expect(IN_MEMORY);
+        restored
+    }
+
+    fn next_id(&self) -> EntryId {
+        EntryId::new(Term(1), self.machine.applied().index.next())
+    }
+
+    /// Applies a command as the next entry. See [`apply`](Region::apply).
+    pub fn execute<R: Rules>(
+        &mut self,
+        command: &Command,
+        writes: &mut Writes,
+    ) -> Result<Option<Reply>, Anomaly> {
+        let payload = Payload::Command(command.to_entry().into());
+        self.apply::<R>(&Entry { id: self.next_id(), payload }, writes)
+    }
+
+    /// Applies an entry, checks its changes, and adds those that no merge has made to `writes`.
+    pub fn apply<R: Rules>(
+        &mut self,
+        entry: &Entry<Bytes>,
+        writes: &mut Writes,
+    ) -> Result<Option<Reply>, Anomaly> {
+        let before = self.versions();
+        let response = geo::apply_entry::<R, _, _>(&mut self.machine, entry).expect("the entry is valid");
+        let reply = response.as_ref().and_then(Reply::of);
+        for change in self.versions().difference(&before) {
+            if let Some(Reply::Merged(_)) = reply {
+                let returns = change.version.value.is_some() && self.held.contains(change);
+                require(!returns, "no_value_returns", || format!("{change:?} was replaced, and is back"))?;
+            } else {
+                let outranks =
+                    |held: &&Change| held.key == change.key && held.version.stamp >= change.version.stamp;
+                let higher = self.held.iter().find(outranks);
+                require(higher.is_none(), "writes_outrank_what_they_saw", || {
+                    format!("{higher:?} outranks {change:?}")
+                })?;
+                writes.insert(change.clone());
+            }
+            self.held.insert(change.clone());
+        }
+        Ok(reply)
+    }
+
+    /// Checks the keys against the frontier. `is_strict` says that every write was made under the present links.
+    pub fn check(&self, writes: &Writes, is_strict: bool) -> Result<(), Anomaly> {
+        let (state, versions, winners) = (self.state(), self.versions(), winners(writes));
+        let Some(space) = state.space(PREFIX.as_bytes()).filter(|it| it.phase == geo::Phase::Active) else {
+            return Ok(());
+        };
+        let mut live = BTreeMap::new();
+        for change in versions.iter().filter(|change| change.version.value.is_some()) {
+            require(writes.contains(change), "only_clients_write", || format!("no client wrote {change:?}"))?;
+            live.insert(&change.key, &change.version);
+        }
+        let is_seen =
+            |write: &&Change| space.frontier.covers(write.version.stamp) || self.held.contains(write);
+        for Change { key, version } in writes.iter().filter(is_seen) {
+            let found = live.get(key).copied();
+            let witness = || format!("the cluster has seen {version:?} of {key:?}, and holds {found:?}");
+            let must_be_held = winners[key] == version && version.value.is_some();
+            require(!must_be_held || found == Some(version), "no_write_lost", witness)?;
+            let is_outranked = found.is_some_and(|found| found.stamp < version.stamp);
+            require(!(is_strict && is_outranked), "no_outranked_value", witness)?;
+        }
+        Ok(())
+    }
+}
+
+/// The write with the highest stamp of each key.
+fn winners(writes: &Writes) -> BTreeMap<&Key, &Version> {
+    writes.iter().map(|write| (&write.key, &write.version)).collect()
+}
+
+/// Checks connected regions among which no batch has news and no tidying is due.
+pub fn check_convergence(regions: &[&Region], writes: &Writes, is_strict: bool) -> Result<(), Anomaly> {
+    let live = |(key, version): (&Key, &Version)| Some((key.clone(), version.value.clone()?));
+    let expected =
+        if is_strict { winners(writes).into_iter().filter_map(live).collect() } else { regions[0].values() };
+    regions.iter().try_for_each(|region| {
+        let found = region.values();
+        require(found == expected, "healed_regions_converge", || format!("found {found:?}, not {expected:?}"))
+    })
+}

@@ -1,0 +1,148 @@
+//! The pure replication between clusters, under operations that the simulation leaves out: restores and changing topologies.
+
+use dkv::cluster::random::Random;
+use dkv::codec::{from_bytes, to_bytes};
+use dkv::geo::{Command, LINKS_MAX, PREFIX_BYTES_MAX, Peer, Refusal, Reply};
+use dkv::machine::{Table, Tables};
+use dkv::sim::links::{PREFIX, Region, Run, SmallBatches, Writes, check_convergence, unlink, write};
+
+struct Regions {
+    all: [Region; 3],
+    writes: Writes,
+    random: Random,
+    seed: u64,
+}
+
+impl Regions {
+    fn new(seed: u64) -> Regions {
+        Regions {
+            all: [(); 3].map(|()| Region::raised()),
+            writes: Writes::new(),
+            random: Random::new(seed),
+            seed,
+        }
+    }
+
+    fn execute(&mut self, at: usize, command: &Command) -> Option<Reply> {
+        let reply = self.all[at].execute::<SmallBatches>(command, &mut self.writes);
+        let checked = self.all[at].check(&self.writes, false).and(reply);
+        checked.unwrap_or_else(|anomaly| panic!("seed {}, region {at}: {anomaly:?}", self.seed))
+    }
+
+    fn link(&mut self, a: usize, b: usize) {
+        for at in [a, b] {
+            let identify = Command::Identify(self.random.next_u64());
+            self.execute(at, &identify);
+        }
+        self.execute(a, &self.all[b].link(b));
+        self.execute(b, &self.all[a].link(a));
+    }
+
+    /// Merges one batch, or tidies if both are the same region. Returns whether there was work.
+    fn work(&mut self, from: usize, to: usize) -> bool {
+        let command = if from == to {
+            self.all[to].state().is_tidy_due::<SmallBatches>().then(|| Command::Tidy(self.random.next_u64()))
+        } else {
+            let batch = self.all[to].news::<SmallBatches>(&self.all[from]);
+            batch.map(|batch| Command::Merge(from_bytes(&to_bytes(&batch)).expect("a batch decodes")))
+        };
+        command.map(|command| self.execute(to, &command)).is_some()
+    }
+
+    fn settle(&mut self) {
+        let ends = (0..200).any(|_| (0..9).filter(|pair| self.work(pair / 3, pair % 3)).count() == 0);
+        assert!(ends, "seed {}: the merges never end", self.seed);
+    }
+}
+
+#[test]
+fn regions_converge_after_restores_and_changes_of_links() {
+    for seed in 0..150 {
+        let mut regions = Regions::new(seed);
+        regions.link(0, 1);
+        let mut backups = regions.all.clone();
+        for step in 0..300 {
+            let [a, b] = [(); 2].map(|()| regions.random.below(3) as usize);
+            let (key, clock) = (format!("/{}", regions.random.below(5)), regions.random.below(1 << 40));
+            match regions.random.below(100) {
+                0..8 => drop(regions.execute(a, &write(&key, Some(&step.to_string()), clock))),
+                8..16 => drop(regions.execute(a, &write(&key, None, clock))),
+                16..22 if a != b => regions.link(a, b),
+                22..25 => drop(regions.execute(a, &unlink(b))),
+                25..28 => backups[a] = regions.all[a].clone(),
+                28 => regions.all[a] = backups[b].restored(),
+                _ => _ = regions.work(a, b),
+            }
+        }
+        regions.link(0, 1);
+        regions.link(1, 2);
+        regions.settle();
+        assert_eq!(check_convergence(&regions.all.each_ref(), &regions.writes, false), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_cursor_behind_collected_tombstones_gets_a_merge_of_whole_states() {
+    let mut regions = Regions::new(1);
+    regions.link(0, 1);
+    regions.link(0, 2);
+    regions.execute(0, &write("/a", Some("1"), 5));
+    regions.settle();
+    regions.execute(0, &unlink(2));
+    regions.execute(0, &write("/a", None, 6));
+    regions.settle();
+    assert_eq!((regions.all[0].state().spaces[0].tombstones, regions.all[2].values().len()), (0, 1));
+    regions.link(0, 2);
+    regions.settle();
+    assert_eq!(
+        (regions.all[2].state().spaces[0].links[0].state_merges, regions.all[2].values().len()),
+        (2, 0)
+    );
+}
+
+#[test]
+fn a_forgotten_prefix_keeps_its_keys_and_no_rows() {
+    let mut regions = Regions::new(1);
+    regions.link(0, 1);
+    (0..5).for_each(|key| drop(regions.execute(0, &write(&format!("/{key}"), Some("1"), 5))));
+    let forget = Command::Forget(PREFIX.into());
+    assert_eq!(regions.execute(0, &forget), Some(Reply::Refused(Refusal::StillLinked)));
+    regions.execute(0, &unlink(1));
+    assert_eq!(regions.execute(0, &forget), Some(Reply::Done));
+    regions.settle();
+    let region = &regions.all[0];
+    let rows =
+        [Table::Stamps, Table::Feed].map(|table| region.machine().engine().rows(table, "".into()).count());
+    assert_eq!((region.values().len(), rows, region.state().spaces.len()), (5, [0, 0], 0));
+}
+
+#[test]
+fn a_refused_link_changes_nothing() {
+    let mut regions = Regions::new(1);
+    regions.link(0, 1);
+    let link = |name: &str, id, prefix: &str| Command::Link {
+        peer: Peer::new(name.to_owned(), id, Vec::new()),
+        prefixes: vec!["x".into(), prefix.into()],
+    };
+    (1..LINKS_MAX as u64).for_each(|id| drop(regions.execute(0, &link(&id.to_string(), id, "/"))));
+    let before = regions.all[0].state();
+    for (command, refusal) in [
+        (link("own", before.id, "/"), Refusal::Itself),
+        (link("twin", 1, "/"), Refusal::LinkedAs("1".to_owned())),
+        (link("1", 1, "/a"), Refusal::Overlaps("/".into())),
+        (link("1", 1, &"y".repeat(PREFIX_BYTES_MAX + 1)), Refusal::TooLarge),
+        (link("ninth", 99, "/"), Refusal::TooLarge),
+    ] {
+        assert_eq!(regions.execute(0, &command), Some(Reply::Refused(refusal)));
+        assert_eq!(regions.all[0].state(), before);
+    }
+}
+
+#[test]
+fn the_simulation_is_deterministic_and_reaches_its_situations() {
+    let report = Run::new(3, false).run();
+    assert_eq!((&report.violations, &report), (&Vec::new(), &Run::new(3, false).run()));
+    for name in ["cuts_of_regions", "conflicts", "collected_tombstones", "refused_commands", "unlinks"] {
+        assert!(report.counts.get(name).is_some_and(|count| *count > 0), "{name}: {:?}", report.counts);
+    }
+}
