@@ -73,7 +73,9 @@ fn regions_replicate_stop_and_restart() {
         });
         assert!(text.contains("eu-us-east 30 ms"), "{text}");
         let [eu, us] = ["eu", "us-east"].map(|region| {
-            text.split_whitespace().skip_while(|word| *word != region).nth(1).expect("it has an endpoint")
+            let row = text.lines().find_map(|line| line.strip_prefix(&format!("  {region} ")));
+            row.and_then(|row| row.split(' ').find(|word| word.starts_with("127.0.0.1:")))
+                .expect("it has an endpoint")
         });
         let has = |at, key: &str| {
             dkv(&format!("get {key} --endpoints {at}"))

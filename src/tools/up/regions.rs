@@ -33,11 +33,14 @@ pub(crate) fn run(
     let (data, names) = (data_directory(options.data.as_deref())?.join("regions"), round_trips.names());
     refuse_omitted(&data, names)?;
     let mut directories = Vec::new();
-    for path in names.iter().map(|name| data.join(name)) {
-        directories.push((Directory::take(&path).map_err(Error::io(&path))?, path));
+    for name in names {
+        let path = data.join(name);
+        directories.push((name, Directory::take(&path).map_err(Error::io(&path))?, path));
     }
+    // A new region must not take the ports of an existing one.
+    directories.sort_by_cached_key(|(_, _, path)| kept_in(path).is_empty());
     let (mut clusters, mut regions, mut reserved) = (Vec::new(), Vec::new(), Vec::new());
-    for (name, (directory, path)) in names.iter().zip(&directories) {
+    for &(name, ref directory, ref path) in &directories {
         let notify = |notice: Notice<'_>| notify(name, notice);
         let file = ClusterFile::open(directory, path, options.nodes, None, &notify)?;
         let cluster = Cluster { clusters: names.len(), ..Cluster::prepare(options, path, file, &notify)? };
@@ -48,6 +51,7 @@ pub(crate) fn run(
         clusters.push((name.as_str(), cluster));
     }
     drop(reserved);
+    regions.sort_by_key(|region| names.iter().position(|name| *name == region.name));
 
     let (serving, mut seen) = watch::channel(BTreeSet::new());
     let notify = |region: &str, notice: Notice<'_>| match notice {
