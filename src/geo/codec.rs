@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::message::{Batch, Change, Command, Conflict, Cursor, Pull, Refusal, Reply};
-use super::stamp::{Frontier, Stamp, Version};
+use super::stamp::{Frontier, Gap, Stamp, Version};
 use super::state::{Link, Peer, Phase, Space, State};
 use crate::codec::kv::{wire_fields, wire_variants};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes};
@@ -43,15 +43,19 @@ impl Wire for String {
 wire_fields! {
     Stamp<>, 16, { time, origin };
     Frontier<>, 4, { stamps };
+    Gap<>, 24, { after, before };
     Version<>, 17, { stamp, value };
     Change<>, 21, { key, version };
     Cursor<>, 17, { origin, sequence, copying };
     Pull<>, 45, { source, target, target_origin, prefix, cursor };
-    Batch<>, 88, { pull, next, copied_from, changes, is_complete, clock, frontier, acknowledged };
+    Batch<>, 92, { pull, next, copied_from, changes, is_complete, clock, frontier, gaps, acknowledged };
     Conflict<>, 37, { key, winner, loser, is_overwritten };
     Peer<>, 16, { name, id, urls };
     Link<>, 65, { peer, cursor, acknowledged, merged, conflicts, overwritten, state_merges };
-    Space<>, 69, { prefix, phase, first_origin, origin, clock, frontier, sequence, swept, collected, tombstones, links };
+    Space<>, 82, {
+        prefix, phase, first_origin, origin, clock, frontier, term, gaps, is_rolled_back, sequence, swept, collected,
+        tombstones, links
+    };
     State<>, 24, { id, origins, peers, spaces };
 }
 
@@ -92,5 +96,7 @@ wire_variants! {
         10 => Behind {};
         11 => Stale {};
         12 => Malformed {};
+        13 => NameTaken { 0: prefix };
+        14 => RolledBack {};
     }
 }

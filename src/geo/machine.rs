@@ -118,7 +118,7 @@ fn execute<R: Rules>(view: &impl Tables, command: &Command) -> Result<(Reply, Ef
             reply = Reply::Id(state.id);
         }
         Command::Link { .. } if state.id == 0 => return Err(Refusal::Busy.into()),
-        Command::Link { peer, prefixes } => state.link(peer, prefixes)?,
+        Command::Link { peer, prefixes } => state.link(peer, prefixes, view.position().applied.term)?,
         Command::Unlink { name, prefix } => state.unlink(name, prefix.as_ref())?,
         Command::Forget(prefix) => state.forget(prefix)?,
         Command::Merge(batch) => (reply, effects) = merge::<R>(view, &mut state, batch)?,
@@ -153,7 +153,8 @@ fn stamp_changes<R: Rules>(
         let mut issued = None;
         for key in &changed {
             if space.stamps(key) {
-                let stamp = *issued.get_or_insert_with(|| space.next_stamp(clock));
+                let stamp =
+                    *issued.get_or_insert_with(|| space.next_stamp(clock, engine.position().applied.term));
                 let is_deleted = engine.get(key)?.is_none();
                 let update = Update { key: key.into(), stamp, is_deleted, sender: NO_SENDER };
                 space.record(update, Stamped::get(engine, key)?, &mut rows);

@@ -8,7 +8,7 @@ use super::message::{Batch, Change, Conflict, Cursor, Refusal, Reply};
 use super::rows::{NO_SENDER, Stamped, Update, stamps};
 use super::rules::Rules;
 use super::stamp::{Side, Version, join};
-use super::state::State;
+use super::state::{Space, State};
 use crate::kv::{Delete, EngineError, Key, KeyRange, Put};
 use crate::machine::{self, Effects, Evaluation, Meta, Op, Tables};
 
@@ -18,51 +18,66 @@ const LISTED_CONFLICTS_MAX: usize = 8;
 /// The source's version of each key. `None` means that it has neither a value nor a tombstone.
 type RemoteVersions<'a> = BTreeMap<Key, Option<&'a Version>>;
 
+/// What a merge does to one key.
+struct Step {
+    update: Update,
+    old: Option<Stamped>,
+    write: Option<Op>,
+}
+
+/// What a merge does.
+#[derive(Default)]
+struct Plan {
+    steps: Vec<Step>,
+    conflicts: Vec<Conflict>,
+    /// Whether keys are left. The cursor then stays, and the next batch repeats the keys that are done to no effect.
+    is_partial: bool,
+}
+
 pub(super) fn merge<R: Rules>(
     view: &impl Tables,
     state: &mut State,
     batch: &Batch,
 ) -> Result<(Reply, Effects), Stop> {
     check::<R>(state, batch)?;
-    let (remote_versions, cursor) = remote_versions::<R>(view, batch)?;
     let space = state.space_mut(&batch.pull.prefix)?;
-    let frontier = space.frontier.clone();
+    space.is_rolled_back |= space.has_lost_writes(&batch.frontier);
+    if space.is_rolled_back || batch.gaps.iter().any(|gap| gap.contradicts(&space.frontier)) {
+        return Ok((Reply::Refused(Refusal::RolledBack), Effects::of_rows(view, [])));
+    }
+    let (remote_versions, cursor) = remote_versions::<R>(view, batch)?;
+    let Plan { steps, mut conflicts, is_partial } = plan::<R>(view, space, batch, remote_versions)?;
     if R::clock_follows_merges() {
         space.clock = space.clock.max(batch.clock);
     }
-    if batch.is_complete {
+    if batch.is_complete && !is_partial {
         batch.frontier.stamps.iter().for_each(|stamp| space.frontier.advance(*stamp));
     }
 
     let mut evaluation = Evaluation::<_, machine::Shipped>::new(view, Meta::of(view)?);
-    let (mut rows, mut conflicts, mut merged) = (Vec::new(), Vec::new(), 0);
-    for (key, remote) in remote_versions {
-        let old = Stamped::get(view, &key)?;
-        let local = old.as_ref().map(|old| old.version(view, &key)).transpose()?;
-        let (own, other) = ((local.as_ref(), &frontier), (remote, &batch.frontier));
-        conflicts.extend(conflict(&key, own, other));
-        let Some(joined) = join::<R>(own, other) else { continue };
-        let (is_new, is_deleted) = (Some(&joined) != local.as_ref(), joined.value.is_none());
-        if is_new && (!is_deleted || has_value(local.as_ref())) {
-            evaluation.operation(&write(&key, &joined))?;
+    let (mut rows, mut merged) = (Vec::new(), 0);
+    for Step { mut update, old, write } in steps {
+        if let Some(write) = write {
+            evaluation.operation(&write)?;
             merged += 1;
         }
-        if is_new || is_deleted && has_value(remote) && R::repeats_winning_tombstones() {
-            let stamp = if R::restamps_merged_writes() { space.next_stamp(0) } else { joined.stamp };
-            let sender = if Some(&joined) == remote { cursor.origin } else { NO_SENDER };
-            space.record(Update { key, stamp, is_deleted, sender }, old, &mut rows);
+        if R::restamps_merged_writes() {
+            update.stamp = space.next_stamp(0, space.term);
         }
+        space.record(update, old, &mut rows);
     }
 
     let link =
         space.links.iter_mut().find(|link| link.peer == batch.pull.source).ok_or(Refusal::NotLinked)?;
-    if batch.copied_from.as_ref() == Some(&batch.pull.prefix) {
-        (link.state_merges, link.acknowledged) = (link.state_merges + 1, 0);
-    } else if batch.is_complete {
-        // No later batch can hold a value that the acknowledged tombstones have replaced at the source.
-        link.acknowledged = link.acknowledged.max(batch.acknowledged.min(space.sequence));
+    if !is_partial {
+        link.cursor = cursor;
+        if batch.copied_from.as_ref() == Some(&batch.pull.prefix) {
+            (link.state_merges, link.acknowledged) = (link.state_merges + 1, 0);
+        } else if batch.is_complete {
+            // No later batch can hold a value that the acknowledged tombstones have replaced at the source.
+            link.acknowledged = link.acknowledged.max(batch.acknowledged.min(space.sequence));
+        }
     }
-    link.cursor = cursor;
     link.merged += merged;
     link.conflicts += conflicts.len() as u64;
     link.overwritten += conflicts.iter().filter(|conflict| conflict.is_overwritten).count() as u64;
@@ -70,6 +85,37 @@ pub(super) fn merge<R: Rules>(
     let mut effects = evaluation.finish();
     effects.rows.append(&mut rows);
     Ok((Reply::Merged(conflicts), effects))
+}
+
+fn plan<R: Rules>(
+    view: &impl Tables,
+    space: &Space,
+    batch: &Batch,
+    remote_versions: RemoteVersions<'_>,
+) -> Result<Plan, EngineError> {
+    let (mut plan, mut replaced_bytes) = (Plan::default(), 0);
+    for (key, remote) in remote_versions {
+        if replaced_bytes >= R::replaced_bytes_per_merge() {
+            return Ok(Plan { is_partial: true, ..plan });
+        }
+        let old = Stamped::get(view, &key)?;
+        let local = old.as_ref().map(|old| old.version(view, &key)).transpose()?;
+        let (own, other) = ((local.as_ref(), &space.frontier), (remote, &batch.frontier));
+        plan.conflicts.extend(conflict(&key, own, other));
+        let Some(joined) = join::<R>(own, other) else { continue };
+        let (is_new, is_deleted) = (Some(&joined) != local.as_ref(), joined.value.is_none());
+        if is_new || is_deleted && has_value(remote) && R::repeats_winning_tombstones() {
+            let write = (!is_deleted || has_value(local.as_ref())).then(|| write(&key, &joined));
+            let sender = if Some(&joined) == remote { batch.next.origin } else { NO_SENDER };
+            replaced_bytes += local.and_then(|local| local.value).map_or(0, |value| value.len());
+            plan.steps.push(Step {
+                update: Update { key, stamp: joined.stamp, is_deleted, sender },
+                old,
+                write,
+            });
+        }
+    }
+    Ok(plan)
 }
 
 fn check<R: Rules>(state: &State, batch: &Batch) -> Result<(), Refusal> {

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::stamp::{CLOCK_AHEAD_MAX, Frontier, Stamp, Version};
+use super::stamp::{CLOCK_AHEAD_MAX, Frontier, Gap, Stamp, Version};
 use super::state::{LINKS_MAX, PREFIX_BYTES_MAX, PREFIXES_MAX, Peer};
 use crate::kv::Key;
 use crate::machine::Response;
@@ -66,6 +66,8 @@ pub struct Batch {
     pub clock: u64,
     /// The source's frontier.
     pub frontier: Frontier,
+    /// The source's latest gaps.
+    pub gaps: Vec<Gap>,
     /// How far the source has merged the target's feed.
     pub acknowledged: u64,
 }
@@ -181,6 +183,10 @@ pub enum Refusal {
     Stale,
     /// The batch has a key outside its prefix, or a stamp beyond its clock.
     Malformed,
+    /// The name belongs to a link to another cluster, which also has this prefix.
+    NameTaken(Key),
+    /// One of the two clusters has lost writes that the other has merged.
+    RolledBack,
 }
 
 impl fmt::Display for Refusal {
@@ -210,6 +216,16 @@ impl fmt::Display for Refusal {
                 f.write_str("the member lacks changes that were pulled from its cluster before")
             }
             Refusal::Stale => f.write_str("the batch does not start at the link's cursor"),
+            Refusal::NameTaken(prefix) => write!(
+                f,
+                "this name links \"{}\" to another cluster: choose another name, or list all prefixes of the link \
+                 to move it",
+                prefix.escape_ascii()
+            ),
+            Refusal::RolledBack => f.write_str(
+                "one of the clusters runs on an old copy of its data, so a merge would delete keys: on that \
+                 cluster, unlink, forget and link the prefix",
+            ),
             Refusal::Malformed => f.write_str("the batch is malformed"),
         }
     }

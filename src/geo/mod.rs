@@ -31,7 +31,7 @@
 //! * Clusters that are connected by links hold the same values once no batch has news. Each key has the write with the
 //!   highest stamp.
 //! * A write outranks every write that its cluster has merged, whatever the clocks show.
-//! * A value that a cluster has overwritten or deleted never returns there, not even from a restored backup.
+//! * A value that a cluster has overwritten or deleted never returns there, not even from a backup with stamps.
 //! * A lost, repeated or late batch has no effect on the cursor or the keys.
 //!
 //! Left out: a tombstone waits only for the clusters that are linked. A cluster that is linked after its collection may
@@ -53,5 +53,5 @@ pub use self::message::{Batch, Change, Command, Conflict, Cursor, Pull, Refusal,
 pub use self::rows::versions;
 pub use self::rules::{Rules, Shipped};
 pub use self::source::read_batch;
-pub use self::stamp::{CLOCK_AHEAD_MAX, Frontier, Stamp, Version};
+pub use self::stamp::{CLOCK_AHEAD_MAX, Frontier, Gap, Stamp, Version};
 pub use self::state::{LINKS_MAX, Link, PREFIX_BYTES_MAX, PREFIXES_MAX, Peer, Phase, Space, State};

@@ -62,6 +62,11 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
         true
     }
 
+    /// A merge ends once it has replaced this many bytes of values. A member on disk holds them in memory.
+    fn replaced_bytes_per_merge() -> usize {
+        16 << 20
+    }
+
     /// How many keys a batch or a step of tidying visits. Models lower it.
     fn keys_per_step() -> usize {
         1024

@@ -35,6 +35,8 @@ fn empty_batch<'a>(state: &'a State, pull: &Pull) -> Result<(&'a Space, Batch), 
     let reverse = &space.link(pull.target).ok_or(Refusal::NotLinked)?.cursor;
     let next = if space.phase != Phase::Active {
         return Err(Refusal::Busy);
+    } else if space.is_rolled_back {
+        return Err(Refusal::RolledBack);
     } else if pull.cursor.origin != space.origin || pull.cursor.sequence < space.collected {
         Cursor { origin: space.origin, sequence: space.sequence, copying: Some(space.prefix.clone()) }
     } else if pull.cursor.sequence > space.sequence {
@@ -51,6 +53,7 @@ fn empty_batch<'a>(state: &'a State, pull: &Pull) -> Result<(&'a Space, Batch), 
         is_complete: false,
         clock: space.clock,
         frontier: space.frontier.clone(),
+        gaps: space.gaps.clone(),
         acknowledged: if follows_target { reverse.sequence } else { 0 },
     };
     Ok((space, batch))

@@ -37,7 +37,11 @@ impl Frontier {
     /// Whether the frontier has reached a stamp.
     #[must_use]
     pub fn covers(&self, stamp: Stamp) -> bool {
-        self.stamps.iter().any(|own| own.origin == stamp.origin && own.time >= stamp.time)
+        self.time_of(stamp.origin) >= stamp.time
+    }
+
+    pub(super) fn time_of(&self, origin: u64) -> u64 {
+        self.stamps.iter().find(|own| own.origin == origin).map_or(0, |own| own.time)
     }
 
     pub(super) fn covers_all(&self, other: &Frontier) -> bool {
@@ -49,6 +53,21 @@ impl Frontier {
             Ok(at) => self.stamps[at] = self.stamps[at].max(stamp),
             Err(at) => self.stamps.insert(at, stamp),
         }
+    }
+}
+
+/// The time between an origin's last stamp in one Raft term and its first stamp in a later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Gap {
+    pub(super) after: u64,
+    pub(super) before: Stamp,
+}
+
+impl Gap {
+    /// Whether the frontier has a stamp from within the gap. The origin has then lost writes, as after a start from an
+    /// old copy of its data. Its frontier would claim that those writes were deleted.
+    pub(super) fn contradicts(self, frontier: &Frontier) -> bool {
+        (self.after.saturating_add(1)..self.before.time).contains(&frontier.time_of(self.before.origin))
     }
 }
 

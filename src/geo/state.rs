@@ -6,10 +6,11 @@ use alloc::vec::Vec;
 
 use super::message::{Batch, Cursor, Pull, Refusal};
 use super::rules::Rules;
-use super::stamp::{Frontier, Stamp};
+use super::stamp::{Frontier, Gap, Stamp};
 use crate::codec::{from_bytes, to_bytes};
 use crate::kv::{EngineError, Key, LeaseId, Put};
 use crate::machine::{self, Op, Row, RowChange, Table, Tables, for_each_op};
+use crate::raft::Term;
 use crate::random::Random;
 
 const KEY: &[u8] = b"state/geo";
@@ -20,6 +21,9 @@ pub const PREFIXES_MAX: usize = 16;
 pub const PREFIX_BYTES_MAX: usize = 256;
 /// How many clusters a cluster can be linked to.
 pub const LINKS_MAX: usize = 8;
+
+/// For how many terms a cluster can still find out that it has lost writes.
+const GAPS_MAX: usize = 8;
 
 /// The time of the keys that existed before their prefix was replicated. Every write outranks them.
 pub(super) const EXISTING_TIME: u64 = 1;
@@ -75,6 +79,12 @@ pub struct Space {
     pub clock: u64,
     /// The writes that this cluster has seen.
     pub frontier: Frontier,
+    /// The Raft term of the last local write.
+    pub(super) term: Term,
+    /// The latest gaps between local writes.
+    pub(super) gaps: Vec<Gap>,
+    /// Whether a linked cluster has seen local writes that this cluster has lost. Batches are then refused for good.
+    pub is_rolled_back: bool,
     /// The last change of the feed.
     pub sequence: u64,
     /// How far the feed was searched for tombstones.
@@ -120,7 +130,7 @@ pub struct Link {
 }
 
 impl Space {
-    fn new(prefix: Key, origin: u64) -> Space {
+    fn new(prefix: Key, origin: u64, term: Term) -> Space {
         Space {
             phase: Phase::Stamping(prefix.clone()),
             prefix,
@@ -128,6 +138,9 @@ impl Space {
             origin,
             clock: EXISTING_TIME,
             frontier: Frontier { stamps: alloc::vec![Stamp { time: EXISTING_TIME, origin }] },
+            term,
+            gaps: Vec::new(),
+            is_rolled_back: false,
             sequence: 0,
             swept: 0,
             collected: 0,
@@ -142,11 +155,23 @@ impl Space {
     }
 
     /// Issues the stamp of a local write whose proposer's clock showed `clock`.
-    pub(super) fn next_stamp(&mut self, clock: u64) -> Stamp {
+    pub(super) fn next_stamp(&mut self, clock: u64, term: Term) -> Stamp {
         self.clock = clock.max(self.clock.saturating_add(1));
         let stamp = Stamp { time: self.clock, origin: self.origin };
+        if core::mem::replace(&mut self.term, term) != term {
+            self.gaps.insert(0, Gap { after: self.frontier.time_of(self.origin), before: stamp });
+            self.gaps.truncate(GAPS_MAX);
+            // A cluster that has started from an old copy must not reuse places in the feed that others have passed.
+            self.sequence = self.sequence.max(clock);
+        }
         self.frontier.advance(stamp);
         stamp
+    }
+
+    /// Whether another cluster's frontier has a local stamp that this cluster does not know.
+    pub(super) fn has_lost_writes(&self, other: &Frontier) -> bool {
+        other.time_of(self.origin) > self.frontier.time_of(self.origin)
+            || self.gaps.iter().any(|gap| gap.contradicts(other))
     }
 
     /// The link to the cluster with this id.
@@ -213,6 +238,7 @@ impl State {
         let Some(space) = self.space(&batch.pull.prefix) else { return false };
         let frees_tombstones = |link: &Link| space.tombstones > 0 && batch.acknowledged > link.acknowledged;
         batch.next != batch.pull.cursor
+            || space.has_lost_writes(&batch.frontier)
             || !space.frontier.covers_all(&batch.frontier)
             || space.link(batch.pull.source).is_some_and(frees_tombstones)
     }
@@ -257,27 +283,30 @@ impl State {
         self.id.wrapping_add(self.origins).max(1)
     }
 
-    pub(super) fn link(&mut self, peer: &Peer, prefixes: &[Key]) -> Result<(), Refusal> {
+    pub(super) fn link(&mut self, peer: &Peer, prefixes: &[Key], term: Term) -> Result<(), Refusal> {
         if peer.id == self.id {
             return Err(Refusal::Itself);
         } else if let Some(other) = self.peers.iter().find(|it| it.id == peer.id && it.name != peer.name) {
             return Err(Refusal::LinkedAs(other.name.clone()));
         }
-        let new_link = Link { peer: peer.id, ..Link::default() };
         match self.peers.iter_mut().find(|known| known.name == peer.name) {
             Some(known) => {
                 let old_id = core::mem::replace(known, peer.clone()).id;
-                let links = self.spaces.iter_mut().flat_map(|space| &mut space.links);
-                links
-                    .filter(|it| it.peer == old_id && old_id != peer.id)
-                    .for_each(|it| it.clone_from(&new_link));
+                for space in
+                    self.spaces.iter_mut().filter(|it| old_id != peer.id && it.link(old_id).is_some())
+                {
+                    if !prefixes.contains(&space.prefix) {
+                        return Err(Refusal::NameTaken(space.prefix.clone()));
+                    }
+                    space.links.retain(|link| link.peer != old_id);
+                }
             }
             None => self.peers.push(peer.clone()),
         }
         for prefix in prefixes {
-            let space = self.space_for(prefix)?;
+            let space = self.space_for(prefix, term)?;
             if space.link(peer.id).is_none() {
-                space.links.push(new_link.clone());
+                space.links.push(Link { peer: peer.id, ..Link::default() });
             }
         }
         self.drop_unused_peers();
@@ -285,7 +314,7 @@ impl State {
     }
 
     /// The space of a prefix, which is created if it is new.
-    fn space_for(&mut self, prefix: &Key) -> Result<&mut Space, Refusal> {
+    fn space_for(&mut self, prefix: &Key, term: Term) -> Result<&mut Space, Refusal> {
         let overlaps = |space: &&Space| space.prefix.starts_with(prefix) || prefix.starts_with(&space.prefix);
         match self.spaces.iter().find(overlaps) {
             Some(space) if space.phase == Phase::Forgetting => return Err(Refusal::Busy),
@@ -296,7 +325,7 @@ impl State {
             }
             None => {
                 let origin = self.next_origin();
-                self.spaces.push(Space::new(prefix.clone(), origin));
+                self.spaces.push(Space::new(prefix.clone(), origin, term));
             }
         }
         self.space_mut(prefix)

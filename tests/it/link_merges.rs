@@ -70,6 +70,7 @@ fn regions_converge_after_restores_and_changes_of_links() {
                 16..22 if a != b => regions.link(a, b),
                 22..25 => drop(regions.execute(a, &unlink(b))),
                 25..28 => backups[a] = regions.all[a].clone(),
+                29..33 => regions.all[a].restart(),
                 28 => regions.all[a] = backups[b].restored(),
                 _ => _ = regions.work(a, b),
             }
@@ -128,6 +129,7 @@ fn a_refused_link_changes_nothing() {
     let before = regions.all[0].state();
     for (command, refusal) in [
         (link("own", before.id, "/"), Refusal::Itself),
+        (link("1", 99, "y"), Refusal::NameTaken("/".into())),
         (link("twin", 1, "/"), Refusal::LinkedAs("1".to_owned())),
         (link("1", 1, "/a"), Refusal::Overlaps("/".into())),
         (link("1", 1, &"y".repeat(PREFIX_BYTES_MAX + 1)), Refusal::TooLarge),
@@ -145,4 +147,46 @@ fn the_simulation_is_deterministic_and_reaches_its_situations() {
     for name in ["cuts_of_regions", "conflicts", "collected_tombstones", "refused_commands", "unlinks"] {
         assert!(report.counts.get(name).is_some_and(|count| *count > 0), "{name}: {:?}", report.counts);
     }
+}
+
+#[test]
+fn a_cluster_on_an_old_copy_is_refused_until_it_forgets_its_stamps() {
+    let mut regions = Regions::new(1);
+    regions.link(0, 1);
+    regions.settle();
+    let copy = regions.all[0].clone();
+    regions.execute(0, &write("/lost", Some("1"), 100));
+    regions.settle();
+    let [_, other, _] = regions.all.clone();
+    // The checks of `Regions` do not hold for a cluster that has lost writes.
+    let execute = |region: &mut Region, command: &Command| {
+        region.execute::<SmallBatches>(command, &mut Writes::new()).ok().flatten()
+    };
+    let (mut old, mut other) = (copy, other);
+    old.restart();
+    ["/x", "/y"].into_iter().for_each(|key| drop(execute(&mut old, &write(key, Some("2"), 200))));
+    let merge = |target: &mut Region, source: &Region| {
+        target.news::<SmallBatches>(source).and_then(|batch| execute(target, &Command::Merge(batch)))
+    };
+    assert_eq!(merge(&mut other, &old), Some(Reply::Refused(Refusal::RolledBack)));
+    assert_eq!(merge(&mut old, &other), Some(Reply::Refused(Refusal::RolledBack)));
+    for command in
+        [unlink(1), Command::Forget(PREFIX.into()), Command::Tidy(0), other.link(1), Command::Tidy(0)]
+    {
+        execute(&mut old, &command);
+    }
+    (0..9).for_each(|_| drop((merge(&mut other, &old), merge(&mut old, &other))));
+    assert_eq!((old.values().len(), old.values()), (3, other.values()));
+}
+
+#[test]
+fn a_merge_replaces_a_bounded_amount_of_values() {
+    let mut regions = Regions::new(1);
+    regions.link(0, 1);
+    for value in [Some("large"), None] {
+        regions.settle();
+        ["/a", "/b"].into_iter().for_each(|key| drop(regions.execute(0, &write(key, value, 5))));
+    }
+    let left = [(); 2].map(|()| regions.work(0, 1).then(|| regions.all[1].values().len()));
+    assert_eq!(left, [Some(1), Some(0)]);
 }

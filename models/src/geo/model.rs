@@ -19,7 +19,7 @@ const REGIONS: usize = 3;
 /// A set-up that takes more merges than this never ends.
 const SETTLE_STEPS_MAX: usize = 200;
 
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, PartialEq, Hash)]
 pub(super) struct State {
     regions: [Hashed<Region>; REGIONS],
     backup: Option<Hashed<Region>>,
@@ -29,12 +29,6 @@ pub(super) struct State {
     /// The batches in the network, each with its target.
     delayed: Vec<(usize, Hashed<Batch>)>,
     violation: Option<(&'static str, Arc<str>)>,
-}
-
-impl PartialEq for State {
-    fn eq(&self, other: &State) -> bool {
-        crate::support::interned::content_hash(self) == crate::support::interned::content_hash(other)
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

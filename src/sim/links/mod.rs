@@ -29,6 +29,7 @@ use crate::geo::{self, Batch, Command, Reply, State};
 use crate::kv::View;
 use crate::machine::{self, Level, Meta};
 use crate::random::Random;
+use crate::shard::Request;
 
 const REGIONS: usize = 3;
 const KEYS: u64 = 6;
@@ -47,6 +48,10 @@ const RECOVERY_MS: u64 = 60_000;
 pub struct SmallBatches;
 
 impl geo::Rules for SmallBatches {
+    fn replaced_bytes_per_merge() -> usize {
+        4
+    }
+
     fn keys_per_step() -> usize {
         2
     }
@@ -162,7 +167,7 @@ impl Run {
             } else {
                 source.link(from).to_entry().into()
             };
-            self.groups[to].propose(entry, (), &mut self.random);
+            self.groups[to].submit(Request::Entry(entry), (), &mut self.random);
             is_linked = false;
         }
         is_linked
@@ -197,8 +202,8 @@ impl Run {
             }
             51..54 => {
                 let revision = self.regions[at].machine().engine().position().revision;
-                self.groups[at].propose(
-                    to_bytes(&machine::Command::Compact(revision)).into(),
+                self.groups[at].submit(
+                    Request::Entry(to_bytes(&machine::Command::Compact(revision)).into()),
                     (),
                     &mut self.random,
                 );
@@ -291,7 +296,7 @@ impl Run {
     }
 
     fn propose(&mut self, at: usize, command: &Command) {
-        self.groups[at].propose(command.to_entry().into(), (), &mut self.random);
+        self.groups[at].submit(Request::Entry(command.to_entry().into()), (), &mut self.random);
     }
 
     fn count(&mut self, name: &'static str, count: u64) {

@@ -54,21 +54,31 @@ pub struct Region {
     held: BTreeSet<Change>,
 }
 
-/// Leaves out the log index, the revisions, the history and the links' counters. No decision of `geo` reads them.
+impl PartialEq for Region {
+    fn eq(&self, other: &Region) -> bool {
+        self.essence() == other.essence()
+    }
+}
+
 impl Hash for Region {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let mut state = self.state();
-        for link in state.spaces.iter_mut().flat_map(|space| &mut space.links) {
-            (link.merged, link.conflicts, link.overwritten, link.state_merges) = (0, 0, 0, 0);
-        }
-        (to_bytes(&state), self.values(), &self.held).hash(hasher);
-        for table in [Table::Stamps, Table::Feed] {
-            self.machine.engine().rows(table, "".into()).for_each(|row| row.expect(IN_MEMORY).hash(hasher));
-        }
+        self.essence().hash(hasher);
     }
 }
 
 impl Region {
+    /// All but the log's position, the revisions, the history and the links' counters. No merge depends on those.
+    fn essence(&self) -> impl PartialEq + Hash + use<> {
+        let mut state = self.state();
+        for link in state.spaces.iter_mut().flat_map(|space| &mut space.links) {
+            (link.merged, link.conflicts, link.overwritten, link.state_merges) = (0, 0, 0, 0);
+        }
+        let rows = |table| {
+            Vec::from_iter(self.machine.engine().rows(table, "".into()).map(|row| row.expect(IN_MEMORY)))
+        };
+        (to_bytes(&state), self.values(), self.held.clone(), [Table::Stamps, Table::Feed].map(rows))
+    }
+
     /// A cluster at feature level 2.
     #[must_use]
     pub fn raised() -> Region {
@@ -134,8 +144,15 @@ impl Region {
         restored
     }
 
+    /// Begins a new Raft term, as every restart of a whole cluster does.
+    pub fn restart(&mut self) {
+        let EntryId { term, index } = self.next_id();
+        let id = EntryId::new(Term(term.0 + 1), index);
+        self.machine.apply_entry(&Entry { id, payload: Payload::Noop }).expect(IN_MEMORY);
+    }
+
     fn next_id(&self) -> EntryId {
-        EntryId::new(Term(1), self.machine.applied().index.next())
+        EntryId::new(self.machine.applied().term.max(Term(1)), self.machine.applied().index.next())
     }
 
     /// Applies a command as the next entry. See [`apply`](Region::apply).
