@@ -33,6 +33,8 @@ extern crate std;
 #[cfg(feature = "std")]
 #[doc(hidden)]
 pub mod api;
+#[doc(hidden)]
+pub mod auth;
 #[cfg(feature = "std")]
 #[doc(hidden)]
 pub mod cli;

@@ -75,7 +75,7 @@ pub(super) fn request_cancelled() -> Status {
     Status::cancelled("the client has cancelled the call")
 }
 
-/// There are no users. After this error, a client that was given a password continues without it.
+/// Authentication is off. After this error, a client that was given a password continues without it.
 pub(super) fn auth_not_enabled() -> Status {
     Status::failed_precondition("etcdserver: authentication is not enabled")
 }
@@ -219,6 +219,7 @@ impl From<machine::Refusal> for Status {
         match refusal {
             machine::Refusal::Store(refusal) => refused(refusal),
             machine::Refusal::LevelTooLow => Status::unimplemented("the cluster's feature level is too low"),
+            machine::Refusal::Auth(error) => error.into(),
             machine::Refusal::Compacted => compacted(),
             machine::Refusal::FutureRevision => future_revision(),
             machine::Refusal::LeaseNotFound => lease_not_found(),

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderValue, Request, Response};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Either};
+use hyper::body::{Bytes, Incoming};
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -28,9 +29,10 @@ use super::geo::messages::STAMP_HEADER;
 use super::metrics::Calls;
 use super::repeated::Bounded;
 use super::reply::{PREFIX_BYTES, Reply};
+use super::request_limits::RequestLimits;
 use super::sender::{self, Sender};
 
-/// The largest message of a request, in bytes: etcd's default for the largest request.
+/// The default size of the largest request, as in etcd.
 pub(super) const REQUEST_BYTES_MAX: usize = 3 << 19;
 
 /// What all requests hold together until they are answered.
@@ -54,26 +56,38 @@ pub(super) type Deliver<'a, O> = &'a mut dyn FnMut(&O) -> Result<(), Status>;
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
+/// The gRPC messages of a request: from a connection, or from the JSON gateway.
+pub(super) type RequestBody = Either<Incoming, BoxBody<Bytes, Status>>;
+
 /// Where calls come in.
 pub(super) struct Intake {
     /// Room for requests, in bytes.
     room: Arc<Semaphore>,
     pub(super) budget: Arc<Budget>,
     pub(super) calls: Arc<Calls>,
+    pub(super) limits: RequestLimits,
 }
 
 impl Default for Intake {
     fn default() -> Intake {
-        let room = Arc::new(Semaphore::new(REQUESTS_BYTES_MAX));
-        Intake { room, budget: Arc::default(), calls: Arc::default() }
+        Intake::new(RequestLimits::DEFAULT)
     }
 }
 
 impl Intake {
+    pub(super) fn new(limits: RequestLimits) -> Intake {
+        let room = Arc::new(Semaphore::new(REQUESTS_BYTES_MAX));
+        Intake { room, budget: Arc::default(), calls: Arc::default(), limits }
+    }
+
+    pub(super) fn request_bytes_max(&self) -> usize {
+        self.limits.request_bytes
+    }
+
     /// Serves a call whose handler returns a small message.
     pub(super) async fn unary<I, O, F>(
         &self,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         handle: impl FnOnce(I) -> F,
     ) -> Response<Body>
     where
@@ -87,7 +101,7 @@ impl Intake {
     /// Serves a call whose reply may be large.
     pub(super) async fn reply<I, F>(
         &self,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         handle: impl FnOnce(I, Arc<Share>) -> F,
     ) -> Response<Body>
     where
@@ -116,7 +130,7 @@ impl Intake {
     /// its own thread, which waits while the client does not read.
     pub(super) async fn stream<I, O, A>(
         &self,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         begin: impl FnOnce(I) -> Result<A, Status>,
     ) -> Response<Body>
     where
@@ -141,16 +155,17 @@ impl Intake {
         answered(body)
     }
 
-    /// Reads the only message of a call.
+    /// Reads the only message of a call, and checks that the caller may use the method.
     pub(super) async fn read_in_time<I: Bounded>(
         &self,
-        body: Incoming,
+        body: RequestBody,
     ) -> Result<(I, OwnedSemaphorePermit), Status> {
-        timeout(REQUEST_TIMEOUT, self.read(body)).await.map_err(|_| errors::request_late())?
+        let read = timeout(REQUEST_TIMEOUT, self.read(body)).await.map_err(|_| errors::request_late())??;
+        super::auth::admit().await.map(|()| read)
     }
 
     /// The message of a request, and what it holds until that is dropped.
-    async fn read<I: Bounded>(&self, mut body: Incoming) -> Result<(I, OwnedSemaphorePermit), Status> {
+    async fn read<I: Bounded>(&self, mut body: RequestBody) -> Result<(I, OwnedSemaphorePermit), Status> {
         let mut bytes = Vec::new();
         let mut held = self.hold(0, 0)?;
         while let Some(frame) = body.frame().await {
@@ -159,7 +174,7 @@ impl Intake {
             let Ok(data) = frame.into_data() else { continue };
             held.merge(self.hold(data.len(), bytes.len())?);
             bytes.extend_from_slice(&data);
-            if bytes.len() > PREFIX_BYTES + REQUEST_BYTES_MAX {
+            if bytes.len() > PREFIX_BYTES + self.request_bytes_max() {
                 return Err(errors::too_large());
             }
         }
@@ -179,13 +194,13 @@ impl Intake {
 }
 
 /// The share of the connection on which a request came.
-pub(super) fn share(request: &Request<Incoming>) -> Arc<Share> {
+pub(super) fn share(request: &Request<RequestBody>) -> Arc<Share> {
     Arc::clone(request.extensions().get().expect("every connection adds its share to its requests"))
 }
 
 /// Reads the rest of a request that is about to be refused. A response before the end of the request resets the
 /// stream, and many resets close the connection.
-pub(super) async fn drain(mut request: Incoming) {
+pub(super) async fn drain(mut request: RequestBody) {
     let drain = async { while let Some(Ok(_)) = request.frame().await {} };
     _ = timeout(DRAIN_TIMEOUT, drain).await;
 }

@@ -54,7 +54,8 @@ impl Api {
                 prefix.escape_ascii()
             )));
         }
-        let (response, stamp) = self.client.submit_stamped(command).await.map_err(errors::failed)?;
+        let (response, stamp) =
+            self.client.submit_stamped(command, &super::auth::caller()).await.map_err(errors::failed)?;
         match response.outcome {
             Outcome::Refused(refusal) => Err(refusal.into()),
             Outcome::Store(kv::Outcome::Refused(refusal)) => Err(errors::refused(refusal)),

@@ -7,6 +7,7 @@
 //! Left out: activating an alarm manually.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,7 @@ use super::walk::Walk;
 use super::{Api, ETCD_VERSION, errors, kv, reads};
 use crate::kv::{KeyRange, View};
 use crate::machine::{Meta, range_at};
+use crate::node::monitor::integrity::REMEDY;
 use crate::node::quota::Filling;
 use crate::node::{SharedEngine, backup};
 use crate::tls::HandshakeError;
@@ -36,24 +38,30 @@ const BACKUP_SILENCE: Duration = Duration::from_secs(1);
 
 /// The part of a member's `/status` that decides whether it has an alarm.
 #[derive(Deserialize)]
-struct Space {
+struct Condition {
     id: u64,
     has_room: bool,
     is_store_full: bool,
+    /// Absent in release 0.1.0.
+    #[serde(default)]
+    is_corrupt: bool,
 }
 
-/// Whether member `id` lacks space. The error continues a sentence about the member.
-async fn has_alarm(id: u64, contact: &Contact) -> Result<bool, String> {
+/// The alarms of member `id`. The error continues a sentence about the member.
+async fn alarms_of(id: u64, contact: &Contact) -> Result<BTreeSet<AlarmType>, String> {
     let status = match contact.status().await {
         Ok(status) => status,
         // `etcdctl endpoint health` lists the alarms. One member that is down must not make all look unhealthy.
-        Err(StatusError::Timeout) => return Ok(false),
-        Err(StatusError::Unreachable(error)) if HandshakeError::find(&error).is_none() => return Ok(false),
+        Err(StatusError::Timeout) => return Ok(BTreeSet::new()),
+        Err(StatusError::Unreachable(error)) if HandshakeError::find(&error).is_none() => {
+            return Ok(BTreeSet::new());
+        }
         Err(error) => return Err(error.to_string()),
     };
-    let space = Space::deserialize(status).ok().filter(|space| space.id == id);
-    let space = space.ok_or("is not the server that answers at its address")?;
-    Ok(!space.has_room || space.is_store_full)
+    let found = Condition::deserialize(status).ok().filter(|found| found.id == id);
+    let found = found.ok_or("is not the server that answers at its address")?;
+    let no_space = (!found.has_room || found.is_store_full).then_some(AlarmType::Nospace);
+    Ok(no_space.into_iter().chain(found.is_corrupt.then_some(AlarmType::Corrupt)).collect())
 }
 
 /// The response to `Hash`. Its request is empty.
@@ -108,7 +116,7 @@ impl Api {
         let started = self.client.members().into_iter().filter(|member| !member.note.name.is_empty());
         let queries = started.map(|member| {
             let (id, name, contact) = (member.id.0, member.note.name.clone(), self.contact(member));
-            async move { (id, name, has_alarm(id, &contact).await) }
+            async move { (id, name, alarms_of(id, &contact).await) }
         });
         let mut answers = queries.collect::<JoinSet<_>>().join_all().await;
         answers.sort();
@@ -116,35 +124,44 @@ impl Api {
             for (member, states) in shards.states_of_members().await {
                 let answer = answers.iter_mut().find(|(id, ..)| *id == member.0);
                 if let Some((.., answer)) = answer.filter(|_| states.iter().any(|state| state.lacks_space)) {
-                    *answer = Ok(true);
+                    *answer = Ok(answer.iter().flatten().copied().chain([AlarmType::Nospace]).collect());
                 }
             }
         }
         if answers.iter().all(|(_, _, answer)| answer.is_ok()) {
-            let full = answers.into_iter().filter(|(_, _, answer)| *answer == Ok(true));
-            let alarm = AlarmType::Nospace.into();
-            return Ok(full.map(|(member_id, ..)| AlarmMember { member_id, alarm }).collect());
+            let alarms = answers.into_iter().flat_map(|(member_id, _, answer)| {
+                answer.into_iter().flatten().map(move |alarm| AlarmMember { member_id, alarm: alarm.into() })
+            });
+            return Ok(alarms.collect());
         }
-        let lines = answers.into_iter().map(|(id, name, answer)| match answer {
-            Ok(true) => format!("member {id:x} ({name}) has the alarm NOSPACE"),
-            Ok(false) => format!("member {id:x} ({name}) has no alarm"),
-            Err(reason) => format!("member {id:x} ({name}) {reason}"),
-        });
+        let lines =
+            answers.into_iter().map(|(id, name, answer)| match answer.map(|mut all| all.pop_last()) {
+                Ok(Some(AlarmType::Corrupt)) => format!("member {id:x} ({name}) has the alarm CORRUPT"),
+                Ok(Some(_)) => format!("member {id:x} ({name}) has the alarm NOSPACE"),
+                Ok(None) => format!("member {id:x} ({name}) has no alarm"),
+                Err(reason) => format!("member {id:x} ({name}) {reason}"),
+            });
         // Clients would retry `Unavailable` until their deadline, and then hide this message.
         let lines = lines.collect::<Vec<_>>().join("; ");
         Err(Status::failed_precondition(format!("the list of alarms is incomplete: {lines}")))
     }
 
     pub(super) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+        if request.action != i32::from(AlarmAction::Get) {
+            super::auth::require(&self.client.view(), crate::auth::Need::Root)?;
+        }
         let is_any = request.alarm == i32::from(AlarmType::None);
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => self.all_alarms().await?,
+            Ok(AlarmAction::Deactivate) if request.alarm == i32::from(AlarmType::Corrupt) => {
+                return Err(Status::failed_precondition(format!("CORRUPT cannot be disarmed. {REMEDY}")));
+            }
             // It ends when there is room, and not before.
             Ok(AlarmAction::Deactivate) => Vec::new(),
             Ok(AlarmAction::Activate) if is_any => Vec::new(),
             Ok(AlarmAction::Activate) => {
                 return Err(Status::unimplemented(
-                    "alarms cannot be activated manually: they follow disk and quota usage",
+                    "alarms cannot be activated manually: they follow disk and quota usage, and the corruption checks",
                 ));
             }
             Err(_) => {
@@ -175,7 +192,9 @@ impl Api {
                 .stalls
                 .extend(state.problems.iter().map(|problem| format!("group {}: {problem}", state.group)));
         }
-        no_leader.into_iter().chain(problems.status_errors(status.id.0)).collect()
+        let corrupt =
+            self.client.integrity().alarm().map(|_| format!("memberID:{} alarm:CORRUPT", status.id.0));
+        no_leader.into_iter().chain(corrupt).chain(problems.status_errors(status.id.0)).collect()
     }
 
     /// Sends a backup of this member's store.
@@ -184,6 +203,7 @@ impl Api {
         _request: SnapshotRequest,
     ) -> Result<impl FnOnce(Deliver<'_, SnapshotResponse>) -> Result<(), Status> + use<>, Status> {
         let (view, configuration) = (self.client.view(), self.client.standing().configuration);
+        super::auth::require(&view, crate::auth::Need::Root)?;
         let (cluster, header) = (self.cluster, self.header(view.position().revision));
         Ok(move |send: Deliver<'_, SnapshotResponse>| {
             // As in etcd, the checksum at the end does not count.

@@ -1,37 +1,40 @@
 //! The etcd v3 API, for unmodified etcd clients. gRPC and HTTP share a port.
 //!
-//! It serves `KV`, `Watch`, `Lease`, `Cluster`, `Maintenance`, `Lock`, `Election` and gRPC's health service. Other
+//! It serves `KV`, `Watch`, `Lease`, `Cluster`, `Maintenance`, `Auth`, `Lock`, `Election` and gRPC's health service. Other
 //! methods return `Unimplemented`. A follower forwards what needs the leader. At feature level 1 the store keeps only
 //! the latest revision, like an etcd that is compacted after every write. `docs/limits.md` lists the limits.
 //!
 //! | modules | job |
 //! |---|---|
-//! | `connections`, `authority` | accept connections; repair the headers of old clients |
+//! | `sockets`, `connections`, `authority` | accept connections; repair the headers of old clients |
 //! | `grpc`, `call`, [`messages`], [`proto`], `errors` | decode requests, enforce deadlines, map errors |
 //! | `stream` | run long-lived calls |
 //! | `watch`, `locks` | deliver events to watchers; serve locks and elections |
 //! | `kv`, `reads`, `range_stream`, `writes` | key-value requests, read consistency and compaction |
 //! | `txn`, `txn_level_1` | transactions, and their form at feature level 1 |
-//! | `repeated`, `visits`, `deletes` | refuse requests that cost too much to decode or to apply |
+//! | `request_limits`, `repeated`, `visits`, `deletes` | refuse requests that cost too much to decode or to apply |
 //! | `sharded` | the same calls on a sharded cluster, and dkv's service for its groups |
+//! | `gateway` | the same calls as JSON over HTTP |
+//! | `auth` | callers, tokens, and the `Auth` service |
 //! | `geo` | links to other clusters |
 //! | `walk` | move long reads off the API thread, and stop them |
 //! | `cluster`, `maintenance`, `health` | membership, operator calls and health checks |
 //! | `reply`, `sender`, `budget`, `estimate` | encode and send replies within a memory budget |
 //! | `http`, `metrics`, `log`, [`page`] | probes, Prometheus, the request log and the status page |
 //! | `diagnostics`, `settings` | dkv's own services, for `dkv doctor` and `dkv config` |
-//!
-//! Left out: authentication and the JSON gateway.
 
+mod auth;
 mod authority;
 mod budget;
 mod call;
 mod cluster;
 mod connections;
+mod corruption;
 mod deletes;
 pub(crate) mod diagnostics;
 mod errors;
 mod estimate;
+mod gateway;
 pub(crate) mod geo;
 mod grpc;
 mod health;
@@ -41,6 +44,7 @@ mod lease;
 mod levels;
 mod locks;
 mod log;
+pub(crate) mod login;
 mod maintenance;
 pub mod messages;
 mod metrics;
@@ -50,9 +54,11 @@ mod range_stream;
 mod reads;
 mod repeated;
 mod reply;
+mod request_limits;
 mod sender;
 pub(crate) mod settings;
 pub(crate) mod sharded;
+mod sockets;
 mod stream;
 mod txn;
 mod txn_level_1;
@@ -61,9 +67,10 @@ mod walk;
 mod watch;
 mod writes;
 
+use std::pin::Pin;
 use std::sync::{Arc, Once};
 
-use ::http::{Request, Response, header};
+use ::http::{Request, Response, Version, header};
 use hyper::body::Incoming;
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -71,12 +78,15 @@ use tonic::body::Body;
 
 use self::connections::Limits;
 pub use self::connections::{Port, serve};
+pub(crate) use self::connections::{Service, serve_on};
 pub use self::diagnostics::read_refusal;
-use self::grpc::Intake;
+use self::grpc::{Intake, RequestBody};
 use self::messages::{ResponseHeader, StatusRequest, StatusResponse};
 use self::page::Reporter;
 use self::page::events::Viewers;
 pub use self::reads::LEAST_REVISION;
+pub(crate) use self::request_limits::RequestLimits;
+pub(crate) use self::sockets::Listener;
 use crate::kv::{Revision, View};
 use crate::node::client::Client;
 use crate::node::links::Links;
@@ -84,13 +94,14 @@ use crate::node::shards::Shards;
 use crate::tls::Credentials;
 
 /// The version of etcd whose API this is, as clients ask for it before they use what came later.
-const ETCD_VERSION: &str = "3.5.13";
+pub(crate) const ETCD_VERSION: &str = "3.5.13";
 
 /// The etcd API of one member.
 pub struct Api {
     client: Client,
     cluster: u64,
     intake: Intake,
+    http_access: gateway::Access,
     connections: Limits,
     /// Whether nobody is served any more who connects.
     closing: tokio::sync::watch::Sender<bool>,
@@ -100,6 +111,8 @@ pub struct Api {
     reporter: Reporter,
     viewers: Viewers,
     renewals: lease::Renewals,
+    passwords: auth::Passwords,
+    tokens: auth::Tokens,
     /// To ask other members as their client.
     credentials: Option<Arc<Credentials>>,
     /// Connects to the peer ports of other members.
@@ -109,7 +122,7 @@ pub struct Api {
     /// Has a permit for each watcher that a sharded cluster can still take.
     sharded_watchers: Arc<Semaphore>,
     /// For links to other clusters.
-    link_tls: Option<geo::LinkTls>,
+    link_access: geo::LinkAccess,
     links_started: Once,
     /// Has a permit for each stream that other clusters can still open.
     pulls: Semaphore,
@@ -127,16 +140,19 @@ impl Api {
             client,
             cluster,
             intake,
+            http_access: gateway::Access::default(),
             connections: Limits::of_process(),
             closing,
             unsettled: tokio::sync::watch::Sender::new(()),
             reporter,
             viewers,
             renewals: lease::Renewals::default(),
+            passwords: auth::Passwords::default(),
+            tokens: auth::Tokens::default(),
             credentials: None,
             links: None,
             shards: None,
-            link_tls: None,
+            link_access: geo::LinkAccess::default(),
             links_started: Once::new(),
             pulls: Semaphore::new(geo::PULLS_MAX),
             sharded_watchers: Arc::new(Semaphore::new(watch::WATCHERS_MAX)),
@@ -163,14 +179,32 @@ impl Api {
 
     async fn answer(self: &Arc<Api>, request: Request<Incoming>) -> Response<Body> {
         // The future of a call is large, and is moved several times on its way into a task.
-        log::told(request, |request| Box::pin(self.call(request))).await
+        log::told(request.map(RequestBody::Left), |request| -> Pin<Box<dyn Future<Output = _> + Send>> {
+            if request.version() == Version::HTTP_2 && is_grpc(&request) {
+                Box::pin(self.call(request))
+            } else {
+                Box::pin(self.answer_http(request))
+            }
+        })
+        .await
     }
 
-    async fn call(self: &Arc<Api>, request: Request<Incoming>) -> Response<Body> {
+    async fn call(self: &Arc<Api>, request: Request<RequestBody>) -> Response<Body> {
+        let context = self.context(request.uri().path(), request.headers(), request.extensions()).await;
+        context.scope(self.route(request)).await
+    }
+
+    async fn route(self: &Arc<Api>, request: Request<RequestBody>) -> Response<Body> {
         let (uri, intake) = (request.uri().clone(), &self.intake);
         match uri.path() {
             // Pages of others can have a browser send anything else here.
             _ if !is_grpc(&request) => Box::pin(self.page(&request)).await,
+            method if !self.client.integrity().is_serving()
+                && let Some(error) = Box::pin(self.corruption_error(method)).await =>
+            {
+                grpc::drain(request.into_body()).await;
+                error.into_http()
+            }
             _ if health::requires_leader(request.headers()) && self.client.standing().leader.is_none() => {
                 health::refuse(request.into_body()).await
             }
@@ -192,7 +226,7 @@ impl Api {
     }
 
     /// Serves the less frequent methods. They are apart so that they do not enlarge the future of every call.
-    async fn call_other(self: &Arc<Api>, request: Request<Incoming>) -> Response<Body> {
+    async fn call_other(self: &Arc<Api>, request: Request<RequestBody>) -> Response<Body> {
         let (uri, intake) = (request.uri().clone(), &self.intake);
         match uri.path() {
             "/etcdserverpb.Lease/LeaseGrant" => {
@@ -262,8 +296,8 @@ impl Api {
             "/grpc.health.v1.Health/Watch" => {
                 self.waiting_stream(request, |_, request, _, writer| health::watch(request, writer)).await
             }
-            "/etcdserverpb.Auth/Authenticate" => {
-                intake.unary(request, |()| async { Err::<(), _>(errors::auth_not_enabled()) }).await
+            path if let Some(method) = path.strip_prefix(auth::SERVICE) => {
+                Box::pin(self.call_auth(method, request)).await
             }
             sharded::admin::LIST => intake.unary(request, |()| self.list_shards()).await,
             sharded::admin::CHANGE => intake.unary(request, |request| self.change_shards(request)).await,

@@ -14,6 +14,8 @@ use super::reply::{Reply, work_of};
 use super::sender::READ_TIMEOUT;
 use super::stream::Writer;
 use super::{Api, errors};
+use crate::api::auth;
+use crate::auth::Need;
 use crate::kv::{Revision, View};
 use crate::machine::{count_at, visits_at};
 
@@ -38,6 +40,7 @@ impl Api {
         }
         self.require_history("RangeStream").await?;
         let view = self.seen(request.serializable, least?).await?;
+        auth::require(&view, Need::Read(&range.keys))?;
         let (revision, latest) = (readable(&view, revision)?, view.position().revision);
         let send = async |response: Reply| {
             let sent = writer.send_reply(Reply::of(&()).with_nested(RANGE_RESPONSE, response));

@@ -22,6 +22,8 @@ use super::messages::{RangeRequest, ResponseHeader, SortTarget};
 use super::reply::{REPLY_BYTES_MAX, Reply, Scan};
 use super::walk::{Walk, kv_bytes};
 use super::{Api, errors};
+use crate::api::auth;
+use crate::auth::Need;
 use crate::kv::{KeyValue, Revision, View};
 use crate::machine::{Meta, count_at, range_at};
 use crate::node::SharedEngine;
@@ -171,6 +173,7 @@ impl Api {
     ) -> Result<Reply, Status> {
         let read = Read::of(&request)?;
         let view = self.seen(request.serializable, least?).await?;
+        auth::require(&view, Need::Read(&read.range.keys))?;
         let header = self.header(view.position().revision);
         reply(view, read, header, &share).await
     }

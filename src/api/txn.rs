@@ -11,6 +11,8 @@ use super::messages::{Request, RequestOp, TxnRequest};
 use super::reads::SHORT_BYTES;
 use super::reply::Reply;
 use super::{Api, kv};
+use crate::api::auth;
+use crate::auth::Need;
 use crate::kv::{KeyRange, Revision, View};
 use crate::machine::{Command, Level, Op, Outcome, Response, Txn, evaluate_txn, for_each_op};
 
@@ -34,6 +36,7 @@ impl Api {
         }
         if !writes {
             let view = self.seen(is_serializable, least?).await?;
+            auth::require(&view, Need::Txn(&txn))?;
             let reservation = reserve_for_read(&txn, &view, &share).await?;
             let (header, is_short) = (self.header(view.position().revision), reads_single_keys(&txn));
             let reply = share.walk(&view, is_short, move |view| {

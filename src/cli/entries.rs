@@ -2,11 +2,11 @@
 
 use super::request::HexLease;
 use crate::codec::{DecodeError, from_bytes};
-use crate::geo;
 use crate::kv::{KeyRange, LeaseId, Op, Put, Txn};
 use crate::machine::{self, Command};
 use crate::raft::{Bytes, Payload};
 use crate::shard::{self, Change};
+use crate::{auth, geo};
 
 /// The most leases that are named for one entry.
 const NAMED_LEASES_MAX: usize = 8;
@@ -16,16 +16,35 @@ pub(super) fn describe(payload: &Payload<Bytes>) -> String {
         Payload::Noop => "no-op".to_owned(),
         Payload::Configuration(members) => format!("members {members}"),
         Payload::Command(bytes) => {
-            let described = if shard::is_command(bytes) {
-                shard::Command::of_entry(bytes).map(|decoded| shard_command(&decoded))
-            } else if geo::is_command(bytes) {
-                geo::Command::of_entry(bytes).and_then(|decoded| geo_command(&decoded))
+            let described = if auth::is_command(bytes) {
+                auth::Command::of_entry(bytes).and_then(|decoded| auth_command(&decoded))
             } else {
-                from_bytes(bytes).map(|decoded| command(&decoded))
+                without_caller(bytes)
             };
             described.unwrap_or_else(|error| format!("invalid command of {} bytes: {error}", bytes.len()))
         }
     }
+}
+
+fn without_caller(bytes: &[u8]) -> Result<String, DecodeError> {
+    if shard::is_command(bytes) {
+        shard::Command::of_entry(bytes).map(|decoded| shard_command(&decoded))
+    } else if geo::is_command(bytes) {
+        geo::Command::of_entry(bytes).and_then(|decoded| geo_command(&decoded))
+    } else {
+        from_bytes(bytes).map(|decoded| command(&decoded))
+    }
+}
+
+fn auth_command(decoded: &auth::Command) -> Result<String, DecodeError> {
+    use auth::Command;
+    let by = |caller: &auth::Caller| caller.user().map(|user| format!(", by {user:?}")).unwrap_or_default();
+    Ok(match decoded {
+        Command::As(caller, inner) => without_caller(inner)? + &by(caller),
+        Command::Change(caller, change) => format!("change the accounts: {change:?}{}", by(caller)),
+        Command::TokenKey(_) => "choose the key that signs tokens".to_owned(),
+        Command::Copy(accounts) => format!("copy version {} of the accounts", accounts.summary.version),
+    })
 }
 
 fn geo_command(decoded: &geo::Command) -> Result<String, DecodeError> {

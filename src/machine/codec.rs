@@ -10,6 +10,7 @@
 //!           | 4 geo:bytes
 //! result    0 range | 1 put | 2 deleted | 3 succeeded:flag list(result)
 //! refusal   0 refusal of version 1 | 1 level | 2 compacted | 3 future | 4 no lease | 5 lease exists | 6 invalid ttl
+//!           | 7 auth error:1
 //! ```
 //!
 //! Transactions contain themselves, so their decoders limit the depth.
@@ -215,5 +216,6 @@ wire_variants! {
         4 => LeaseNotFound {};
         5 => LeaseExists {};
         6 => InvalidTtl {};
+        7 => Auth { 0: error };
     }
 }

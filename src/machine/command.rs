@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use super::auth_error::AuthError;
 use super::meta::Level;
 use super::settings::Setting;
 use crate::kv::{
@@ -174,6 +175,8 @@ pub enum Refusal {
     LeaseExists,
     /// The time to live is out of range.
     InvalidTtl,
+    /// The caller is denied, or the users and roles cannot change as asked.
+    Auth(AuthError),
 }
 
 impl From<kv::Response> for Response {

@@ -12,6 +12,7 @@
 //! | `tables`, `reference`, `counts` | the storage interface, its plainest engine, and fast counts of ranges |
 //! | `check`, `evaluate`, `journal` | validate a command, evaluate it, and derive the rows of its changes |
 //! | `meta`, `settings`, `region`, `history`, `leases` | the content of the tables |
+//! | `replay` | builds a store from the revisions of an etcd snapshot |
 //! | [`watch`] | delivers events to watchers; it reads views and is not replicated |
 //! | `rules` | the decisions that a checker overrides one at a time |
 //!
@@ -22,6 +23,7 @@
 //! * A key is attached to at most one lease. That lease exists, and is the one in the key's record.
 //! * A refused command changes only the position and the session table.
 
+mod auth_error;
 mod check;
 mod codec;
 mod command;
@@ -33,6 +35,8 @@ mod leases;
 mod meta;
 mod reference;
 mod region;
+#[cfg(feature = "std")]
+mod replay;
 mod rules;
 mod settings;
 mod snapshot;
@@ -42,6 +46,7 @@ pub mod watch;
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 
+pub use self::auth_error::AuthError;
 pub use self::check::check_txn;
 pub(crate) use self::codec::read_lease_command;
 #[cfg(feature = "std")]
@@ -59,6 +64,8 @@ pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
 pub use self::meta::{Level, Meta, members_digest};
 pub use self::reference::ReferenceEngine;
 pub use self::region::{InvalidRegion, Region};
+#[cfg(feature = "std")]
+pub(crate) use self::replay::Replay;
 pub use self::rules::{Rules, Shipped};
 pub(crate) use self::settings::READ_LEASE_MAX;
 pub use self::settings::{Setting, Settings};

@@ -15,6 +15,7 @@ use super::monitor::quota::Filling;
 use super::monitor::stalls::Stall;
 use super::monitor::status::Status;
 use super::storage::engine::{Monitor, Options, SharedEngine};
+use crate::auth::{self, Caller};
 use crate::codec::to_bytes;
 use crate::geo::{self, Stamp};
 use crate::handoff::{Refused, Responder, Sender, Watch, answer};
@@ -108,21 +109,38 @@ impl Client {
     /// As [`propose`](Client::propose), for a command of any level. The cluster must have [reached](Client::level) that
     /// level, because an older member stops at an entry that it cannot read.
     pub(crate) async fn submit(&self, command: &machine::Command) -> Result<machine::Response, Failure> {
-        self.submit_stamped(command).await.map(|(response, _)| response)
+        self.submit_stamped(command, &Caller::Anonymous).await.map(|(response, _)| response)
     }
 
-    /// As [`submit`](Client::submit), and also returns the stamp if the command has changed a replicated key.
+    /// As [`submit`](Client::submit), on behalf of a caller. Also returns the stamp if the command has changed a replicated key.
     pub(crate) async fn submit_stamped(
         &self,
         command: &machine::Command,
+        caller: &Caller,
     ) -> Result<(machine::Response, Option<Stamp>), Failure> {
         debug_assert!(matches!(command, machine::Command::Store(_)) || self.level() >= Level::HISTORY);
         let is_write = match command {
             machine::Command::Store(command) => writes_keys(command),
             command => matches!(command, machine::Command::Put(_) | machine::Command::Txn(_)),
         };
-        let entry = self.with_clock(to_bytes(command), is_write);
+        let mut entry = self.with_clock(to_bytes(command), is_write);
+        // A compaction without a caller would count as the leader's own.
+        if matches!(command, machine::Command::Compact(_))
+            || *caller != Caller::Anonymous && self.accounts().version > 0
+        {
+            entry = caller.wrap(&entry);
+        }
         self.propose_bytes(entry, command.may_grow()).await.map(|(_, response)| geo::unwrap(response))
+    }
+
+    /// Proposes a command for the users and roles, whatever the quota.
+    pub(crate) async fn submit_auth(&self, command: &auth::Command) -> Result<machine::Response, Failure> {
+        self.propose_bytes(command.to_entry(), false).await.map(|(_, response)| response)
+    }
+
+    /// The summary of the users and roles, as far as this member has applied them.
+    pub(crate) fn accounts(&self) -> auth::Summary {
+        auth::Summary::of(&self.view()).expect("the Meta table is in memory")
     }
 
     /// Adds this member's time to a write, if the cluster has replicated prefixes.

@@ -146,6 +146,7 @@ wire_variants! {
         0 => Propose { 0: command };
         1 => Read { 0: query };
         2 => StaleRead { 0: query };
+        3 => Entry { 0: command };
     }
     Reply, 1, {
         0 => Done {};

@@ -10,7 +10,7 @@ use super::map::{Change, ChangeError, GroupId};
 use super::slots::Slots;
 use crate::kv::{Compare, Key, KeyRange, KeyValue, Revision};
 use crate::machine::{Event, Op, OpOutcome, Refusal, Txn, TxnOutcome, for_each_op};
-use crate::raft::Index;
+use crate::raft::{Bytes, Index};
 use crate::replica::Failure;
 
 /// One attempt at a transaction that takes locks.
@@ -184,6 +184,8 @@ pub enum Request {
     Read(Query),
     /// A read of one replica's state, which may be stale.
     StaleRead(Query),
+    /// An encoded command of another module for its log. No procedure sends one.
+    Entry(Bytes),
 }
 
 /// The state of a data group.

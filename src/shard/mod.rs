@@ -76,4 +76,5 @@ pub use self::recovery::Recovery;
 pub use self::replicas::{Replica, ReplicaChange, next_replica_change};
 pub use self::rules::{Rules, Shipped};
 pub use self::slots::{InvalidSlots, SLOTS, Slots, slot_of, slot_of_range};
+pub(crate) use self::state::oldest_lock;
 pub use self::state::{is_lock_row, open_transactions, read_map, served_slots};

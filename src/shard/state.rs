@@ -17,6 +17,7 @@ use super::slots::Slots;
 use crate::codec::{Wire, from_bytes, to_bytes};
 use crate::kv::{EngineError, Key, Revision};
 use crate::machine::{Row, RowChange, Table, Tables};
+use crate::raft::Index;
 
 pub(super) const MAP: &[u8] = b"state/map";
 pub(super) const OWNERSHIP: &[u8] = b"state/slots";
@@ -136,6 +137,12 @@ pub fn served_slots(view: &impl Tables) -> Result<Option<Slots>, EngineError> {
 /// The transactions that have a lock or a record in a group.
 pub fn open_transactions(view: &impl Tables) -> Result<Vec<TxnId>, EngineError> {
     rows_of(view, LOCK).chain(rows_of(view, RECORD)).map(|found| found.map(|(txn, _)| txn)).collect()
+}
+
+/// The entry that took the oldest lock of a group.
+pub(crate) fn oldest_lock(view: &impl Tables) -> Result<Option<Index>, EngineError> {
+    let prepared = locks(view).map(|found| found.map(|(_, lock)| lock.prepared));
+    Ok(prepared.collect::<Result<Vec<Index>, _>>()?.into_iter().min())
 }
 
 /// Whether a row of the `Meta` table belongs to a lock.

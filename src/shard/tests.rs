@@ -47,6 +47,7 @@ impl Groups {
         let machine = self.0.entry(group).or_default();
         let reply = match from_bytes(&to_bytes(&request)).expect("it decodes") {
             Request::Propose(command) => apply::<SmallPages, _, _>(machine, next_entry(machine), &command),
+            Request::Entry(_) => unreachable!("no procedure sends one"),
             Request::Read(query) | Request::StaleRead(query) => {
                 answer::<SmallPages>(machine.engine(), &query)
             }

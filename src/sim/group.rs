@@ -119,16 +119,10 @@ impl<R: Rules, W> Group<R, W> {
         let at = self.pick(random);
         let id = match request {
             Request::Propose(command) => self.cluster.submit(at, command.to_entry().into()),
+            Request::Entry(command) => self.cluster.submit(at, command),
             Request::Read(query) | Request::StaleRead(query) => self.cluster.submit_read(at, query),
         };
         self.pending.insert(id, (at, self.cluster.time_ms() + REQUEST_MS, waiter));
-    }
-
-    /// Proposes an entry that is not a command of sharding.
-    pub(super) fn propose(&mut self, entry: Bytes, waiter: W, random: &mut Random) {
-        let at = self.pick(random);
-        self.pending
-            .insert(self.cluster.submit(at, entry), (at, self.cluster.time_ms() + REQUEST_MS, waiter));
     }
 
     /// A committed entry, until all replicas have durably purged it.

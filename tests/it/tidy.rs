@@ -15,10 +15,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("machine", &["raft", "kv", "codec"]),
     ("shard", &["raft", "kv", "codec", "machine", "replica"]),
     ("geo", &["raft", "kv", "codec", "machine"]),
+    ("auth", &["raft", "kv", "codec", "machine", "shard", "geo"]),
     ("engine", &["raft"]),
     ("host", &["raft", "kv", "codec", "machine", "engine", "replica"]),
     ("cluster", &["raft", "kv", "codec", "replica"]),
-    ("sim", &["raft", "kv", "codec", "machine", "shard", "geo", "replica", "host", "cluster"]),
+    ("sim", &["raft", "kv", "codec", "machine", "shard", "geo", "auth", "replica", "host", "cluster"]),
     ("recording", &["raft", "kv", "codec", "replica", "cluster"]),
     (
         "node",
@@ -29,6 +30,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "machine",
             "shard",
             "geo",
+            "auth",
             "engine",
             "replica",
             "host",
@@ -37,13 +39,13 @@ const ARROWS: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("api", &["raft", "kv", "codec", "machine", "shard", "geo", "replica", "node", "tls"]),
+    ("api", &["raft", "kv", "codec", "machine", "shard", "geo", "auth", "replica", "node", "tls"]),
     ("client", &["api", "tls"]),
     (
         "tools",
         &[
             "raft", "kv", "codec", "machine", "engine", "replica", "host", "cluster", "sim", "node", "api",
-            "tls", "client", "shard", "geo",
+            "tls", "client", "shard", "geo", "auth",
         ],
     ),
     (
@@ -65,6 +67,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "tools",
             "shard",
             "geo",
+            "auth",
         ],
     ),
 ];

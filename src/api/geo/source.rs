@@ -11,8 +11,10 @@ use tonic::Status;
 use super::messages::{PullRequest, Pulled};
 use super::refused;
 use super::remote::SILENCE_MAX;
+use crate::api::auth;
 use crate::api::stream::Writer;
 use crate::api::{Api, errors};
+use crate::auth::Need;
 use crate::codec::{from_bytes, to_bytes};
 use crate::geo::{LINKS_MAX, PREFIXES_MAX, Pull, Refusal, Shipped, read_batch};
 use crate::kv::View;
@@ -59,6 +61,7 @@ impl Api {
         let mut heartbeat = Instant::now();
         while self.client.role().knows_leader {
             let (view, clock) = (self.client.view(), clock_micros());
+            auth::require(&view, Need::Root)?;
             let applied = view.position().applied;
             let read = writer.share().walk(&view, true, move |view| {
                 read_batch::<Shipped>(view, &pull)?.map_err(|refusal| explain(&refusal))

@@ -13,9 +13,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
 use super::FEATURE;
+use crate::api::auth;
 use crate::api::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use crate::api::stream::{Reader, Writer};
 use crate::api::{Api, errors};
+use crate::auth::{Access, Need};
 use crate::kv::{LeaseId, Revision};
 use crate::machine::{Command, Outcome, Refusal};
 use crate::node::client::Client;
@@ -76,6 +78,9 @@ impl Api {
                 let Some(request) = next else { break };
                 ids.push(LeaseId(request.id));
             }
+            let view = self.client.view();
+            ids.iter().try_for_each(|id| auth::require(&view, Need::Lease(Access::Write, *id)))?;
+            drop(view);
             let (revision, ttls) = self.renewals.renew(&self.client, ids.clone()).await?;
             let mut response = LeaseKeepAliveResponse { header: Some(self.header(revision)), id: 0, ttl: 0 };
             for (id, ttl) in ids.into_iter().zip(ttls) {

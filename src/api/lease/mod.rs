@@ -21,6 +21,8 @@ use super::proto::{
 use super::reads::{SHORT_BYTES, SHORT_KEYS};
 use super::reply::Reply;
 use super::{Api, errors};
+use crate::api::auth;
+use crate::auth::{Access, Need, Shipped, permits};
 use crate::kv::{LeaseId, View};
 use crate::machine::{Command, Lease};
 use crate::node::SharedEngine;
@@ -72,6 +74,7 @@ impl Api {
         self.require_history(FEATURE).await?;
         let (id, view) = (LeaseId(request.id), self.client.read().await.map_err(errors::failed)?);
         let header = Some(self.header(view.position().revision));
+        auth::require(&view, if request.keys { Need::Lease(Access::Read, id) } else { Need::User })?;
         let unknown = LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..Default::default() };
         let remaining = self.client.lease_remaining(id).await.map_err(errors::failed)?;
         let Some((lease, remaining)) = Lease::get(&view, id)?.zip(remaining) else {
@@ -85,7 +88,9 @@ impl Api {
     /// Lists the leases, the next to expire first.
     pub(super) async fn lease_leases(&self, share: Arc<Share>) -> Result<Reply, Status> {
         self.require_history(FEATURE).await?;
-        let revision = self.client.read().await.map_err(errors::failed)?.position().revision;
+        let (view, caller) = (self.client.read().await.map_err(errors::failed)?, auth::caller());
+        share.walk(&view, true, move |view| Ok(permits::<Shipped>(view, &caller, Need::AllLeases)?)).await?;
+        let revision = view.position().revision;
         let (header, ids) =
             (Some(self.header(revision)), self.client.leases().await.map_err(errors::failed)?);
         let reservation = share.reserve(within_limit(ids.len() * LISTED_LEASE_BYTES)?).await?;

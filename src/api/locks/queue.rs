@@ -12,10 +12,12 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::{FEATURE, as_in_etcd};
+use crate::api::auth;
 use crate::api::budget::Share;
 use crate::api::proto::LeaseGrantRequest;
 use crate::api::walk::Walk;
 use crate::api::{Api, errors};
+use crate::auth::{Caller, Need};
 use crate::kv::{self, Compare, Delete, KeyRange, KeyValue, LeaseId, Put, Relation, Revision, Target, View};
 use crate::machine::watch::Create;
 use crate::machine::{Command, Op, Outcome, Txn};
@@ -47,6 +49,7 @@ pub(super) async fn lowest<R: Ord>(
     share: &Share,
     rank: impl Fn(Revision) -> Option<R> + Send + 'static,
 ) -> Result<Option<KeyValue>, Status> {
+    auth::require(&view, Need::Read(keys))?;
     let keys = keys.clone();
     let find = move |view: &Walk<'_>| {
         let mut best = None;
@@ -79,6 +82,7 @@ pub(super) fn watcher(keys: KeyRange, revision: Revision) -> Create {
 /// A candidate's key. Dropping it gives the key up.
 pub(super) struct Place {
     api: Arc<Api>,
+    caller: Arc<Caller>,
     candidates: KeyRange,
     pub(super) key: Bytes,
     pub(super) lease: LeaseId,
@@ -110,13 +114,15 @@ impl Api {
     ) -> Result<Place, Status> {
         let candidates = candidates(name)?;
         self.require_history(FEATURE).await?;
+        // Without this permission the call could write its key, and then neither wait nor give the key up.
+        auth::require(&self.client.view(), Need::Read(&candidates))?;
         let lease = self.lease_or_new(lease).await?;
         let suffix = format!("/{}{:x}", if lease.0 < 0 { "-" } else { "" }, lease.0.unsigned_abs());
         let key = Bytes::from([name, suffix.as_bytes()].concat());
         let put = Command::Put(Put { lease, prev_kv: true, ..Put::new(key.clone(), value) });
         let (api, unsettled) = (Arc::clone(self), self.unsettled.subscribe());
         // The task outlives a call that is cancelled during the write, and then drops the place.
-        let write = tokio::spawn(async move {
+        let write = tokio::spawn(auth::inherit(async move {
             let response = api.submit(&put).await.map_err(as_in_etcd)?;
             drop(memory);
             let Outcome::Store(kv::Outcome::Put(outcome)) = response.outcome else {
@@ -126,6 +132,7 @@ impl Api {
             let created = outcome.prev_kv.map_or(written, |kv| kv.record.create_revision);
             Ok(Place {
                 api,
+                caller: auth::caller(),
                 candidates,
                 key,
                 lease,
@@ -134,7 +141,7 @@ impl Api {
                 gives_up: created == written,
                 unsettled,
             })
-        });
+        }));
         write.await.map_err(|_| errors::stopped())?
     }
 }
@@ -189,10 +196,11 @@ impl Drop for Place {
         let (true, Ok(runtime)) = (self.gives_up, tokio::runtime::Handle::try_current()) else { return };
         let (key, written) = (KeyRange::One(self.key.clone()), self.written.0.cast_signed());
         let delete = guarded(key.clone(), Target::ModRevision(written), Op::Delete(Delete::new(key)));
-        let (api, unsettled) = (Arc::clone(&self.api), self.unsettled.clone());
+        let (api, caller, unsettled) =
+            (Arc::clone(&self.api), Arc::clone(&self.caller), self.unsettled.clone());
         runtime.spawn(async move {
             // The key blocks later candidates as long as its lease lives, and the delete is safe to repeat.
-            while api.client.submit(&delete).await.is_err() && !*api.closing.borrow() {
+            while api.client.submit_stamped(&delete, &caller).await.is_err() && !*api.closing.borrow() {
                 sleep(api.client.timeouts().election).await;
             }
             drop(unsettled);

@@ -11,17 +11,19 @@ use tokio::runtime::Handle;
 use tonic::Status;
 
 use super::{Routing, errors, of_op, only_outcome};
+use crate::api::auth;
 use crate::api::grpc::Deliver;
 use crate::api::messages::{SnapshotRequest, SnapshotResponse};
 use crate::api::walk::kv_bytes;
 use crate::api::{Api, ETCD_VERSION};
+use crate::auth::{Accounts, Caller, Need, Shipped, permits};
 use crate::codec::to_bytes;
 use crate::kv::{
     EngineError, Key, KeyRange, KeyValue, Members, Position, Range, RangeOutcome, Revision,
     SESSION_TTL_ENTRIES, Sessions, View,
 };
 use crate::machine::{
-    Command, Level, Machine, Op, OpOutcome, Refusal, Row, Table, Tables, Usage, members_digest,
+    Command, Level, Machine, Op, OpOutcome, Refusal, Row, Table, Tables, Usage, commit_rows, members_digest,
 };
 use crate::node::shards::Shards;
 use crate::node::{SharedEngine, backup};
@@ -36,6 +38,7 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Reads from a thread that may block.
 struct Source {
     shards: Arc<Shards>,
+    caller: Arc<Caller>,
     runtime: Handle,
 }
 
@@ -46,8 +49,11 @@ impl Source {
         at: Option<(GroupId, Revision)>,
     ) -> Result<(RangeOutcome, Answer), TxnError> {
         let txn = of_op(Op::Range(range, at.map(|(_, revision)| revision)));
-        let mut answer =
-            self.runtime.block_on(self.shards.execute(txn, at.map(|(group, _)| group), false))?;
+        let mut answer = self.runtime.block_on(self.shards.execute(
+            (txn, Arc::clone(&self.caller)),
+            at.map(|(group, _)| group),
+            false,
+        ))?;
         let outcomes = std::mem::take(&mut answer.outcome.outcomes);
         match only_outcome(crate::machine::TxnOutcome { succeeded: true, outcomes }) {
             OpOutcome::Range(found) => Ok((found, answer)),
@@ -101,7 +107,7 @@ struct Merged {
 }
 
 impl Merged {
-    fn open(source: Source) -> Result<Merged, Status> {
+    fn open(source: Source, accounts: &Accounts) -> Result<Merged, Status> {
         let (all, cut) = source.read(Range { count_only: true, ..Range::new(KeyRange::all()) }, None)?;
         let pages = cut.revisions.iter().map(|(group, revision)| {
             let at = (*group, revision.expect("a read knows its revisions"));
@@ -112,6 +118,7 @@ impl Merged {
         let mut empty: Machine<SharedEngine> = Machine::open(SharedEngine::new(SESSION_TTL_ENTRIES));
         let raise = Command::Raise { level: Level::HISTORY, digest: members_digest(&Members::default()) };
         empty.apply(EntryId::new(Term(1), Index(1)), &to_bytes(&raise).into()).expect("it is in memory");
+        commit_rows(empty.engine_mut(), accounts.to_rows())?;
         let head = empty.engine().skipping_revisions(highest.0 - Revision::FIRST.0);
         Ok(Merged {
             head,
@@ -196,11 +203,18 @@ impl Api {
         routing: &Routing,
         _request: SnapshotRequest,
     ) -> impl FnOnce(Deliver<'_, SnapshotResponse>) -> Result<(), Status> + use<> {
-        let source = Source { shards: Arc::clone(&routing.shards), runtime: Handle::current() };
+        let source = Source {
+            shards: Arc::clone(&routing.shards),
+            caller: auth::caller(),
+            runtime: Handle::current(),
+        };
+        let client = self.client.clone();
         let (cluster, header) = (self.cluster, self.header(Revision(0)));
         let configuration = self.client.standing().configuration;
         move |deliver: Deliver<'_, SnapshotResponse>| {
-            let merged = Merged::open(source)?;
+            let meta = source.runtime.block_on(client.read()).map_err(crate::api::errors::failed)?;
+            permits::<Shipped>(&meta, &source.caller, Need::Root)?;
+            let merged = Merged::open(source, &Accounts::of(&meta)?)?;
             let (keys, mut sent_bytes) = (merged.keys_left.get(), 0);
             let mut send = |blob: &[u8]| {
                 sent_bytes += blob.len() as u64;

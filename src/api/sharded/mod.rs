@@ -10,11 +10,11 @@ pub(super) mod errors;
 use std::sync::Arc;
 
 use http::{HeaderMap, Request, Response};
-use hyper::body::Incoming;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::budget::Share;
+use super::grpc::RequestBody;
 use super::kv::{self, Read};
 use super::messages::{
     DefragmentRequest, DefragmentResponse, DeleteRangeRequest, HashKvRequest, PutRequest, RangeRequest,
@@ -25,6 +25,8 @@ use super::reads::{LEAST_REVISION, SHORT_BYTES};
 use super::reply::Reply;
 use super::txn::is_serializable;
 use super::{Api, grpc};
+use crate::api::auth;
+use crate::auth::Need;
 use crate::kv::Revision;
 use crate::machine::{Op, OpOutcome, Txn, TxnOutcome, txn_bytes};
 use crate::node::shards::Shards;
@@ -81,7 +83,7 @@ impl Api {
     pub(super) async fn call_sharded(
         self: &Arc<Api>,
         shards: &Arc<Shards>,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
     ) -> Response<Body> {
         let (uri, intake, routing) =
             (request.uri().clone(), &self.intake, &Routing::of(shards, request.headers()));
@@ -105,7 +107,7 @@ impl Api {
     async fn call_sharded_other(
         self: &Arc<Api>,
         routing: &Routing,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
     ) -> Response<Body> {
         let (uri, intake) = (request.uri().clone(), &self.intake);
         let needs_leases = ["/etcdserverpb.Lease/", "/v3lockpb.Lock/", "/v3electionpb.Election/"];
@@ -147,7 +149,8 @@ impl Api {
         reply: impl FnOnce(TxnOutcome, ResponseHeader) -> Reply + Send + 'static,
     ) -> Result<Reply, Status> {
         let (pinned, may_be_stale) = (routing.pinned().await?, is_serializable && !routing.names_revision);
-        let Answer { outcome, revisions } = routing.shards.execute(txn, pinned, may_be_stale).await?;
+        let Answer { outcome, revisions } =
+            routing.shards.execute((txn, auth::caller()), pinned, may_be_stale).await?;
         let revision = if let [(_, Some(revision))] = revisions[..] { revision } else { Revision(0) };
         let (header, size_bytes) = (self.header(revision), txn_bytes(&outcome));
         if size_bytes <= SHORT_BYTES {
@@ -218,6 +221,7 @@ impl Api {
     ) -> Result<CompactionResponse, Status> {
         let group = routing.pinned().await?.ok_or_else(|| errors::needs_group("a compaction"))?;
         let revision = Revision(u64::try_from(request.revision).map_err(|_| super::errors::compacted())?);
+        auth::require(&self.client.read().await.map_err(super::errors::failed)?, Need::Root)?;
         match routing.shards.call(group, &shard::Request::Propose(Command::Compact(revision))).await {
             shard::Reply::Done => Ok(CompactionResponse { header: Some(self.header(Revision(0))) }),
             shard::Reply::Refused(refusal) => Err(refusal.into()),

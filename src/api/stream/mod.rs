@@ -20,7 +20,6 @@ mod writer;
 use std::sync::Arc;
 
 use http::{Request, Response};
-use hyper::body::Incoming;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
 use tonic::Status;
@@ -29,6 +28,7 @@ use tonic::body::Body;
 pub(super) use self::reader::Reader;
 pub(super) use self::writer::Writer;
 use super::call::Call;
+use super::grpc::RequestBody;
 use super::repeated::Bounded;
 use super::{Api, errors, grpc, health};
 
@@ -39,7 +39,7 @@ impl Api {
     /// Serves a call with any number of requests and replies. The handler's result is the call's status.
     pub(super) async fn bidi_stream<I, F>(
         self: &Arc<Api>,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         handle: impl FnOnce(Arc<Api>, Reader<I>, Writer) -> F + Send + 'static,
     ) -> Response<Body>
     where
@@ -60,7 +60,7 @@ impl Api {
     /// Serves a call with one request and any number of replies. The handler's result is the call's status.
     pub(super) async fn server_stream<I, F>(
         self: &Arc<Api>,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         handle: impl FnOnce(Arc<Api>, I, Writer) -> F + Send + 'static,
     ) -> Response<Body>
     where
@@ -78,7 +78,7 @@ impl Api {
     /// of the member's memory for requests, and must drop that before it waits.
     pub(super) async fn waiting_stream<I, F>(
         self: &Arc<Api>,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         handle: impl FnOnce(Arc<Api>, I, OwnedSemaphorePermit, Writer) -> F + Send + 'static,
     ) -> Response<Body>
     where
@@ -94,8 +94,8 @@ impl Api {
 
     async fn open_stream<F>(
         self: &Arc<Api>,
-        request: Request<Incoming>,
-        run: impl FnOnce(Arc<Api>, Incoming, Writer) -> F,
+        request: Request<RequestBody>,
+        run: impl FnOnce(Arc<Api>, RequestBody, Writer) -> F,
     ) -> Response<Body>
     where
         F: Future<Output = Result<(), Status>> + Send + 'static,
@@ -107,7 +107,7 @@ impl Api {
         };
         let requires_leader = health::requires_leader(request.headers());
         let (writer, ending, body) = writer::new(share, slot, Arc::clone(&self.intake.calls));
-        let handler = run(Arc::clone(self), request.into_body(), writer);
+        let handler = super::auth::inherit(run(Arc::clone(self), request.into_body(), writer));
         let api = Arc::clone(self);
         tokio::spawn(async move {
             let mut closing = api.closing.subscribe();

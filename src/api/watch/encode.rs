@@ -62,6 +62,9 @@ impl Encoder<'_> {
             }
             Body::Progress => {}
             Body::Cancelled => response.canceled = true,
+            Body::Denied(error) => {
+                (response.canceled, response.cancel_reason) = (true, reason(Rejection::Denied(*error)))
+            }
             Body::Compacted(revision) => {
                 (response.canceled, response.compact_revision) = (true, revision.0.cast_signed());
                 // As in etcd: the watcher has reached no revision.
@@ -89,6 +92,11 @@ fn reason(rejection: Rejection) -> String {
         Rejection::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream".to_owned(),
         Rejection::EmptyRange => "mvcc: watcher range is empty".to_owned(),
         Rejection::NegativeStart => errors::compacted().message().to_owned(),
+        Rejection::Denied(error) => {
+            // Go clients compare this whole text, and log in again after an invalid token.
+            let status = Status::from(error);
+            format!("rpc error: code = {} desc = {}", errors::code_name(status.code()), status.message())
+        }
         Rejection::TooMany => errors::too_many().message().to_owned(),
     }
 }

@@ -21,8 +21,10 @@ use tonic::Status;
 use super::WatchStats;
 use super::backlog::{Backlog, Charge};
 use super::encode::Encoder;
+use crate::api::auth;
 use crate::api::errors;
 use crate::api::messages::ResponseHeader;
+use crate::auth::{Caller, WatchGuard};
 use crate::kv::{EngineError, Revision, View};
 use crate::machine::Event;
 use crate::machine::watch::{Body, Create, Message, Rejection, StreamId, WatchId, Watchers};
@@ -83,7 +85,7 @@ impl Batch {
 }
 
 enum Command {
-    Open(Sink),
+    Open(Sink, Arc<Caller>),
     Request { request: Request, turn: OwnedSemaphorePermit, _memory: Option<OwnedSemaphorePermit> },
     Credit(usize),
     Close,
@@ -137,14 +139,14 @@ impl Hub {
         self.backlog.is_full()
     }
 
-    /// Opens a stream. If the hub has ended, the sink is dropped.
+    /// Opens a stream for the current caller. If the hub has ended, the sink is dropped.
     pub(super) async fn subscribe(&self, sink: Sink) -> Result<Subscription, Status> {
         let commands = self.commands.get_or_try_init(|| self.start()).await;
         let commands = commands
             .map_err(|error| Status::unavailable(format!("cannot start the watch thread: {error}")))?;
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
         let subscription = Subscription { commands: commands.clone(), stream };
-        subscription.send(Command::Open(sink));
+        subscription.send(Command::Open(sink, auth::caller()));
         Ok(subscription)
     }
 
@@ -156,6 +158,7 @@ impl Hub {
             counters: Arc::clone(&self.counters),
             backlog: self.backlog.clone(),
             watchers: Watchers::default(),
+            guard: WatchGuard::default(),
             streams: BTreeMap::new(),
             unencoded: Vec::new(),
             filled: Vec::new(),
@@ -215,6 +218,7 @@ struct Worker {
     counters: Arc<Counters>,
     backlog: Backlog,
     watchers: Watchers,
+    guard: WatchGuard,
     streams: BTreeMap<StreamId, Stream>,
     /// The output of the watchers.
     unencoded: Vec<Message>,
@@ -229,12 +233,14 @@ impl Worker {
         loop {
             let has_watchers = self.watchers.count() > 0;
             let mut is_progress_due = false;
+            let has_news =
+                |view: &SharedEngine| view.position().revision > revision || self.guard.is_review_due(view);
             tokio::select! {
                 biased;
                 () = &mut progress_timer, if has_watchers => is_progress_due = true,
                 count = inbox.recv_many(&mut commands, COMMANDS_PER_ROUND) => if count == 0 { return },
                 () = yield_now(), if has_more => {}
-                view = self.client.view_where(|view| view.position().revision > revision), if has_watchers => {
+                view = self.client.view_where(has_news), if has_watchers => {
                     if view.is_none() {
                         return;
                     }
@@ -247,7 +253,8 @@ impl Worker {
             let executed =
                 commands.drain(..).try_for_each(|(stream, command)| self.execute(stream, command, &view));
             // A store that cannot be read stops the server, which logs the reason. All streams end here.
-            let Ok(is_unfinished) = executed.and_then(|()| self.watchers.advance(&view, &mut self.unencoded))
+            let Ok(is_unfinished) =
+                executed.and_then(|()| self.guard.advance(&mut self.watchers, &view, &mut self.unencoded))
             else {
                 return;
             };
@@ -276,7 +283,8 @@ impl Worker {
 
     fn execute(&mut self, id: StreamId, command: Command, view: &SharedEngine) -> Result<(), EngineError> {
         match command {
-            Command::Open(mut sink) => {
+            Command::Open(mut sink, caller) => {
+                self.guard.open(id, Arc::unwrap_or_clone(caller));
                 self.watchers.open(id, CREDIT_BYTES);
                 if let Sink::Once(watchers, _) = &mut sink {
                     watchers.drain(..).try_for_each(|create| self.create(id, create, view))?;
@@ -310,11 +318,12 @@ impl Worker {
     }
 
     fn create(&mut self, id: StreamId, create: Create, view: &SharedEngine) -> Result<(), EngineError> {
-        self.watchers.create(id, create, (view, view.position().revision), &mut self.unencoded)
+        self.guard.create(&mut self.watchers, (id, create), view, &mut self.unencoded)
     }
 
     fn close(&mut self, id: StreamId) -> Option<Sink> {
         self.watchers.close(id);
+        self.guard.close(id);
         self.streams.remove(&id).map(|stream| stream.sink)
     }
 
@@ -358,6 +367,7 @@ impl Worker {
         let outcome = match &message.body {
             Body::Events { events, .. } => Ok(events.first().cloned()),
             Body::Compacted(_) => Ok(None),
+            Body::Denied(error) | Body::Rejected(Rejection::Denied(error)) => Err((*error).into()),
             Body::Rejected(_) => Err(errors::too_many()),
             Body::Created | Body::Progress | Body::Cancelled => return,
         };

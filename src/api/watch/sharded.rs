@@ -15,15 +15,17 @@ use tonic::Status;
 use super::backlog::Backlog;
 use super::encode::Encoder;
 use super::hub::Request;
+use crate::api::auth;
 use crate::api::proto::watch_request::RequestUnion;
 use crate::api::proto::{WatchRequest, WatchResponse};
 use crate::api::sharded::Routing;
 use crate::api::sharded::errors::{WATCH_SPANS_GROUPS, no_map, no_such_group};
 use crate::api::stream::{Reader, Writer};
 use crate::api::{Api, errors};
+use crate::auth::{AuthError, Caller};
 use crate::kv::{KeyRange, Revision};
-use crate::machine::Event;
 use crate::machine::watch::{Body, Create, Message, Rejection, WatchId};
+use crate::machine::{Event, Refusal};
 use crate::node::shards::Shards;
 use crate::shard::{self, GroupId, Pause, Query, Reply, slot_of_range};
 
@@ -49,6 +51,7 @@ type Sent = Result<(u64, Message), Status>;
 
 struct Watcher {
     shards: Arc<Shards>,
+    caller: Arc<Caller>,
     create: Create,
     origin: Origin,
 }
@@ -57,6 +60,7 @@ struct Watcher {
 enum Polled {
     Events(Vec<Event>, Revision),
     Compacted(Revision),
+    Denied(AuthError),
 }
 
 fn message(watch: Option<WatchId>, revision: Revision, body: Body) -> Message {
@@ -77,7 +81,8 @@ impl Watcher {
             let query = Query::Changes { keys: selector.keys.clone(), slot, from, prev_kv: selector.prev_kv };
             let request =
                 if from.is_some() { shard::Request::StaleRead(query) } else { shard::Request::Read(query) };
-            let pause = match self.shards.call(group, &request).await {
+            let pause = match self.shards.call_as(group, &request, Some(&self.caller)).await {
+                Reply::Refused(Refusal::Auth(error)) => return Ok(Polled::Denied(error)),
                 Reply::Events { events, next } => return Ok(Polled::Events(events, next)),
                 Reply::Compacted(first) => return Ok(Polled::Compacted(first)),
                 Reply::Removed if slot.is_none() => return Err(no_such_group(group)),
@@ -109,6 +114,7 @@ impl Watcher {
             progress.mark_unchanged();
             let (body, next) = match self.poll(Some(from), Duration::MAX).await? {
                 Polled::Compacted(first) => (Some(Body::Compacted(first)), from),
+                Polled::Denied(error) => (Some(Body::Denied(error)), from),
                 Polled::Events(mut events, next) => {
                     events.retain(|event| {
                         if event.record.is_some() { !selector.no_put } else { !selector.no_delete }
@@ -132,7 +138,7 @@ impl Watcher {
                     turn = Some(out.reserve().await.map_err(|_| errors::stopped())?);
                     continue;
                 };
-                let has_ended = matches!(body, Body::Compacted(_));
+                let has_ended = matches!(body, Body::Compacted(_) | Body::Denied(_));
                 (is_asked, sent_at, reported) = (is_asked && body != Body::Progress, Instant::now(), next);
                 permit.send(Ok((number, message(Some(id), Revision(next.0 - 1), body))));
                 if has_ended {
@@ -189,9 +195,11 @@ impl Stream {
         }
         let id = create.id.unwrap_or(self.next_id);
         self.next_id += WatchId::from(create.id.is_none());
-        let watcher = Watcher { shards: Arc::clone(&self.shards), create, origin };
-        let (Polled::Events(_, next) | Polled::Compacted(next)) =
-            watcher.poll(None, self.shards.retry_time()).await?;
+        let watcher = Watcher { shards: Arc::clone(&self.shards), caller: auth::caller(), create, origin };
+        let next = match watcher.poll(None, self.shards.retry_time()).await? {
+            Polled::Events(_, next) | Polled::Compacted(next) => next,
+            Polled::Denied(error) => return self.reject(Rejection::Denied(error)).await,
+        };
         self.send(&message(Some(id), Revision(next.0 - 1), Body::Created)).await?;
         self.created += 1;
         let (number, from, out) = (self.created, watcher.create.start.unwrap_or(next), self.out.clone());
@@ -227,7 +235,7 @@ impl Stream {
         let id = message.watch.expect("a watcher names itself");
         if self.watchers.get(&id).is_none_or(|(current, ..)| *current != number) {
             return Ok(());
-        } else if matches!(message.body, Body::Compacted(_)) {
+        } else if matches!(message.body, Body::Compacted(_) | Body::Denied(_)) {
             self.watchers.remove(&id);
         }
         self.send(&message).await

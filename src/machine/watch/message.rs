@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 
 use crate::kv::{KeyRange, Record, Revision};
-use crate::machine::Event;
+use crate::machine::{AuthError, Event};
 
 /// Names a stream. The caller chooses it, and never uses it twice.
 pub type StreamId = u64;
@@ -65,6 +65,8 @@ pub enum Rejection {
     TooMany,
     /// The start revision is negative.
     NegativeStart,
+    /// The caller may not read the range.
+    Denied(AuthError),
 }
 
 /// A message on a stream.
@@ -104,6 +106,8 @@ pub enum Body {
     Progress,
     /// The watcher has ended at the client's request.
     Cancelled,
+    /// The watcher has ended, because its caller may no longer read its range.
+    Denied(AuthError),
     /// The watcher has ended, because the events that it needs are compacted. A new one can start at this revision.
     Compacted(Revision),
 }

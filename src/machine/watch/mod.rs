@@ -25,7 +25,7 @@ use self::index::Index;
 pub use self::message::{Body, Create, Message, Rejection, Selector, StreamId, WatchId};
 use self::pass::{Pass, Selection};
 use super::history::first_unswept;
-use super::{Meta, Rules, Shipped, Tables};
+use super::{AuthError, Meta, Rules, Shipped, Tables};
 use crate::kv::{EngineError, KeyRange, Revision};
 
 /// The most watchers of one member.
@@ -221,6 +221,22 @@ impl<R: Rules> Watchers<R> {
     /// Ends a watcher. As in etcd, an unknown id gets no answer.
     pub fn cancel(&mut self, stream: StreamId, id: WatchId, view: &impl Tables, out: &mut Vec<Message>) {
         self.end(Message::new(stream, Some(id), view.position().revision, Body::Cancelled), out);
+    }
+
+    /// Ends each watcher for which `denial` gives a reason. Its last message has revision 0, since it may be behind.
+    pub(crate) fn end_denied(
+        &mut self,
+        denial: impl Fn(StreamId, &KeyRange) -> Option<AuthError>,
+        out: &mut Vec<Message>,
+    ) {
+        let mut denied = Vec::new();
+        for (stream, open) in &self.streams {
+            for (id, watcher) in &open.watchers {
+                let body = denial(*stream, &watcher.selector.keys).map(Body::Denied);
+                denied.extend(body.map(|body| Message::new(*stream, Some(*id), Revision(0), body)));
+            }
+        }
+        denied.into_iter().for_each(|message| self.end(message, out));
     }
 
     /// Asks for one progress report for all watchers of a stream. [`advance`](Watchers::advance) sends it once they have

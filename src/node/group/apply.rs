@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::flusher;
 use super::pulse::Pulse;
 use super::snapshot_worker::Job;
+use crate::auth;
 use crate::codec::kv::ApplyError;
 use crate::engine::{FlushId, is_checkpoint};
 use crate::handoff::{Publisher, Receiver, Sender, block_on};
@@ -23,7 +24,6 @@ use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::engine::{Base, SharedEngine, StoredEngine, Stores, start};
 use crate::node::storage::snapshots::Snapshots;
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, Index, Payload, SnapshotMeta};
-use crate::{geo, shard};
 
 /// The host learns of the store's size whenever that crosses a multiple of this.
 const SIZE_STEP_BYTES: u64 = 1 << 20;
@@ -43,12 +43,7 @@ pub(crate) fn apply_entry(
     store: &mut ServerStore,
     entry: &Entry<Bytes>,
 ) -> Result<Option<Response>, ApplyError> {
-    match &entry.payload {
-        Payload::Command(bytes) if shard::is_command(bytes) => {
-            shard::apply_entry::<shard::Shipped, _, _>(store, entry)
-        }
-        _ => geo::apply_entry::<geo::Shipped, _, _>(store, entry),
-    }
+    auth::apply_entry::<auth::Shipped, _, _>(store, entry)
 }
 
 /// Applies the entries up to `committed` that a store lacks, and calls `after_each`. Returns the store's configuration.

@@ -5,9 +5,10 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
+use crate::auth::{self, Caller, Need, permits};
 use crate::codec::from_bytes;
 use crate::kv::{KeyRange, View};
-use crate::machine::{Op, Outcome};
+use crate::machine::{Halt, Op, Outcome};
 use crate::node::SharedEngine;
 use crate::node::client::Client;
 use crate::raft::Refusal;
@@ -33,30 +34,51 @@ pub(super) fn can_answer(client: &Client, request: &Request) -> bool {
     role.is_voter && (role.knows_leader || matches!(request, Request::StaleRead(Query::Run { .. })))
 }
 
-pub(super) async fn answer(client: &Client, request: &Request) -> Reply {
+/// A request without a caller is a member's own.
+pub(super) async fn answer(client: &Client, request: &Request, caller: Option<&Caller>) -> Reply {
     let answered = match request {
-        Request::Propose(command) => propose(client, command).await,
+        Request::Propose(command) => propose(client, entry_of(command, caller), command.may_grow()).await,
+        Request::Entry(entry) => propose(client, entry.to_vec(), false).await,
         Request::Read(query) => match client.read().await {
-            Ok(view) => read(client, view, query).await,
+            Ok(view) => read(client, view, query, caller).await,
             Err(failure) => Err(failure),
         },
-        Request::StaleRead(query) => read(client, client.view(), query).await,
+        Request::StaleRead(query) => read(client, client.view(), query, caller).await,
     };
     answered.unwrap_or_else(Reply::Failed)
 }
 
-async fn propose(client: &Client, command: &Command) -> Result<Reply, Failure> {
-    match client.propose_bytes(command.to_entry(), command.may_grow()).await?.1.outcome {
+/// Only the first step of a transaction names its caller. A revocation must not keep the others from ending it.
+fn entry_of(command: &Command, caller: Option<&Caller>) -> Vec<u8> {
+    match (command, caller.filter(|caller| **caller != Caller::Anonymous)) {
+        (Command::Run { .. } | Command::Prepare { .. }, Some(caller)) => caller.wrap(&command.to_entry()),
+        _ => command.to_entry(),
+    }
+}
+
+async fn propose(client: &Client, entry: Vec<u8>, may_grow: bool) -> Result<Reply, Failure> {
+    match client.propose_bytes(entry, may_grow).await?.1.outcome {
+        Outcome::Refused(refusal) => Ok(Reply::Refused(refusal)),
         Outcome::Shard(reply) => from_bytes(&reply).map_err(|_| Failure::Unknown),
         _ => Err(Failure::Unknown),
     }
 }
 
 /// Answers a query from `view`, or from a later one if it has to wait for a lock or an event.
-async fn read(client: &Client, mut view: SharedEngine, query: &Query) -> Result<Reply, Failure> {
+async fn read(
+    client: &Client,
+    mut view: SharedEngine,
+    query: &Query,
+    caller: Option<&Caller>,
+) -> Result<Reply, Failure> {
     let (begun, mut later) = (Instant::now(), None);
     loop {
         let (position, query) = (view.position(), later.as_ref().unwrap_or(query));
+        match caller.map_or(Ok(()), |caller| permits::<auth::Shipped>(&view, caller, Need::Query(query))) {
+            Ok(()) => {}
+            Err(Halt::Refused(refusal)) => return Ok(Reply::Refused(refusal)),
+            Err(Halt::Engine(_)) => return Err(Failure::Lost),
+        }
         let reply = evaluate(view, query).await?;
         let wait = match (query, &reply) {
             (Query::Run { .. }, Reply::Conflict) => LOCK_WAIT,

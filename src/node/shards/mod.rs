@@ -9,8 +9,10 @@
 //! | `route`, `local` | sends a request to a replica of its group; answers it there |
 //! | `holder` | starts, runs and deletes one replica |
 //! | `steward` | does what leaders owe: recovery, moves, and changes of replicas |
+//! | `accounts` | copies users and roles into the data groups |
 //! | `describe`, [`report`] | collect and hold what operators see |
 
+mod accounts;
 mod describe;
 mod holder;
 mod local;
@@ -35,6 +37,7 @@ use self::route::Routes;
 use super::client::Client;
 use super::monitor::metrics::Counter;
 use super::transport::links::Links;
+use crate::auth::Caller;
 use crate::kv::{Delete, KeyRange, Range};
 use crate::machine::{Op, Txn, for_each_op};
 use crate::raft::Refusal;
@@ -206,7 +209,7 @@ impl Shards {
     /// Runs a client's transaction. See [`Coordinator::pinned`] and [`Coordinator::may_be_stale`].
     pub(crate) async fn execute(
         self: &Arc<Self>,
-        txn: Txn,
+        (txn, caller): (Txn, Arc<Caller>),
         pinned: Option<GroupId>,
         may_be_stale: bool,
     ) -> Result<Answer, TxnError> {
@@ -219,7 +222,7 @@ impl Shards {
         let _turn = turn.transpose().map_err(|_| TxnError::Unavailable(Failure::Refused(Refusal::Busy)))?;
         let coordinator: Coordinator = Coordinator::new(txn, self.random());
         let (shards, coordinator) = (Arc::clone(self), coordinator.pinned(pinned).may_be_stale(may_be_stale));
-        let run = async move { shards.drive(coordinator, Some(shards.retry_time())).await };
+        let run = async move { shards.drive(coordinator, Some(caller)).await };
         let result = Detaching(Some(Box::pin(run))).run().await;
         match &result {
             Ok(answer) if answer.revisions.len() > 1 => self.counters.cross_group.add(1),
@@ -230,18 +233,23 @@ impl Shards {
         result
     }
 
-    /// Runs a procedure to its end, or to its first pause after `limit`. The map must exist.
-    async fn drive<P: Procedure>(self: &Arc<Self>, mut procedure: P, limit: Option<Duration>) -> P::Output {
+    /// Runs a procedure to its end, or a client's to its first pause after the retry time. The map must exist.
+    async fn drive<P: Procedure>(
+        self: &Arc<Self>,
+        mut procedure: P,
+        caller: Option<Arc<Caller>>,
+    ) -> P::Output {
+        let limit = caller.is_some().then(|| self.retry_time());
         let (mut replies, mut pauses, begun) = (Vec::new(), 0, Instant::now());
         loop {
             let map = self.map().expect("a map is never removed");
             let step = procedure.step(&map, std::mem::take(&mut replies));
             step.background
                 .into_iter()
-                .for_each(|call| drop(tokio::spawn(Arc::clone(self).call_owned(call))));
+                .for_each(|call| drop(tokio::spawn(Arc::clone(self).call_owned(call, None))));
             match step.next {
                 Next::Done(output) => return output,
-                Next::Round(calls) => replies = self.round(calls).await,
+                Next::Round(calls) => replies = self.round(calls, caller.as_ref()).await,
                 Next::Pause(_) if limit.is_some_and(|limit| begun.elapsed() >= limit) => {
                     return procedure.give_up();
                 }
@@ -262,12 +270,14 @@ impl Shards {
         }
     }
 
-    async fn round(self: &Arc<Self>, calls: Vec<Call>) -> Vec<Reply> {
+    async fn round(self: &Arc<Self>, calls: Vec<Call>, caller: Option<&Arc<Caller>>) -> Vec<Reply> {
         if let [(group, request)] = &calls[..] {
-            return vec![self.call(*group, request).await];
+            return vec![self.call_as(*group, request, caller.map(Arc::as_ref)).await];
         }
-        let tasks: Vec<_> =
-            calls.into_iter().map(|call| tokio::spawn(Arc::clone(self).call_owned(call))).collect();
+        let tasks: Vec<_> = calls
+            .into_iter()
+            .map(|call| tokio::spawn(Arc::clone(self).call_owned(call, caller.cloned())))
+            .collect();
         let mut replies = Vec::with_capacity(tasks.len());
         for task in tasks {
             replies.push(task.await.unwrap_or(Reply::Failed(Failure::Unknown)));
@@ -275,7 +285,7 @@ impl Shards {
         replies
     }
 
-    async fn call_owned(self: Arc<Self>, (group, request): Call) -> Reply {
-        self.call(group, &request).await
+    async fn call_owned(self: Arc<Self>, (group, request): Call, caller: Option<Arc<Caller>>) -> Reply {
+        self.call_as(group, &request, caller.as_deref()).await
     }
 }

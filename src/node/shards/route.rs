@@ -1,7 +1,8 @@
 //! Sends a request to a replica of its group: to the one on this member, or over the peer port.
 //!
 //! ```text
-//! request   group u16  a `shard::Request`; or nothing, which asks for the state of all replicas
+//! request   group u16  a `shard::Request`  an optional `auth::Caller`;
+//!           or nothing, which asks for the state of all replicas
 //! reply     whether the replica leads u8  a `shard::Reply`; or the states in protobuf
 //! ```
 
@@ -17,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::Shards;
 use super::describe::ReplicaStates;
 use super::local::{self, NO_LEADER};
+use crate::auth;
 use crate::codec::{Reader, Wire, from_bytes, to_bytes};
 use crate::host::address::Address;
 use crate::node::transport::calls::{self, Caller};
@@ -44,15 +46,25 @@ pub(super) struct Routes {
 impl Shards {
     /// Sends a request to a group, at most once.
     pub(crate) async fn call(&self, group: GroupId, request: &Request) -> Reply {
+        self.call_as(group, request, None).await
+    }
+
+    /// As [`call`](Shards::call). The group checks the permissions of `caller`, if there is one.
+    pub(crate) async fn call_as(
+        &self,
+        group: GroupId,
+        request: &Request,
+        caller: Option<&auth::Caller>,
+    ) -> Reply {
         let own =
             self.replica(group).filter(|client| group == GroupId::META || local::can_answer(client, request));
         match own {
-            Some(client) => local::answer(&client, request).await,
-            None => Box::pin(self.call_remote(group, request)).await,
+            Some(client) => local::answer(&client, request, caller).await,
+            None => Box::pin(self.call_remote(group, request, caller)).await,
         }
     }
 
-    async fn call_remote(&self, group: GroupId, request: &Request) -> Reply {
+    async fn call_remote(&self, group: GroupId, request: &Request, caller: Option<&auth::Caller>) -> Reply {
         let Some(map) = self.map() else { return NO_LEADER };
         let Some(placement) = map.groups.get(&group) else {
             return if map.is_removed(group) { Reply::Removed } else { Reply::NotOwner };
@@ -62,6 +74,7 @@ impl Shards {
         let preferred = || self.routes.preferred.lock().expect("no holder panics");
         let (first, mut bytes) = (preferred().get(&group).copied().unwrap_or(0), to_bytes(&group));
         request.encode(&mut bytes);
+        caller.cloned().encode(&mut bytes);
         for at in (first..first + holders.len()).map(|at| at % holders.len()) {
             let Some(reply) = self.send_to(holders[at], bytes.clone()).await else { continue };
             let reply = timeout(2 * self.meta.timeouts().patience, reply).await.ok().and_then(Result::ok);
@@ -124,9 +137,9 @@ impl Shards {
         }
         let mut reader = Reader::new(&request);
         let client = GroupId::decode(&mut reader).ok().and_then(|group| self.replica(group));
-        let (leads, reply) = match (client, Request::decode(&mut reader)) {
-            (Some(client), Ok(request)) if local::can_answer(&client, &request) => {
-                (local::leads(&client), local::answer(&client, &request).await)
+        let (leads, reply) = match (client, Request::decode(&mut reader), Option::decode(&mut reader)) {
+            (Some(client), Ok(request), Ok(caller)) if local::can_answer(&client, &request) => {
+                (local::leads(&client), local::answer(&client, &request, caller.as_ref()).await)
             }
             _ => (false, NO_LEADER),
         };

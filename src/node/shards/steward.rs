@@ -41,6 +41,7 @@ enum Job {
     Hold(GroupId),
     Found(GroupId),
     Place(GroupId),
+    CopyAccounts(GroupId),
     Recover(GroupId, TxnId),
     Move,
     Retire,
@@ -112,8 +113,12 @@ impl Shards {
                 sleep(INTERVAL).await;
             }
         };
+        let moving = async {
+            self.copy_accounts(intent.to).await;
+            self.drive(Mover::new(intent), None).await
+        };
         tokio::select! {
-            _ = self.drive(Mover::new(intent), None) => {
+            _ = moving => {
                 log(Level::INFO, &format!("moved {name} in {:.1} s", begun.elapsed().as_secs_f64()));
             }
             () = deposed => {}
@@ -273,6 +278,9 @@ impl Steward {
 
     fn lead(&mut self, map: &Map, group: GroupId, client: Arc<Client>, is_founded: bool) {
         let Some(placement) = map.groups.get(&group) else { return };
+        if is_founded && client.accounts().version < self.shards.meta.accounts().version {
+            self.start(Job::CopyAccounts(group), |shards| async move { shards.copy_accounts(group).await });
+        }
         if !is_founded {
             let found = Request::Propose(Command::Found(map.initial_slots(group)));
             self.start(Job::Found(group), |shards| async move { shards.call(group, &found).await });

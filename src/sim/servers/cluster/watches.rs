@@ -54,7 +54,9 @@ impl Watch {
                 checker.seen.push(Situation::WatchCompacted);
                 return Ok(());
             }
-            Body::Rejected(_) | Body::Cancelled => return Err(Property::WatchHistory.violated(describe())),
+            Body::Rejected(_) | Body::Cancelled | Body::Denied(_) => {
+                return Err(Property::WatchHistory.violated(describe()));
+            }
         };
         let expected: Vec<&Event> = checker
             .events

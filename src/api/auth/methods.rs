@@ -1,0 +1,33 @@
+//! Who may call each method while authentication is on. The handlers and the state machine check the keys.
+
+/// The callers that a method admits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    Anyone,
+    Users,
+    /// Root, as far as this member knows. The call shows only this member's state and works without a quorum, or it is
+    /// checked again when it is applied.
+    Root,
+    /// Root, after a linearizable read.
+    CurrentRoot,
+}
+
+impl Audience {
+    /// The audience of the method at this path. A method that is not listed needs root.
+    pub(super) fn of(path: &str) -> Audience {
+        match path.rsplit_once('/').unwrap_or_default() {
+            ("/etcdserverpb.KV", "Compact") => Audience::Root,
+            ("/etcdserverpb.KV" | "/etcdserverpb.Lease" | "/v3lockpb.Lock" | "/v3electionpb.Election", _)
+            | ("/etcdserverpb.Auth", "UserGet" | "RoleGet")
+            | ("/etcdserverpb.Cluster", "MemberList")
+            | ("/etcdserverpb.Maintenance", "Alarm") => Audience::Users,
+            ("/grpc.health.v1.Health", _)
+            | ("/etcdserverpb.Auth", "Authenticate")
+            | ("/etcdserverpb.Maintenance", "Status") => Audience::Anyone,
+            ("/etcdserverpb.Auth" | "/etcdserverpb.Maintenance" | "/dkv.Diagnostics", _)
+            | ("/dkv.Geo", "Status" | "Pull")
+            | ("/dkv.Shards", "List") => Audience::Root,
+            _ => Audience::CurrentRoot,
+        }
+    }
+}

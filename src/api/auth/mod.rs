@@ -1,0 +1,136 @@
+//! Finds out who makes a call, and asks [`auth::permits`](crate::auth::permits) on that caller's behalf.
+//!
+//! The caller is a task-local value for the whole call. A task without one is anonymous.
+//!
+//! | file | job |
+//! |---|---|
+//! | this one | the caller, and the check that follows the arrival of a request |
+//! | `methods` | who may call each method |
+//! | `service`, `errors` | etcd's `Auth` service, and its error texts |
+//! | `passwords`, `tokens` | check passwords within limits; sign and verify tokens |
+
+mod errors;
+mod methods;
+mod passwords;
+mod service;
+mod tokens;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Extensions, HeaderMap, header};
+use tokio::time::timeout;
+use tonic::Status;
+
+use self::methods::Audience;
+pub(super) use self::passwords::Passwords;
+pub(super) use self::service::SERVICE;
+pub(super) use self::tokens::Tokens;
+use super::Api;
+use crate::auth::{Caller, Need, Shipped, Summary, permits};
+use crate::machine::Tables;
+use crate::node::client::clock_micros;
+use crate::tls::ClientName;
+
+/// How long a member tries to catch up before it denies a call from its own state.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
+
+/// What is known about the call that a task serves.
+#[derive(Clone)]
+pub(super) struct Context {
+    api: Arc<Api>,
+    /// `None` saves an allocation for an anonymous call.
+    caller: Option<Arc<Caller>>,
+    audience: Audience,
+}
+
+tokio::task_local! {
+    static CONTEXT: Option<Context>;
+}
+
+impl Context {
+    /// Runs `work` as this call.
+    pub(super) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CONTEXT.scope(Some(self), work)
+    }
+}
+
+/// Lets another task do `work` as the current call.
+pub(super) fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    CONTEXT.scope(CONTEXT.try_with(Clone::clone).ok().flatten(), work)
+}
+
+/// The caller of the current call.
+pub(super) fn caller() -> Arc<Caller> {
+    CONTEXT.try_with(|context| context.as_ref()?.caller.clone()).ok().flatten().unwrap_or_default()
+}
+
+/// Fails unless `view` allows the current caller what it needs.
+pub(super) fn require(view: &impl Tables, need: Need<'_>) -> Result<(), Status> {
+    let caller = CONTEXT.try_with(|context| context.as_ref()?.caller.clone()).ok().flatten();
+    Ok(permits::<Shipped>(view, caller.as_deref().unwrap_or(&Caller::Anonymous), need)?)
+}
+
+/// Checks that the caller may use the method at all. This runs when the request has arrived in full, so a client cannot
+/// hold a call open across a revocation.
+pub(super) async fn admit() -> Result<(), Status> {
+    let context = CONTEXT.try_with(|context| context.as_ref().map(|it| (Arc::clone(&it.api), it.audience)));
+    let (api, audience) = context.ok().flatten().ok_or_else(|| Status::internal("the call has no caller"))?;
+    let need = match audience {
+        Audience::Anyone => return Ok(()),
+        Audience::Users => Need::User,
+        Audience::Root => Need::Root,
+        Audience::CurrentRoot => {
+            return require(&Box::pin(api.client.read()).await.map_err(super::errors::failed)?, Need::Root);
+        }
+    };
+    if require(&api.client.view(), need).is_ok() {
+        return Ok(());
+    }
+    Box::pin(api.catch_up()).await;
+    require(&api.client.view(), need)
+}
+
+impl Api {
+    /// Sets how long a token stays valid after its issue, or after its last use at a member. The default is 5 minutes.
+    #[must_use]
+    pub(crate) fn with_token_ttl(self, ttl: Duration) -> Api {
+        Api { tokens: Tokens::new(ttl), ..self }
+    }
+
+    /// Identifies the caller. As in etcd, a token takes precedence over a certificate.
+    pub(super) async fn context(
+        self: &Arc<Api>,
+        path: &str,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+    ) -> Context {
+        let token = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION));
+        let caller = match token.map(|token| token.as_bytes()).filter(|token| !token.is_empty()) {
+            Some(token) => Some(match self.tokens.recall(token, now()) {
+                Some(caller) => caller,
+                None => Box::pin(self.verify(token)).await,
+            }),
+            None => extensions.get().map(|ClientName(name)| Arc::new(Caller::Certificate(name.to_string()))),
+        };
+        Context { api: Arc::clone(self), caller, audience: Audience::of(path) }
+    }
+
+    async fn verify(&self, token: &[u8]) -> Arc<Caller> {
+        // Another member may have issued it from a state that this member has yet to apply.
+        if tokens::issued(token) > Some(self.client.accounts().version) {
+            self.catch_up().await;
+        }
+        let Summary { token_key, .. } = self.client.accounts();
+        self.tokens.verify(token, &token_key, now()).unwrap_or_else(|| Arc::new(Caller::InvalidToken))
+    }
+
+    async fn catch_up(&self) {
+        drop(timeout(CATCH_UP_WAIT, self.client.read()).await);
+    }
+}
+
+/// The time since 1970.
+fn now() -> Duration {
+    Duration::from_micros(clock_micros())
+}

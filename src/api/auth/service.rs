@@ -1,0 +1,242 @@
+//! etcd's `Auth` service. Changes are log entries, and the other calls are linearizable reads.
+
+use http::{Request, Response};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::errors::{hashed_password, no_permission_given, not_copied};
+use super::passwords::random_bytes;
+use super::{caller, now, require};
+use crate::api::grpc::RequestBody;
+use crate::api::messages::ResponseHeader;
+use crate::api::repeated::Bounded;
+use crate::api::{Api, errors, proto};
+use crate::auth::{
+    Access, Accounts, AuthError, Change, Command, Need, Permission, ROOT, Secret, Summary, User,
+};
+use crate::kv::View;
+use crate::machine::Outcome;
+
+/// The start of the paths of all its methods.
+pub(in crate::api) const SERVICE: &str = "/etcdserverpb.Auth/";
+
+/// A request that is decoded later. One type for all methods keeps the generic code of a call from being repeated.
+#[derive(Default)]
+struct Encoded(Vec<u8>);
+
+impl prost::Message for Encoded {
+    fn encode_raw(&self, out: &mut impl prost::bytes::BufMut) {
+        out.put_slice(&self.0);
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        wire_type: prost::encoding::WireType,
+        bytes: &mut impl prost::bytes::Buf,
+        context: prost::encoding::DecodeContext,
+    ) -> Result<(), prost::DecodeError> {
+        prost::encoding::skip_field(wire_type, tag, bytes, context)
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.len()
+    }
+
+    fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+// No request of this service has a repeated field.
+impl Bounded for Encoded {
+    fn decode_bounded(encoded: &[u8]) -> Result<Encoded, Status> {
+        Ok(Encoded(encoded.to_vec()))
+    }
+}
+
+impl Encoded {
+    fn of(message: &impl prost::Message) -> Encoded {
+        Encoded(message.encode_to_vec())
+    }
+
+    fn parse<M: prost::Message + Default>(&self) -> Result<M, Status> {
+        M::decode(&self.0[..]).map_err(|error| errors::malformed(&error.to_string()))
+    }
+}
+
+const READS: [&str; 5] = ["AuthStatus", "UserGet", "UserList", "RoleGet", "RoleList"];
+const CHANGES: [&str; 11] = [
+    "AuthEnable",
+    "AuthDisable",
+    "UserAdd",
+    "UserDelete",
+    "UserChangePassword",
+    "UserGrantRole",
+    "UserRevokeRole",
+    "RoleAdd",
+    "RoleDelete",
+    "RoleGrantPermission",
+    "RoleRevokePermission",
+];
+
+impl Api {
+    pub(in crate::api) async fn call_auth(
+        &self,
+        method: &str,
+        request: Request<RequestBody>,
+    ) -> Response<Body> {
+        if method != "Authenticate" && !READS.contains(&method) && !CHANGES.contains(&method) {
+            return Status::unimplemented(format!("dkv does not implement {SERVICE}{method}")).into_http();
+        }
+        let handle = |request: Encoded| async move {
+            match method {
+                "Authenticate" => Ok(Encoded::of(&self.authenticate(request.parse()?).await?)),
+                _ if READS.contains(&method) => self.read_accounts(method, &request).await,
+                _ => {
+                    self.require_history("authentication").await?;
+                    let header = self.change_accounts(self.change_of(method, &request).await?).await?;
+                    // The responses to all changes have only a header.
+                    Ok(Encoded::of(&proto::AuthEnableResponse { header: Some(header) }))
+                }
+            }
+        };
+        self.intake.unary(request, handle).await
+    }
+
+    /// Without a quorum, this member's own state decides, so that an operator can still log in and save a backup. The
+    /// token names that state, so it is worthless if the password has changed since.
+    async fn authenticate(
+        &self,
+        request: proto::AuthenticateRequest,
+    ) -> Result<proto::AuthenticateResponse, Status> {
+        self.catch_up().await;
+        let summary = self.client.accounts();
+        if summary.is_enabled && summary.token_key.bytes.is_empty() {
+            self.submit_auth(&Command::TokenKey(random_bytes::<32>()?[..].into())).await?;
+        }
+        let view = self.client.view();
+        let Summary { is_enabled, version, token_key, .. } = Summary::of(&view)?;
+        if !is_enabled {
+            return Err(errors::auth_not_enabled());
+        }
+        let (stored, revision) =
+            (User::get(&view, &request.name)?.and_then(|it| it.password), view.position().revision);
+        drop(view);
+        self.passwords.check(&request.name, request.password, stored).await?;
+        let token = self.tokens.sign(&request.name, version, &token_key, now());
+        Ok(proto::AuthenticateResponse { header: Some(self.header(revision)), token })
+    }
+
+    async fn read_accounts(&self, method: &str, request: &Encoded) -> Result<Encoded, Status> {
+        let view = self.client.read().await.map_err(errors::failed)?;
+        let header = Some(self.header(view.position().revision));
+        let accounts = |need: Need<'_>| require(&view, need).and_then(|()| Ok(Accounts::of(&view)?));
+        Ok(match method {
+            "UserGet" => {
+                let proto::AuthUserGetRequest { name } = request.parse()?;
+                let user = accounts(Need::ToBe(&name))?.users.remove(&name).ok_or(AuthError::UserNotFound)?;
+                Encoded::of(&proto::AuthUserGetResponse { header, roles: Vec::from_iter(user.roles) })
+            }
+            "RoleGet" => {
+                let proto::AuthRoleGetRequest { role } = request.parse()?;
+                let stored =
+                    accounts(Need::ToHave(&role))?.roles.remove(&role).ok_or(AuthError::RoleNotFound)?;
+                let shown =
+                    if role == ROOT { vec![Permission::new(Access::ReadWrite, "", "\0")] } else { stored };
+                Encoded::of(&proto::AuthRoleGetResponse {
+                    header,
+                    perm: shown.iter().map(to_proto).collect(),
+                })
+            }
+            "UserList" => {
+                let users = accounts(Need::Root)?.users.into_keys().collect();
+                Encoded::of(&proto::AuthUserListResponse { header, users })
+            }
+            "RoleList" => {
+                let roles = accounts(Need::Root)?.roles.into_keys().collect();
+                Encoded::of(&proto::AuthRoleListResponse { header, roles })
+            }
+            _ => {
+                let Summary { is_enabled: enabled, revision, .. } = accounts(Need::Root)?.summary;
+                Encoded::of(&proto::AuthStatusResponse { header, enabled, auth_revision: revision + 1 })
+            }
+        })
+    }
+
+    async fn change_of(&self, method: &str, request: &Encoded) -> Result<Change, Status> {
+        Ok(match method {
+            "AuthEnable" => Change::Enable,
+            "AuthDisable" => Change::Disable,
+            "UserAdd" => {
+                let proto::AuthUserAddRequest { name, password, options, hashed_password } =
+                    request.parse()?;
+                let password = match options {
+                    Some(options) if options.no_password => None,
+                    _ => Some(self.new_password(password, &hashed_password).await?),
+                };
+                Change::AddUser { name, password }
+            }
+            "UserDelete" => Change::DeleteUser(request.parse::<proto::AuthUserDeleteRequest>()?.name),
+            "UserChangePassword" => {
+                let proto::AuthUserChangePasswordRequest { name, password, hashed_password } =
+                    request.parse()?;
+                Change::SetPassword { name, password: self.new_password(password, &hashed_password).await? }
+            }
+            "UserGrantRole" => {
+                let proto::AuthUserGrantRoleRequest { user, role } = request.parse()?;
+                Change::GrantRole { user, role }
+            }
+            "UserRevokeRole" => {
+                let proto::AuthUserRevokeRoleRequest { name: user, role } = request.parse()?;
+                Change::RevokeRole { user, role }
+            }
+            "RoleAdd" => Change::AddRole(request.parse::<proto::AuthRoleAddRequest>()?.name),
+            "RoleDelete" => Change::DeleteRole(request.parse::<proto::AuthRoleDeleteRequest>()?.role),
+            "RoleGrantPermission" => {
+                let proto::AuthRoleGrantPermissionRequest { name: role, perm } = request.parse()?;
+                Change::GrantPermission {
+                    role,
+                    permission: perm.and_then(of_proto).ok_or_else(no_permission_given)?,
+                }
+            }
+            _ => {
+                let proto::AuthRoleRevokePermissionRequest { role, key, range_end } = request.parse()?;
+                Change::RevokePermission { role, key: key.into(), range_end: range_end.into() }
+            }
+        })
+    }
+
+    async fn new_password(&self, password: String, hashed: &str) -> Result<Secret, Status> {
+        if password.is_empty() && !hashed.is_empty() {
+            return Err(hashed_password());
+        }
+        self.passwords.hash(password).await
+    }
+
+    async fn change_accounts(&self, change: Change) -> Result<ResponseHeader, Status> {
+        let header = self.submit_auth(&Command::Change((*caller()).clone(), change)).await?;
+        match &self.shards {
+            Some(shards) if !shards.copy_accounts_to_all().await => Err(not_copied()),
+            _ => Ok(header),
+        }
+    }
+
+    async fn submit_auth(&self, command: &Command) -> Result<ResponseHeader, Status> {
+        let response = self.client.submit_auth(command).await.map_err(errors::failed)?;
+        match response.outcome {
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            _ => Ok(self.header(response.revision)),
+        }
+    }
+}
+
+fn to_proto(Permission { key, range_end, access }: &Permission) -> proto::Permission {
+    proto::Permission { perm_type: *access as i32, key: key.to_vec(), range_end: range_end.to_vec() }
+}
+
+fn of_proto(proto::Permission { perm_type, key, range_end }: proto::Permission) -> Option<Permission> {
+    let access =
+        [Access::Read, Access::Write, Access::ReadWrite].into_iter().find(|it| *it as i32 == perm_type)?;
+    Some(Permission::new(access, key, range_end))
+}

@@ -1,0 +1,114 @@
+//! Who makes a request, and which keys the roles of that caller cover.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::AuthError;
+use super::accounts::{Access, ROLES, ROOT, Summary, USERS, malformed, named_row};
+use super::rules::Rules;
+use crate::codec::{Reader, Wire};
+use crate::kv::KeyRange;
+use crate::machine::{Halt, Tables};
+use crate::raft::Bytes;
+
+/// Who makes a request, as far as the member that received it could verify.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Caller {
+    /// The request has no credentials.
+    #[default]
+    Anonymous,
+    /// Its token is forged or has expired.
+    InvalidToken,
+    /// Its token was issued to this user at this [version](Summary::version).
+    Token { user: String, issued: u64 },
+    /// Its client certificate has this Common Name.
+    Certificate(String),
+}
+
+impl Caller {
+    /// The caller's user name.
+    #[must_use]
+    pub fn user(&self) -> Option<&str> {
+        match self {
+            Caller::Token { user, .. } | Caller::Certificate(user) => Some(user),
+            Caller::Anonymous | Caller::InvalidToken => None,
+        }
+    }
+}
+
+/// The encoded permissions of a caller's roles. Every request reads them, so they are not decoded into a list.
+pub(super) struct Rights(Vec<Bytes>);
+
+impl Rights {
+    /// The rights of a caller. `None` means that it may do everything.
+    pub(super) fn of<R: Rules>(view: &impl Tables, caller: &Caller) -> Result<Option<Rights>, Halt> {
+        let summary = Summary::of(view)?;
+        let (name, if_unknown) = match caller {
+            _ if !summary.is_enabled => return Ok(None),
+            Caller::Anonymous => return Err(AuthError::NoUserName.into()),
+            Caller::InvalidToken => return Err(AuthError::InvalidToken.into()),
+            Caller::Token { user, .. } => (user, AuthError::InvalidToken),
+            Caller::Certificate(user) => (user, AuthError::PermissionDenied),
+        };
+        let user = named_row(view, USERS, name.as_bytes())?.ok_or(if_unknown)?;
+        let mut user = Reader::new(&user);
+        let password_set = user.u64().map_err(malformed)?.max(summary.tokens_since);
+        if matches!(caller, Caller::Token { issued, .. } if !R::token_is_current(*issued, password_set)) {
+            return Err(AuthError::InvalidToken.into());
+        }
+        let mut roles = Vec::new();
+        for _ in 0..user.u32().map_err(malformed)? {
+            match user.bytes().map_err(malformed)? {
+                role if role == ROOT.as_bytes() => return Ok(None),
+                role => roles.extend(named_row(view, ROLES, role)?),
+            }
+        }
+        Ok(Some(Rights(roles)))
+    }
+
+    /// The `key` and `range_end` of each permission that gives this access.
+    fn ranges(&self, access: Access) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let permissions = self.0.iter().flat_map(|role| {
+            let mut role = Reader::new(role.get(size_of::<u32>()..).unwrap_or_default());
+            core::iter::from_fn(move || {
+                Some((role.bytes().ok()?, role.bytes().ok()?, Access::decode(&mut role).ok()?))
+            })
+        });
+        permissions
+            .filter(move |(.., has)| *has == access || *has == Access::ReadWrite)
+            .map(|(key, end, _)| (key, end))
+    }
+
+    pub(super) fn covers_key(&self, access: Access, wanted: &[u8]) -> bool {
+        self.ranges(access).any(|(key, end)| match end {
+            [] => key == wanted,
+            [0] => key <= wanted,
+            _ => key <= wanted && wanted < end,
+        })
+    }
+
+    /// Whether the permissions together cover a range. An empty range counts as its first key.
+    pub(super) fn covers<R: Rules>(&self, access: Access, keys: &KeyRange) -> bool {
+        let (from, until) = match keys {
+            KeyRange::Between(from, until) if from < until => (from, Some(until)),
+            KeyRange::From(from) if R::checks_open_end() => (from, None),
+            KeyRange::One(key) | KeyRange::Between(key, _) | KeyRange::From(key) => {
+                return self.covers_key(access, key);
+            }
+        };
+        let mut ranges = Vec::from_iter(self.ranges(access));
+        ranges.sort_unstable();
+        let mut uncovered = from.to_vec();
+        for (key, end) in ranges {
+            match end {
+                _ if *key > *uncovered => break,
+                [0] => return true,
+                [] if *key == *uncovered => uncovered.push(0),
+                _ if *end > *uncovered => uncovered = end.to_vec(),
+                _ => {}
+            }
+        }
+        until.is_some_and(|until| *uncovered >= **until)
+    }
+}
