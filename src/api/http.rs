@@ -27,6 +27,7 @@ use tonic::body::Body;
 use super::{Api, ETCD_VERSION, errors};
 use crate::kv::{EngineError, KeyRange, View};
 use crate::node::client::Client;
+use crate::node::monitor::integrity::{Corrupt, REMEDY};
 use crate::node::monitor::stalls::Stall;
 use crate::replica::Failure;
 use crate::shard::GroupId;
@@ -35,7 +36,7 @@ use crate::shard::GroupId;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 
 /// What can be asked of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +88,8 @@ enum CheckError {
     Learner,
     #[error(transparent)]
     Stalled(Stall),
+    #[error("alarm CORRUPT: {0}. {REMEDY}")]
+    Corrupt(Corrupt),
     #[error("{0}")]
     Snapshot(String),
     #[error("the cluster has no shard map yet")]
@@ -130,10 +133,6 @@ pub(super) fn text(
 impl Api {
     /// Answers what is no call of gRPC.
     pub(super) async fn page<B>(&self, request: &Request<B>) -> Response<Body> {
-        if request.uri().path().starts_with("/v3") {
-            let reason = "dkv has no JSON gateway: use etcdctl, dkv or another gRPC client\n";
-            return text(StatusCode::NOT_IMPLEMENTED, TEXT, reason);
-        }
         if request.method() != Method::GET && request.method() != Method::HEAD {
             let mut refused =
                 text(StatusCode::METHOD_NOT_ALLOWED, TEXT, "method not allowed: use GET or HEAD\n");
@@ -155,7 +154,9 @@ impl Api {
     async fn health(&self, query: &str) -> Response<Body> {
         let is_serializable = query.split('&').any(|part| part == "serializable=true");
         let read = if is_serializable { Check::SerializableRead } else { Check::LinearizableRead };
-        let reason = if self.lacks_space() && !excludes(query, "NOSPACE") {
+        let reason = if self.client.integrity().alarm().is_some() && !excludes(query, "CORRUPT") {
+            "ALARM CORRUPT".to_owned()
+        } else if self.lacks_space() && !excludes(query, "NOSPACE") {
             "ALARM NOSPACE".to_owned()
         } else if self.check_one(Check::Progress).await.is_err() {
             "THREAD STALLED".to_owned()
@@ -243,8 +244,7 @@ impl Check {
     async fn run(self, client: &Client) -> Result<(), CheckError> {
         let standing = client.standing();
         match self {
-            // etcd keeps running with a corruption alarm. A member of dkv that finds corruption stops instead.
-            Check::DataCorruption => Ok(()),
+            Check::DataCorruption => client.integrity().alarm().map(CheckError::Corrupt).map_or(Ok(()), Err),
             Check::SerializableRead => {
                 let first = client.view().range(&KeyRange::all()).next();
                 first.transpose().map(drop).map_err(CheckError::Engine)
