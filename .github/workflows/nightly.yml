@@ -62,7 +62,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [widen, random-walks, simulation-conformance, etcd, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, upgrade, large, planted, mutants]
+        step: [widen, random-walks, simulation-conformance, etcd, auth, patroni, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, upgrade, package, large, planted, mutants]
     env:
       DKV_SEED: ${{ needs.seed.outputs.seed }}
     steps:
@@ -70,6 +70,8 @@ jobs:
         with:
           # The steps mutants and upgrade need earlier commits.
           fetch-depth: 0
+      - run: sudo .ci/install-patroni
+        if: matrix.step == 'patroni'
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo env "PATH=$PATH" .ci/install
       - run: .ci/nightly ${{ matrix.step }}
