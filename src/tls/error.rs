@@ -45,6 +45,9 @@ pub enum CredentialsError {
     /// The thread that reloads the files cannot be started.
     #[error("cannot start the thread that reloads certificates: {0}")]
     Thread(#[source] io::Error),
+    /// The file holds no revocation list, or a malformed one.
+    #[error("{} contains no valid certificate revocation list in PEM or DER", .0.display())]
+    NoRevocationList(PathBuf),
 }
 
 /// A sentence to append to an error that an unsupported certificate or key has caused.

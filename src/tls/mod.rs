@@ -3,42 +3,46 @@
 //! Certificates and keys are PEM files. A thread reloads them periodically, so they can be replaced while a server runs
 //! and a stuck file delays no handshake.
 //!
-//! Left out: revocation lists, and keys that are not in files.
+//! Left out: OCSP, and keys that are not in files.
 
 mod error;
+mod files;
+mod names;
+mod policy;
 pub(crate) mod refusals;
+pub(crate) mod suites;
 mod turns;
+mod verifier;
 
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub use self::error::{CredentialsError, EXPIRED, HandshakeError, explain};
+pub(crate) use self::files::{certificates, read_pem};
+pub(crate) use self::names::{AllowedNames, ClientName, names_host};
+pub(crate) use self::policy::Policy;
 use self::refusals::Ends;
 use self::turns::Turns;
 
-/// No file of certificates is longer.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+/// How often the revocation list is examined for a change.
+const REVOCATION_POLL: Duration = Duration::from_secs(1);
 
 /// How often the files are reloaded.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The first byte of a connection on which TLS is spoken (RFC 8446 §5.1). Neither HTTP nor members begin with it.
-const HANDSHAKE: u8 = 22;
+pub(crate) const HANDSHAKE: u8 = 22;
 
 /// A connection, encrypted or not.
 pub type Stream = Box<dyn Connection>;
@@ -79,6 +83,8 @@ pub(crate) struct Configs {
     pub(crate) secret: [u8; 32],
     /// Whether incoming connections must present a certificate.
     pub(crate) verifies_clients: bool,
+    /// Whether a peer may present a certificate that is for clients only.
+    pub(crate) admits_client_only: bool,
 }
 
 /// A certificate with its key, and the trusted CAs. The files are reloaded every minute. If a reload fails,
@@ -106,20 +112,37 @@ impl Credentials {
     /// # Errors
     /// A file is unreadable or malformed, or the key does not match the certificate.
     pub fn load(files: Files, protocols: &'static [&'static [u8]]) -> Result<Credentials, CredentialsError> {
-        Credentials::load_every(RELOAD_INTERVAL, files, protocols)
+        Credentials::load_with(files, Policy::default(), protocols)
+    }
+
+    /// Like [`Credentials::load`], with further settings. A changed revocation list causes a reload at once.
+    pub(crate) fn load_with(
+        files: Files,
+        policy: Policy,
+        protocols: &'static [&'static [u8]],
+    ) -> Result<Credentials, CredentialsError> {
+        Credentials::load_every(RELOAD_INTERVAL, files, policy, protocols)
     }
 
     fn load_every(
         interval: Duration,
         files: Files,
+        policy: Policy,
         protocols: &'static [&'static [u8]],
     ) -> Result<Credentials, CredentialsError> {
-        let loaded = Arc::new(Mutex::new((files.read(protocols)?, Instant::now())));
+        let (mut stamp, mut read_at) = (policy.revocation_stamp(), Instant::now());
+        let poll = if policy.revocation_list.is_some() { REVOCATION_POLL } else { interval };
+        let loaded = Arc::new(Mutex::new((policy.read(&files, protocols)?, Instant::now())));
         let (certificate, shared, (stop, stopped)) =
             (files.certificate.clone(), Arc::clone(&loaded), mpsc::channel());
         let reload = move || {
-            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                let read = files.read(protocols);
+            while stopped.recv_timeout(poll) == Err(RecvTimeoutError::Timeout) {
+                let current = policy.revocation_stamp();
+                if current == stamp && read_at.elapsed() < interval {
+                    continue;
+                }
+                (stamp, read_at) = (current, Instant::now());
+                let read = policy.read(&files, protocols);
                 let read =
                     read.inspect_err(|error| tracing::warn!("{error}; the previous files stay in use"));
                 let mut loaded = shared.lock().expect("the lock is not poisoned");
@@ -155,7 +178,15 @@ impl Credentials {
     /// # Errors
     /// One end does not trust the other's certificate, or the connection closed.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<(Stream, Option<CertificateDer<'static>>)> {
-        let ends = Ends::of(&stream);
+        self.accept_on(Ends::of(&stream), Box::new(stream)).await
+    }
+
+    /// Like [`Credentials::accept`], on any stream. A refusal is logged only if `ends` is given.
+    pub(crate) async fn accept_on(
+        &self,
+        ends: Option<Ends>,
+        stream: Stream,
+    ) -> io::Result<(Stream, Option<CertificateDer<'static>>)> {
         let accepted = self.turns.take(TlsAcceptor::from(self.configs().server).accept(stream)).await;
         let stream = accepted.inspect_err(|error| {
             // A connection that merely ends, such as a TCP probe, is not a refusal.
@@ -184,74 +215,6 @@ pub(crate) fn host(address: &str) -> Option<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host.to_owned()).ok()
-}
-
-/// How it is encrypted.
-#[expect(deprecated, reason = "the replacement needs build tools beyond a compiler")]
-fn provider() -> CryptoProvider {
-    ring::default_provider()
-}
-
-/// The content of a file, of which there must not be too much.
-fn content(path: &Path) -> Result<Vec<u8>, CredentialsError> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|source| CredentialsError::Read { path: path.to_owned(), source })?;
-    Ok(bytes)
-}
-
-/// The certificates in a PEM file. There is at least one.
-pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content(path)?).collect();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        _ => Err(CredentialsError::NoCertificate(path.to_owned())),
-    }
-}
-
-impl Files {
-    fn read(&self, protocols: &[&[u8]]) -> Result<Configs, CredentialsError> {
-        let chain = certificates(&self.certificate)?;
-        let key = PrivateKeyDer::from_pem_slice(&content(&self.key)?)
-            .map_err(|_| CredentialsError::NoKey(self.key.clone()))?;
-        let invalid_authority =
-            |path: &Path, source| CredentialsError::InvalidAuthority { path: path.to_owned(), source };
-        let mut roots = RootCertStore::empty();
-        if let Some(path) = &self.authorities {
-            for authority in certificates(path)? {
-                roots.add(authority).map_err(|error| invalid_authority(path, error.into()))?;
-            }
-        }
-        let roots = Arc::new(roots);
-        let invalid_pair = |source| CredentialsError::InvalidKeyPair {
-            certificate: self.certificate.clone(),
-            key: self.key.clone(),
-            source,
-        };
-
-        let provider = Arc::new(provider());
-        let server = ServerConfig::builder_with_provider(Arc::clone(&provider));
-        let server = server.with_safe_default_protocol_versions().map_err(invalid_pair)?;
-        let server = if let Some(path) = &self.authorities {
-            let verifier =
-                WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-            server.with_client_cert_verifier(
-                verifier.build().map_err(|error| invalid_authority(path, error.into()))?,
-            )
-        } else {
-            server.with_no_client_auth()
-        };
-        let mut server = server.with_single_cert(chain.clone(), key.clone_key()).map_err(invalid_pair)?;
-        server.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-
-        let secret = Sha256::new_with_prefix("dkv secret").chain_update(key.secret_der()).finalize().into();
-        let client = ClientConfig::builder_with_provider(provider);
-        let client = client.with_safe_default_protocol_versions().map_err(invalid_pair)?;
-        let client =
-            client.with_root_certificates(roots).with_client_auth_cert(chain, key).map_err(invalid_pair)?;
-        let verifies_clients = self.authorities.is_some();
-        Ok(Configs { server: Arc::new(server), client: Arc::new(client), secret, verifies_clients })
-    }
 }
 
 /// Whether a certificate's extended key usage allows server authentication (RFC 5280 §4.2.1.12). A
@@ -313,7 +276,8 @@ mod tests {
     }
 
     fn reloading(files: &Files) -> Credentials {
-        Credentials::load_every(Duration::from_millis(1), files.clone(), &[]).expect("the files are valid")
+        Credentials::load_every(Duration::from_millis(1), files.clone(), Policy::default(), &[])
+            .expect("the files are valid")
     }
 
     /// Waits for the end of two reloads, because the first may have begun before the files changed.
@@ -337,7 +301,7 @@ mod tests {
         nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).expect("there is room");
         fs::rename(&fifo, &files.key).expect("both are in one directory");
         // Opening returns once the reload has opened the other end. The reload then waits for data.
-        let _writer = File::options().write(true).open(&files.key).expect("the pipe exists");
+        let _writer = fs::File::options().write(true).open(&files.key).expect("the pipe exists");
         talk(&credentials, &credentials).await.expect("the previous files stay in use");
         fs::remove_dir_all(directory).expect("it is there");
     }

@@ -62,9 +62,9 @@ pub(crate) fn log(ends: Option<Ends>, cause: &dyn std::fmt::Display, remedy: &'s
 }
 
 /// Logs a connection that uses plain text on a TLS port.
-pub(crate) fn log_plain_text(stream: &TcpStream) {
+pub(crate) fn log_plain_text(ends: Option<Ends>) {
     log(
-        Ends::of(stream),
+        ends,
         &"the remote end uses plain text, not TLS",
         "Configure the other end for TLS, with an https:// address",
     );
@@ -127,6 +127,13 @@ fn remedy(error: &Error) -> &'static str {
         Error::InvalidCertificate(InvalidPurpose | InvalidPurposeContext { .. }) => {
             "Issue the certificate with the extended key usage clientAuth"
         }
+        Error::InvalidCertificate(CertificateError::Revoked) => {
+            "The certificate is in the revocation list: give the other end a new one"
+        }
+        Error::InvalidCertificate(CertificateError::NotValidForName) => {
+            "The certificate has no allowed name: see --peer-cert-allowed-cn, --peer-cert-allowed-hostname and \
+             --client-cert-allowed-hostname"
+        }
         Error::InvalidCertificate(_) => "Issue the certificate again, for example with `dkv cert`",
         Error::AlertReceived(AlertDescription::HandshakeFailure) => {
             "The other end may have an unsupported key such as P-521: use an RSA, P-256, P-384 or Ed25519 key"
@@ -135,7 +142,8 @@ fn remedy(error: &Error) -> &'static str {
             "The other end refused this member's certificate: check that it trusts the CA, and that the certificate is \
              valid and names the address"
         }
-        _ => "The other end must offer TLS 1.2 or 1.3 with ECDHE and AES-GCM or ChaCha20, and use no P-521 key",
+        _ => "The other end must offer TLS 1.2 or 1.3 with ECDHE and AES-GCM or ChaCha20, and use no P-521 key. \
+              See also --tls-min-version, --tls-max-version and --cipher-suites",
     })
 }
 

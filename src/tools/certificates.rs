@@ -17,7 +17,7 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 
-use crate::tls::is_same_authority;
+use crate::tls::{is_same_authority, read_pem};
 
 /// The file stems of the CA and of the clients. No member can have these names.
 pub(crate) const AUTHORITY: &str = "ca";
@@ -114,10 +114,10 @@ pub(crate) fn make(directory: &Path, members: &[Holder], days: u32) -> Result<()
 }
 
 /// A certificate and its key, in PEM.
-struct Issued {
+pub(crate) struct Issued {
     name: String,
-    key: String,
-    certificate: String,
+    pub(crate) key: String,
+    pub(crate) certificate: String,
 }
 
 impl Issued {
@@ -146,7 +146,7 @@ fn authority(directory: &Path) -> Result<(Issuer<'static, KeyPair>, Option<Issue
     let is_stored = exists(directory, AUTHORITY);
     let read = |kind| {
         let path = file(directory, AUTHORITY, kind);
-        fs::read_to_string(&path).map_err(|source| Error::Io { path, source })
+        read_pem(&path).map_err(|source| Error::Io { path, source })
     };
     let key = if is_stored { KeyPair::from_pem(&read("key")?) } else { KeyPair::generate() };
     let invalid = |source| Error::CaKey { path: file(directory, AUTHORITY, "key"), source };
@@ -174,6 +174,13 @@ fn issue(
     let key = KeyPair::generate().map_err(failed)?;
     let certificate = parameters.signed_by(&key, issuer).map_err(failed)?;
     Ok(Issued::new(name, &key, &certificate))
+}
+
+/// Generates a key and a certificate that is signed with it.
+pub(crate) fn self_signed(name: &str, hosts: &[String], days: u32) -> Result<Issued, Error> {
+    let failed = |source| Error::Sign { name: name.to_owned(), source };
+    let key = KeyPair::generate().map_err(failed)?;
+    Ok(Issued::new(name, &key, &parameters(name, hosts, days)?.self_signed(&key).map_err(failed)?))
 }
 
 /// Writes a new file. Fails if it exists.

@@ -4,6 +4,7 @@
 //! not answer over UDP, and a long-lived connection returns to QUIC as soon as that works.
 //!
 //! A peer needs a server certificate. Client certificates often come from the same CA, and must not admit their holder.
+//! The exceptions are a member with allowed names, and one that itself connects with a client-only certificate.
 //!
 //! Left out: binding a certificate to a member. Any server certificate from the CA can impersonate any member.
 
@@ -11,6 +12,7 @@ use std::future::pending;
 use std::io;
 use std::net::UdpSocket;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
@@ -38,6 +40,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 pub struct Links {
     credentials: Option<Arc<Credentials>>,
     quic: Option<Arc<Quic>>,
+    more_listeners: Arc<[TcpListener]>,
 }
 
 /// An outgoing connection.
@@ -88,7 +91,12 @@ impl Links {
     /// trust.
     #[must_use]
     pub fn new(credentials: Option<Credentials>) -> Links {
-        Links { credentials: credentials.map(Arc::new), quic: None }
+        Links { credentials: credentials.map(Arc::new), quic: None, more_listeners: Arc::default() }
+    }
+
+    /// Accepts peers on these listeners too.
+    pub(crate) fn with_listeners(self, listeners: Vec<TcpListener>) -> Links {
+        Links { more_listeners: listeners.into(), ..self }
     }
 
     /// Prefers QUIC, and accepts it on `socket`, which should have the address of the TCP listener. `advertised` is this
@@ -152,8 +160,12 @@ impl Links {
     /// Waits for the next connection on `listener` or over QUIC.
     pub(super) async fn arrival(&self, listener: &TcpListener) -> Arrival {
         loop {
+            let accept = std::future::poll_fn(|context| {
+                let listeners = std::iter::once(listener).chain(&*self.more_listeners);
+                listeners.map(|one| one.poll_accept(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+            });
             tokio::select! {
-                accepted = listener.accept() => match accepted {
+                accepted = accept => match accepted {
                     Ok((stream, _)) => return Arrival::Tcp(stream),
                     Err(_) => sleep(ACCEPT_PAUSE).await,
                 },
@@ -179,10 +191,10 @@ impl Links {
         match (&self.credentials, tls::is_spoken(&stream).await?) {
             (Some(credentials), true) => {
                 let (stream, shown) = credentials.accept(stream).await?;
-                Ok((stream, check_usage(shown.as_ref(), ends)))
+                Ok((stream, check_usage(credentials, shown.as_ref(), ends)))
             }
             (Some(_), false) => {
-                refusals::log_plain_text(&stream);
+                refusals::log_plain_text(ends);
                 Ok((Box::new(stream), Err(TlsMismatch::Required)))
             }
             (None, false) => Ok((Box::new(stream), Ok(()))),
@@ -196,11 +208,16 @@ impl Links {
 }
 
 /// Checks that a peer's certificate is one for servers, and logs if it is not.
-pub(super) fn check_usage(shown: Option<&CertificateDer<'_>>, ends: Option<Ends>) -> Result<(), TlsMismatch> {
-    if shown.is_none_or(tls::is_for_servers) {
+pub(super) fn check_usage(
+    credentials: &Credentials,
+    shown: Option<&CertificateDer<'_>>,
+    ends: Option<Ends>,
+) -> Result<(), TlsMismatch> {
+    if shown.is_none_or(tls::is_for_servers) || credentials.configs().admits_client_only {
         return Ok(());
     }
-    let remedy = "Issue peer certificates with the extended key usages serverAuth and clientAuth";
+    let remedy = "Issue peer certificates with the extended key usages serverAuth and clientAuth, or set \
+                  --peer-cert-allowed-cn";
     refusals::log(ends, &"the certificate is for clients only", remedy);
     Err(TlsMismatch::ClientCertificate)
 }

@@ -230,7 +230,7 @@ impl Quic {
         }
         let connection = connected.ok()?;
         let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer>>().ok());
-        let fit = check_usage(chain.as_ref().and_then(|chain| chain.first()), ends);
+        let fit = check_usage(&self.credentials, chain.as_ref().and_then(|chain| chain.first()), ends);
         Some((connection, fit))
     }
 

@@ -1,0 +1,47 @@
+//! The names in a certificate.
+
+use std::sync::Arc;
+
+use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::server::ParsedCertificate;
+
+/// The Common Name of a verified client certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClientName(pub(crate) Arc<str>);
+
+impl ClientName {
+    /// Returns `None` if the subject has no Common Name. Of several, the last one counts, as in etcd.
+    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<ClientName> {
+        let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
+        let name = certificate.subject().iter_common_name().last()?.as_str().ok()?;
+        (!name.is_empty()).then(|| ClientName(name.into()))
+    }
+}
+
+/// The names of which the certificate of an incoming connection needs one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum AllowedNames {
+    #[default]
+    Any,
+    Common(Vec<String>),
+    /// Host names and IP addresses, which are matched with the subject alternative names.
+    Hosts(Vec<ServerName<'static>>),
+}
+
+impl AllowedNames {
+    pub(crate) fn admit(&self, certificate: &CertificateDer<'_>) -> bool {
+        match self {
+            AllowedNames::Any => true,
+            AllowedNames::Common(names) => {
+                ClientName::of(certificate).is_some_and(|found| names.iter().any(|name| **name == *found.0))
+            }
+            AllowedNames::Hosts(hosts) => hosts.iter().any(|host| names_host(certificate, host)),
+        }
+    }
+}
+
+/// Whether a certificate is valid for this host.
+pub(crate) fn names_host(certificate: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
+    ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, host).is_ok())
+}

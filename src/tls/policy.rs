@@ -1,0 +1,96 @@
+//! The TLS settings of a port beyond its [`Files`], and the rustls configurations that both result in.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use sha2::{Digest, Sha256};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::{self, ALL_VERSIONS, ClientConfig, RootCertStore, ServerConfig};
+
+use super::files::{certificates, key, revoked_serials};
+use super::suites::Suites;
+use super::verifier::{Incoming, Outgoing, Revoked};
+use super::{AllowedNames, Configs, CredentialsError, Files, is_for_servers};
+
+/// The default accepts every certificate from the trusted CAs, with every supported suite.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Policy {
+    pub(crate) suites: Suites,
+    pub(crate) names: AllowedNames,
+    pub(crate) revocation_list: Option<PathBuf>,
+    /// The certificate and key for outgoing connections, if they have their own.
+    pub(crate) client_pair: Option<(PathBuf, PathBuf)>,
+    /// Whether outgoing connections accept every certificate.
+    pub(crate) trusts_any_server: bool,
+}
+
+fn invalid_pair(certificate: &Path, key: &Path) -> impl Fn(rustls::Error) -> CredentialsError {
+    |source| CredentialsError::InvalidKeyPair {
+        certificate: certificate.to_owned(),
+        key: key.to_owned(),
+        source,
+    }
+}
+
+impl Policy {
+    /// A value that changes when the revocation list does.
+    pub(super) fn revocation_stamp(&self) -> Option<(SystemTime, u64)> {
+        let metadata = self.revocation_list.as_ref()?.metadata().ok()?;
+        Some((metadata.modified().ok()?, metadata.len()))
+    }
+
+    /// Reads all files. The new configurations resume no earlier session, so a revoked certificate cannot return by one.
+    pub(super) fn read(&self, files: &Files, protocols: &[&[u8]]) -> Result<Configs, CredentialsError> {
+        let (chain, own_key) = (certificates(&files.certificate)?, key(&files.key)?);
+        let secret =
+            Sha256::new_with_prefix("dkv secret").chain_update(own_key.secret_der()).finalize().into();
+        let revoked = self.revocation_list.as_deref().map(revoked_serials).transpose()?;
+        let revoked = Arc::new(Revoked(revoked.unwrap_or_default()));
+        let (provider, mut versions) = (Arc::new(self.suites.provider()), ALL_VERSIONS.to_vec());
+        versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
+
+        let (mut roots, mut incoming) = (RootCertStore::empty(), WebPkiClientVerifier::no_client_auth());
+        if let Some(path) = &files.authorities {
+            let invalid = |source| CredentialsError::InvalidAuthority { path: path.clone(), source };
+            for authority in certificates(path)? {
+                roots.add(authority).map_err(|error| invalid(error.into()))?;
+            }
+            let chains =
+                WebPkiClientVerifier::builder_with_provider(roots.clone().into(), Arc::clone(&provider));
+            let chains = chains.build().map_err(|error| invalid(error.into()))?;
+            incoming =
+                Arc::new(Incoming { chains, revoked: Arc::clone(&revoked), names: self.names.clone() });
+        }
+        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&versions)
+            .and_then(|server| {
+                server
+                    .with_client_cert_verifier(incoming)
+                    .with_single_cert(chain.clone(), own_key.clone_key())
+            })
+            .map_err(invalid_pair(&files.certificate, &files.key))?;
+        server.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+
+        let (chain, own_key, invalid) = match &self.client_pair {
+            Some((chain, own_key)) => (certificates(chain)?, key(own_key)?, invalid_pair(chain, own_key)),
+            None => (chain, own_key, invalid_pair(&files.certificate, &files.key)),
+        };
+        let dials_as_client = self.client_pair.is_some() && !is_for_servers(&chain[0]);
+        let roots = (!self.trusts_any_server).then(|| Arc::new(roots));
+        let outgoing =
+            Arc::new(Outgoing { roots, revoked, algorithms: provider.signature_verification_algorithms });
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&versions)
+            .map(|client| client.dangerous().with_custom_certificate_verifier(outgoing))
+            .and_then(|client| client.with_client_auth_cert(chain, own_key))
+            .map_err(invalid)?;
+        Ok(Configs {
+            server: Arc::new(server),
+            client: Arc::new(client),
+            secret,
+            verifies_clients: files.authorities.is_some(),
+            admits_client_only: dials_as_client || self.names != AllowedNames::Any,
+        })
+    }
+}

@@ -1,0 +1,253 @@
+//! etcd's TLS flags, on real processes.
+
+use std::fs;
+use std::sync::Arc;
+
+use rcgen::{
+    CertificateParams, CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams,
+};
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::version::{TLS12, TLS13};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
+
+use crate::joining::{Process, spawn};
+use crate::release::program::{Member, Program, connect, eventually, initial_cluster};
+use crate::server::free_port;
+
+const SELF_SIGNED: &str = "a/.auto-tls/client.crt";
+
+fn with_certificates(name: &str) -> Program {
+    let dkv = Program::current(name);
+    dkv.succeed("cert a=127.0.0.1,a.test b=127.0.0.1,b.test c=127.0.0.1,c.test");
+    dkv
+}
+
+fn files(port: &str, name: &str) -> String {
+    format!(
+        "--{port}cert-file certs/{name}.crt --{port}key-file certs/{name}.key --{port}trusted-ca-file certs/ca.crt"
+    )
+}
+
+fn alone(dkv: &Program, flags: &str) -> Member {
+    dkv.serve("a", &format!("{} {flags}", initial_cluster(&[("a", free_port())])), &[])
+}
+
+/// Starts the members `a`, `b` and `c` with the flags for each name.
+pub(crate) fn trio(dkv: &Program, ports: [u16; 3], flags: impl Fn(&str) -> String) -> [Process; 3] {
+    let members = [("a", ports[0]), ("b", ports[1]), ("c", ports[2])];
+    let cluster = initial_cluster(&members);
+    members.map(|(name, port)| spawn(dkv, name, port, &format!("--name {name} {cluster} {}", flags(name))))
+}
+
+pub(crate) fn ports() -> [u16; 3] {
+    [(); 3].map(|()| free_port())
+}
+
+pub(crate) fn await_log(dkv: &Program, name: &str, text: &str) {
+    let path = dkv.path(&format!("{name}.log"));
+    eventually(text, || fs::read_to_string(&path).ok().filter(|log| log.contains(text)));
+}
+
+fn read_as(name: &str) -> String {
+    format!("get key --serializable --cacert certs/ca.crt --cert certs/{name}.crt --key certs/{name}.key")
+}
+
+fn is_refused(dkv: &Program, member: &Member, name: &str) -> bool {
+    !dkv.run(&format!("{} --endpoints {}", read_as(name), member.endpoint())).status.success()
+}
+
+/// A revocation list with the certificate of `name`.
+fn revoking(dkv: &Program, name: &str) -> rcgen::CertificateRevocationList {
+    let der = CertificateDer::from_pem_file(dkv.path(&format!("certs/{name}.crt"))).expect("it was issued");
+    let serial = x509_parser::parse_x509_certificate(&der).expect("it is valid").1.raw_serial().to_vec();
+    let key = fs::read_to_string(dkv.path("certs/ca.key")).expect("it was issued");
+    let issuer = Issuer::new(CertificateParams::default(), KeyPair::from_pem(&key).expect("it is valid"));
+    let [this_update, next_update] = [2020, 2120].map(|year| rcgen::date_time_ymd(year, 1, 1));
+    let revoked = RevokedCertParams {
+        serial_number: serial.into(),
+        revocation_time: this_update,
+        reason_code: None,
+        invalidity_date: None,
+    };
+    let list = CertificateRevocationListParams {
+        this_update,
+        next_update,
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: vec![revoked],
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    list.signed_by(&issuer).expect("the key can sign")
+}
+
+/// The suite on which a client with this version and a member with a self-signed certificate agree.
+fn negotiate(
+    dkv: &Program,
+    member: &Member,
+    version: &'static SupportedProtocolVersion,
+) -> Option<&'static str> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::from_pem_file(dkv.path(SELF_SIGNED)));
+    let config = ClientConfig::builder_with_protocol_versions(&[version]).with_root_certificates(roots);
+    let host = "localhost".try_into().expect("it is a name");
+    let mut client =
+        ClientConnection::new(Arc::new(config.with_no_client_auth()), host).expect("it is valid");
+    client.complete_io(&mut connect(member.port)).ok()?;
+    client.negotiated_cipher_suite()?.suite().as_str()
+}
+
+#[test]
+fn versions_and_suites_are_limited() {
+    const CHACHA: &str = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256";
+    let (dkv, best) = (Program::current("tls-suites"), Some("TLS13_AES_256_GCM_SHA384"));
+    for (flags, expected) in [
+        ("--tls-min-version TLS1.3", [None, best]),
+        (&format!("--tls-max-version TLS1.2 --cipher-suites {CHACHA}"), [Some(CHACHA), None]),
+        (
+            "--cipher-suites TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_RSA_WITH_RC4_128_SHA",
+            [Some(CHACHA), best],
+        ),
+        ("--cipher-suites TLS_AES_128_GCM_SHA256", [None, Some("TLS13_AES_128_GCM_SHA256")]),
+    ] {
+        let member = alone(&dkv, &format!("--auto-tls {flags}"));
+        assert_eq!([&TLS12, &TLS13].map(|version| negotiate(&dkv, &member, version)), expected, "{flags}");
+    }
+}
+
+#[test]
+fn a_self_signed_certificate_lasts_until_the_hosts_change() {
+    let dkv = Program::current("tls-auto");
+    let [first, second, third] =
+        ["", "--cipher-suites= --tls-max-version=", "--advertise-client-urls https://127.0.0.2:1"].map(
+            |flags| {
+                let member = alone(&dkv, &format!("--auto-tls {flags}"));
+                dkv.retry(&member, &format!("get key --serializable --cacert {SELF_SIGNED}"));
+                fs::read(dkv.path(SELF_SIGNED)).expect("it was issued")
+            },
+        );
+    assert!(first == second && second != third);
+}
+
+#[test]
+fn self_signed_peers_form_a_cluster_but_admit_no_newcomer() {
+    let dkv = Program::current("tls-auto-peers");
+    let transport = |name: &str| if name == "c" { "tcp" } else { "quic" };
+    let members = trio(&dkv, ports(), |name| format!("--peer-auto-tls --peer-transport {}", transport(name)));
+    members.iter().for_each(|member| drop(member.ask(&dkv, "put key value")));
+    let _newcomer =
+        spawn(&dkv, "d", free_port(), &format!("--peer-auto-tls --join 127.0.0.1:{}", members[0].peer));
+    await_log(&dkv, "d", "dkv config set open-join on");
+}
+
+#[test]
+fn a_client_needs_an_allowed_name_and_a_changed_revocation_list_takes_effect() {
+    let dkv = with_certificates("tls-clients");
+    let write = |bytes: &[u8]| fs::write(dkv.path("crl"), bytes).expect("there is space");
+    write(revoking(&dkv, "a").der());
+    let member = alone(
+        &dkv,
+        &format!("{} --client-crl-file crl --client-cert-allowed-hostname a.test,b.test", files("", "a")),
+    );
+    dkv.retry(&member, &read_as("b"));
+    assert!(is_refused(&dkv, &member, "a") && is_refused(&dkv, &member, "c"));
+    await_log(&dkv, "a", "has no allowed name");
+
+    write(revoking(&dkv, "b").pem().expect("it is valid").as_bytes());
+    dkv.retry(&member, &read_as("a"));
+    write(b"");
+    await_log(&dkv, "a", "the previous files stay in use");
+    assert!(is_refused(&dkv, &member, "b"));
+}
+
+#[test]
+fn a_peer_is_refused_over_both_transports() {
+    for (case, restriction, reason) in [
+        ("cn", "--peer-cert-allowed-cn a,b", "has no allowed name"),
+        ("host", "--peer-cert-allowed-hostname a.test,b.test", "has no allowed name"),
+        ("crl", "--peer-crl-file crl", "is in the revocation list"),
+    ] {
+        let dkv = with_certificates(&format!("tls-peers-{case}"));
+        fs::write(dkv.path("crl"), revoking(&dkv, "c").der()).expect("there is space");
+        let [a, _b, c] = trio(&dkv, ports(), |name| {
+            format!("{} {restriction} --peer-transport quic", files("peer-", name))
+        });
+        a.ask(&dkv, "put key value");
+        await_log(&dkv, "a", "QUIC handshake failed");
+        drop(c);
+        let _over_tcp =
+            spawn(&dkv, "d", free_port(), &format!("{} --join 127.0.0.1:{}", files("peer-", "c"), a.peer));
+        await_log(&dkv, "a", reason);
+        assert_eq!(a.members(&dkv).len(), 3);
+    }
+}
+
+#[test]
+fn peers_connect_with_their_client_certificate() {
+    for (transport, names) in
+        [("tcp", "--peer-cert-allowed-cn client"), ("quic", "--peer-cert-allowed-cn client"), ("tcp", "")]
+    {
+        let dkv = with_certificates("tls-client-pair");
+        let pair = "--peer-client-cert-file certs/client.crt --peer-client-key-file certs/client.key";
+        let members = trio(&dkv, ports(), |name| {
+            format!("{} {pair} {names} --peer-transport {transport}", files("peer-", name))
+        });
+        members[0].ask(&dkv, "put key value");
+        let log = fs::read_to_string(dkv.path("a.log")).expect("it exists");
+        assert!(!log.contains("rejected connection"), "{log}");
+        assert_eq!(log.contains("is for clients only"), names.is_empty(), "{log}");
+    }
+}
+
+#[test]
+fn files_from_windows_read_the_same() {
+    let dkv = with_certificates("tls-windows");
+    let list = revoking(&dkv, "c").pem().expect("it is valid");
+    fs::write(dkv.path("certs/crl"), list).expect("there is space");
+    for (position, file) in ["a.crt", "a.key", "b.key", "b.crt", "ca.crt", "crl"].iter().enumerate() {
+        let path = dkv.path(&format!("certs/{file}"));
+        let text = format!("\u{feff}{}", fs::read_to_string(&path).expect("it exists").replace('\n', "\r\n"));
+        let bytes = if position % 2 == 0 {
+            text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+        } else {
+            text.into_bytes()
+        };
+        fs::write(path, bytes).expect("there is space");
+    }
+    let member = alone(&dkv, &format!("{} --client-crl-file certs/crl", files("", "a")));
+    dkv.retry(&member, &read_as("b"));
+    assert!(is_refused(&dkv, &member, "c"));
+    dkv.succeed("doctor certs/a.crt certs/b.crt");
+}
+
+#[test]
+fn a_setting_that_cannot_be_enforced_is_refused() {
+    let (dkv, own) = (with_certificates("tls-refused"), files("", "a"));
+    let addresses = format!(
+        "{} --listen-client-urls 127.0.0.1:{}",
+        initial_cluster(&[("default", free_port())]),
+        free_port()
+    );
+    for (flags, message) in [
+        ("--tls-min-version TLS1.1", "expected TLS1.2 or TLS1.3"),
+        ("--tls-min-version TLS1.3 --tls-max-version TLS1.2", "is above"),
+        ("--cipher-suites AES", "is unknown"),
+        ("--cipher-suites TLS_RSA_WITH_RC4_128_SHA", "no supported suite"),
+        ("--peer-auto-tls --peer-transport quic --tls-max-version TLS1.2", "needs TLS 1.3"),
+        ("--peer-auto-tls --peer-transport quic --cipher-suites TLS_AES_256_GCM_SHA384", "needs TLS 1.3"),
+        ("--peer-auto-tls --peer-cert-allowed-cn a", "without --peer-trusted-ca-file"),
+        ("--peer-auto-tls --peer-client-cert-auth", "exclude each other"),
+        ("--auto-tls --client-crl-file crl", "without --trusted-ca-file"),
+        (&format!("{own} --client-crl-file certs/ca.crt"), "no valid certificate revocation list"),
+        (&format!("{own} --client-cert-allowed-hostname a:1"), "without a port"),
+        (&format!("{own} --client-cert-file certs/b.crt"), "--client-key-file"),
+        (
+            &format!("{own} --client-cert-file certs/b.crt --client-key-file certs/c.key"),
+            "with key certs/c.key",
+        ),
+    ] {
+        let output = dkv.run(&format!("serve --until-input-ends {addresses} {flags}"));
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && error.contains(message), "{flags}: {error}");
+    }
+}
