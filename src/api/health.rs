@@ -5,10 +5,10 @@
 use std::future::pending;
 
 use http::{HeaderMap, Response};
-use hyper::body::Incoming;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::grpc::RequestBody;
 use super::messages::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
 use super::stream::Writer;
 use super::{errors, grpc};
@@ -22,7 +22,7 @@ pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
 }
 
 /// Refuses a call for lack of a leader.
-pub(super) async fn refuse(request: Incoming) -> Response<Body> {
+pub(super) async fn refuse(request: RequestBody) -> Response<Body> {
     grpc::drain(request).await;
     errors::no_leader().into_http()
 }

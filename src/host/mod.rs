@@ -26,6 +26,7 @@
 //! | when history is compacted and swept | `retention` |
 //! | how a leader proposes entries for those three | `chores` |
 //! | whether a peer's data directory is stale, or of another cluster | [`admission`] |
+//! | whether a member's keys are corrupt | `integrity` |
 //! | with which members a cluster starts, given only their addresses | [`seeds`] |
 //!
 //! [`admission`] and [`seeds`] are values of their own, because they decide before the replica starts. [`Rules`] holds the decisions
@@ -49,6 +50,8 @@ mod compaction;
 mod effects;
 mod full_disk;
 mod ids;
+#[cfg(feature = "std")]
+pub(crate) mod integrity;
 mod leases;
 mod levels;
 pub mod metadata;

@@ -170,6 +170,7 @@ pub struct Metrics {
     /// The linearizable reads that this member served under its read lease, and those that a quorum confirmed.
     pub(crate) lease_reads: Counter,
     pub(crate) quorum_reads: Counter,
+    pub(crate) integrity: super::integrity::Integrity,
     pub(crate) pullers: super::links::Pullers,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
     send_failures: Mutex<BTreeMap<NodeId, u64>>,
@@ -190,6 +191,7 @@ impl Default for Metrics {
             evictions: Counter::default(),
             lease_reads: Counter::default(),
             quorum_reads: Counter::default(),
+            integrity: super::integrity::Integrity::default(),
             pullers: super::links::Pullers::default(),
             traffic: Mutex::default(),
             send_failures: Mutex::default(),

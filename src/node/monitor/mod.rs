@@ -2,6 +2,7 @@
 
 pub mod digest;
 pub(crate) mod event_log;
+pub(crate) mod integrity;
 pub(crate) mod links;
 mod memory;
 pub mod metrics;

@@ -41,6 +41,7 @@ struct MemberStatus {
     engine: String,
     has_room: bool,
     is_store_full: bool,
+    is_corrupt: bool,
     hash: Option<StoreHash>,
     is_too_large_to_hash: bool,
 }
@@ -119,6 +120,7 @@ impl Reporter {
             followers: followers.collect(),
             engine: self.client.engine().kind.to_string(),
             is_too_large_to_hash: is_too_large_to_hash(view.is_on_disk(), view.size_bytes()),
+            is_corrupt: self.client.integrity().alarm().is_some(),
             has_room: self.client.has_room(),
             is_store_full: self.client.filling() == Filling::Full,
             hash: hash.map(|keys| StoreHash { applied: hashed.0, keys }),

@@ -9,6 +9,7 @@ pub(crate) mod discovery;
 mod faulty;
 mod gossip;
 pub(crate) mod handshake;
+pub(crate) mod hashes;
 mod hub;
 pub mod links;
 pub(crate) mod peers;

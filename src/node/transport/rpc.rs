@@ -12,6 +12,7 @@
 //!           7 u8  role u8  name, address: bytes  [add me](super::discovery) as a voter (0) or a learner (1)
 //!           8 u8                                 do you wait for a cluster, or run one?
 //!           9 u8  cluster u64                    list the members
+//!          10 u8  cluster u64  member u64  point   [hash your keys](super::hashes), if you are this member
 //! change    0 add a learner, 1 promote, 2 remove: u8  member u64
 //! response  length u32  content
 //! ```
@@ -33,11 +34,13 @@ use tokio::time::{sleep, timeout};
 
 use super::discovery::{self, Application};
 use super::handshake::Hello;
+use super::hashes;
 use super::links::{Links, send};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
 use crate::handoff::Sender;
 use crate::host::address::Address;
 use crate::host::admission::{Claim, Identity};
+use crate::host::integrity::Point;
 use crate::host::metadata::Metadata;
 use crate::host::{self, MembershipError, Outcome, Reply};
 use crate::node::client::Client;
@@ -85,6 +88,8 @@ pub(super) enum Request {
     Meet,
     /// List the members of this cluster.
     Members(u64),
+    /// Hash the keys of this member for a corruption check.
+    Hash(Identity, Point),
 }
 
 /// What a joining member learns from the cluster.
@@ -126,6 +131,7 @@ impl Request {
             | Request::Status(Identity { cluster, .. })
             | Request::Withdraw(Hello { cluster, .. })
             | Request::Fetch(Identity { cluster, .. }, _)
+            | Request::Hash(Identity { cluster, .. }, _)
             | Request::Members(cluster)
             | Request::Calls(cluster) => Some(cluster),
         }
@@ -134,6 +140,10 @@ impl Request {
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let mut content = Vec::new();
         match self {
+            Request::Hash(to, point) => {
+                content.put_u8(10);
+                hashes::encode_request(*to, *point, &mut content);
+            }
             Request::Meet => content.put_u8(8),
             Request::Members(cluster) => {
                 content.put_u8(9);
@@ -185,7 +195,8 @@ impl Request {
         let mut reader = Reader::new(content);
         let text =
             |reader: &mut Reader<'_>| reader.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-        let request = match reader.tag(10)? {
+        let request = match reader.tag(11)? {
+            10 => hashes::decode_request(&mut reader)?,
             9 => Request::Members(reader.u64()?),
             8 => Request::Meet,
             7 => Request::Join(Application {
@@ -401,7 +412,10 @@ pub(super) async fn serve(
         }
         Request::Meet => to_bytes(&host::seeds::Answer::Running(own.cluster)),
         Request::Calls(_) => return Err(io::ErrorKind::InvalidData.into()),
-        Request::Status(asked) if asked != own => return Err(io::ErrorKind::InvalidData.into()),
+        Request::Status(asked) | Request::Hash(asked, _) if asked != own => {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        Request::Hash(_, point) => hashes::encode_response(client.evidence(point).await),
         Request::Status(_) => {
             let status = reporter.get_or_init(|| Reporter::new(client.clone())).report().await;
             status.ok_or(io::ErrorKind::ResourceBusy)?.to_string().into_bytes()
