@@ -16,33 +16,29 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
 
 use super::authority::Legal;
-use super::budget::{CONNECTION_STREAMS, Share};
-use super::{Api, errors};
+use super::budget::Share;
+use super::{Api, Listener, errors, is_grpc};
 use crate::tls::refusals::{self, Ends};
-use crate::tls::{self, Credentials, Stream};
+use crate::tls::{self, ClientName, Credentials, Stream};
 
 /// How much a client may send before it is told to go on: of one request, and of all on a connection.
 const REQUEST_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// The concurrent calls of one connection. Long-lived streams leave at least 256 of them to other calls.
-const REQUESTS_MAX: u32 = CONNECTION_STREAMS as u32 + 256;
-
 /// How many calls a client may cancel before the server has started them. Past that, the connection is closed as a
-/// rapid-reset attack. The limit is far above [`REQUESTS_MAX`], because cancelled calls pile up while a member is paused.
+/// rapid-reset attack. The limit is above that of concurrent calls, because cancelled calls pile up while a member is paused.
 const EARLY_CANCELLATIONS_MAX: usize = 10_000;
 
 /// How long the beginning of a connection, or the header of a request in HTTP/1, may take.
 const BEGINNING_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// After so much silence the other end is asked whether it is there, and how long it may take to say so.
-const SILENCE: Duration = Duration::from_secs(60);
-const SIGN_OF_LIFE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a stopping member waits for a client to read the end of its streams.
 const STREAM_END_TIMEOUT: Duration = Duration::from_millis(500);
@@ -72,11 +68,11 @@ impl Limit {
     }
 
     /// Returns a permit for a new connection, or logs that there is none.
-    fn admit(&self, stream: &TcpStream) -> Option<OwnedSemaphorePermit> {
+    fn admit(&self, ends: Option<Ends>) -> Option<OwnedSemaphorePermit> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok();
         if permit.is_none() {
             let cause = format_args!("the limit of {} {} connections is reached", self.max, self.kind);
-            refusals::log(Ends::of(stream), &cause, self.remedy);
+            refusals::log(ends, &cause, self.remedy);
         }
         permit
     }
@@ -127,18 +123,42 @@ pub struct Port {
     pub is_for_watching: bool,
 }
 
-/// What a connection is good for.
-#[derive(Clone, Copy)]
-enum Service {
+/// What a connection may be used for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Service {
     All,
+    Grpc,
+    Http,
+    /// Metrics, health checks and the status page.
     Watching,
-    /// To hear that TLS is spoken here.
+    /// Every request gets the error that the port requires TLS.
     Nothing,
+}
+
+/// A connection after its TLS handshake, if it has one.
+struct Opened {
+    stream: Stream,
+    service: Service,
+    uses_tls: bool,
+    name: Option<ClientName>,
 }
 
 /// Serves connections until the API [closes](Api::close) or the task is dropped.
 pub async fn serve(listener: TcpListener, port: Port, api: Arc<Api>) {
+    let service = if port.is_for_watching { Service::Watching } else { Service::All };
+    serve_on(Listener::Tcp(listener), port.credentials, service, api).await;
+}
+
+/// As [`serve`], for any kind of socket and service.
+pub(crate) async fn serve_on(
+    listener: Listener,
+    credentials: Option<Arc<Credentials>>,
+    service: Service,
+    api: Arc<Api>,
+) {
     api.start_links();
+    let limits = api.intake.limits;
+    let pings = !limits.keepalive_interval.is_zero() && !limits.keepalive_timeout.is_zero();
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
         .http1()
@@ -148,62 +168,87 @@ pub async fn serve(listener: TcpListener, port: Port, api: Arc<Api>) {
     server
         .http2()
         .timer(TokioTimer::new())
-        .keep_alive_interval(SILENCE)
-        .keep_alive_timeout(SIGN_OF_LIFE_TIMEOUT)
-        .max_concurrent_streams(REQUESTS_MAX)
+        .keep_alive_interval(pings.then_some(limits.keepalive_interval))
+        .keep_alive_timeout(limits.keepalive_timeout)
+        .max_concurrent_streams(limits.calls)
         .max_pending_accept_reset_streams(EARLY_CANCELLATIONS_MAX)
         .initial_stream_window_size(REQUEST_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let server = Arc::new(server);
-    let limit = if port.is_for_watching { &api.connections.metrics } else { &api.connections.clients };
+    let limit =
+        if service == Service::Watching { &api.connections.metrics } else { &api.connections.clients };
     let mut closing = api.closing.subscribe();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             _ = closing.wait_for(|closes| *closes) => return,
         };
-        let Ok((stream, _)) = accepted else {
+        let Ok((stream, ends)) = accepted else {
             // The system is out of something, which others may give back meanwhile.
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         };
         // A client that is turned away asks another member.
-        let Some(permit) = limit.admit(&stream) else { continue };
-        let (server, api, port) = (Arc::clone(&server), Arc::clone(&api), port.clone());
+        let Some(permit) = limit.admit(ends) else { continue };
+        let (server, api, credentials) = (Arc::clone(&server), Arc::clone(&api), credentials.clone());
         tokio::spawn(async move {
-            // A connection that does not work is the client's to notice.
-            drop(stream.set_nodelay(true));
-            if let Ok(Ok((stream, service))) = timeout(BEGINNING_TIMEOUT, open(stream, &port)).await {
-                talk(&server, stream, service, &api).await;
+            let opening = open(stream, ends, credentials.as_deref(), service);
+            if let Ok(Ok(opened)) = timeout(BEGINNING_TIMEOUT, opening).await {
+                talk(&server, opened, &api).await;
             }
             drop(permit);
         });
     }
 }
 
-/// Finds out what a connection is good for, and encrypts it if it should be.
-async fn open(stream: TcpStream, port: &Port) -> io::Result<(Stream, Service)> {
-    let service = if port.is_for_watching { Service::Watching } else { Service::All };
-    match &port.credentials {
-        None => Ok((Box::new(stream), service)),
-        Some(credentials) if tls::is_spoken(&stream).await? => {
-            Ok((credentials.accept(stream).await?.0, service))
-        }
-        Some(_) => {
-            refusals::log_plain_text(&stream);
-            Ok((Box::new(stream), Service::Nothing))
-        }
+/// Performs the TLS handshake, if the port has credentials.
+async fn open(
+    stream: Stream,
+    ends: Option<Ends>,
+    credentials: Option<&Credentials>,
+    service: Service,
+) -> io::Result<Opened> {
+    let Some(credentials) = credentials else {
+        return Ok(Opened { stream, service, uses_tls: false, name: None });
+    };
+    // The buffer keeps the first byte. Later reads bypass it.
+    let mut stream = Box::new(BufReader::with_capacity(1, stream));
+    if *stream.fill_buf().await?.first().ok_or(io::ErrorKind::UnexpectedEof)? != tls::HANDSHAKE {
+        refusals::log_plain_text(ends);
+        return Ok(Opened { stream, service: Service::Nothing, uses_tls: false, name: None });
     }
+    let (stream, certificate) = credentials.accept_on(ends, stream).await?;
+    Ok(Opened { stream, service, uses_tls: true, name: certificate.as_ref().and_then(ClientName::of) })
 }
 
-async fn talk(server: &auto::Builder<TokioExecutor>, stream: Stream, service: Service, api: &Arc<Api>) {
+fn only_grpc() -> http::Response<Body> {
+    let text = "this port serves only gRPC: use an address from --listen-client-http-urls\n";
+    let mut response = http::Response::new(Body::new(text.to_owned()));
+    *response.status_mut() = http::StatusCode::NOT_FOUND;
+    response
+}
+
+fn only_http() -> http::Response<Body> {
+    Status::unimplemented("this port serves only HTTP: use an address from --listen-client-urls").into_http()
+}
+
+async fn talk(server: &auto::Builder<TokioExecutor>, opened: Opened, api: &Arc<Api>) {
+    let Opened { stream, service, uses_tls, name } = opened;
     let share = Share::of(&api.intake.budget);
     let answer = service_fn(|mut request: http::Request<_>| {
         request.extensions_mut().insert(Arc::clone(&share));
+        if uses_tls {
+            request.extensions_mut().insert(http::uri::Scheme::HTTPS);
+        }
+        if let Some(name) = &name {
+            request.extensions_mut().insert(name.clone());
+        }
         let api = Arc::clone(api);
         async move {
             Ok::<_, Infallible>(match service {
-                Service::All => api.answer(request).await,
+                Service::Grpc if !is_grpc(&request) => only_grpc(),
+                Service::Http if is_grpc(&request) => only_http(),
+                Service::All | Service::Grpc | Service::Http => api.answer(request).await,
                 Service::Watching => Box::pin(api.page(&request)).await,
                 Service::Nothing => errors::speaks_tls(&request),
             })

@@ -16,7 +16,7 @@ use crate::kv::{Refusal, TXN_OPS_MAX};
 
 /// The compares and operations of a transaction, over all levels. This admits the largest valid transaction of
 /// two levels: each of its three lists has half of [`TXN_OPS_MAX`] elements, and each operation is a transaction
-/// with three such lists.
+/// with three such lists. `--max-txn-ops` raises neither this limit nor the depth.
 const TXN_ELEMENTS_MAX: usize = {
     let half = TXN_OPS_MAX / 2;
     3 * half + 2 * half * 3 * half

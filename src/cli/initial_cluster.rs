@@ -14,10 +14,12 @@ use crate::raft::NodeId;
 pub(super) enum InitialClusterError {
     #[error("{0:?} is not an address such as 127.0.0.1:2379")]
     InvalidAddress(String),
-    #[error(
-        "{0:?} is a list, but a member has only one peer address. To listen on all interfaces, use 0.0.0.0"
-    )]
+    #[error("{0:?} is a list, but a member has only one peer address: pass the first one")]
     SeveralAddresses(String),
+    #[error(
+        "{0}: only clients can use Unix sockets: give members a TCP address such as http://127.0.0.1:2380"
+    )]
+    UnixPeer(String),
     #[error("{0:?} is not NAME=ADDRESS")]
     InvalidEntry(String),
     #[error("{0:?} is not a valid member name: use only letters, digits, '-', '_' and '.'")]
@@ -55,6 +57,9 @@ impl Url {
             None => Some(uses_tls),
             Some("http") => Some(false),
             Some("https") => Some(true),
+            Some("unix" | "unixs") if !text.ends_with("://") => {
+                return Err(InitialClusterError::UnixPeer(text.to_owned()));
+            }
             Some(_) => None,
         };
         match (Address::of(text), uses_tls) {

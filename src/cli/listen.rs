@@ -3,12 +3,14 @@
 //! A host name stands for all its addresses on this machine. As in etcd, `0.0.0.0` and `[::]` each stand for both
 //! IPv4 and IPv6.
 
-use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
+use std::os::unix::fs::FileTypeExt;
+use std::path::PathBuf;
+use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::net::{TcpListener, TcpSocket, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream, lookup_host};
 
 /// The listen backlog, unless the system allows less. A client that finds it full retries only after a second.
 const BACKLOG: u32 = 4096;
@@ -21,6 +23,28 @@ pub(super) async fn listen(address: &str, configured: &[SocketAddr]) -> io::Resu
         Ok(address) => Ok(vec![bind_literal(address, configured)?]),
         Err(_) => bind_resolved(lookup_host(address).await?.collect(), configured),
     }
+}
+
+/// The file of a Unix socket. Dropping this removes it.
+pub(super) struct SocketFile(PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        // The next start replaces a file that remains.
+        drop(fs::remove_file(&self.0));
+    }
+}
+
+/// Listens on a Unix socket. Replaces a socket on which no process listens, and no other file.
+pub(super) async fn listen_unix(path: &str) -> io::Result<(UnixListener, SocketFile)> {
+    if fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket())
+        && UnixStream::connect(path)
+            .await
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    {
+        fs::remove_file(path)?;
+    }
+    Ok((UnixListener::bind(path)?, SocketFile(path.into())))
 }
 
 fn bind_literal(address: SocketAddr, configured: &[SocketAddr]) -> io::Result<TcpListener> {

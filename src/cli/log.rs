@@ -1,9 +1,10 @@
-//! A member's log on standard error: one timestamped line per event, as text or JSON.
+//! A member's log: one timestamped line per event, as text or JSON.
 //!
-//! Left out: log files, which are the job of the service manager.
+//! Left out: rotation of log files.
 
 use std::fmt;
-use std::io;
+use std::fs::File;
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,9 @@ pub(super) struct LogOptions {
     /// Log format
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     log_format: Format,
+    /// Where to write the log: stderr, stdout, or files to append to
+    #[arg(long, value_name = "OUTPUT,…", value_delimiter = ',', default_value = "stderr")]
+    log_outputs: Vec<String>,
 }
 
 // The aliases are etcd's values.
@@ -73,7 +77,8 @@ impl Drop for Logger {
 impl LogOptions {
     /// Installs the logger. Each line names the member.
     pub(super) fn install(&self, name: &str) -> io::Result<Logger> {
-        let output = Output::start(Box::new(io::stderr()), &DROPPED_LOG_LINES)?;
+        let sinks = self.log_outputs.iter().map(|name| open(name)).collect::<io::Result<_>>()?;
+        let output = Output::start(Box::new(Sinks(sinks)), &DROPPED_LOG_LINES)?;
         let level = match self.log_level {
             Level::Debug => LevelFilter::DEBUG,
             Level::Info => LevelFilter::INFO,
@@ -92,6 +97,32 @@ impl LogOptions {
     /// Whether every line of output must be JSON.
     pub(super) fn is_json(&self) -> bool {
         self.log_format == Format::Json
+    }
+}
+
+fn open(output: &str) -> io::Result<Box<dyn Write + Send>> {
+    Ok(match output {
+        // systemd connects standard error to the journal.
+        "stderr" | "default" | "systemd/journal" => Box::new(io::stderr()),
+        "stdout" => Box::new(io::stdout()),
+        path => {
+            let file = File::options().append(true).create(true).open(path);
+            Box::new(file.map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))?)
+        }
+    })
+}
+
+/// Writes to all outputs, even if one of them fails.
+struct Sinks(Vec<Box<dyn Write + Send>>);
+
+impl Write for Sinks {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let outcomes = self.0.iter_mut().map(|sink| sink.write_all(bytes));
+        outcomes.reduce(Result::and).transpose().map(|_| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.iter_mut().try_for_each(Write::flush)
     }
 }
 

@@ -3,20 +3,24 @@
 //! The status is 0 for success, 1 for a failed operation or check, 2 for invalid arguments and 130 for an
 //! interrupt. `dkv torture` returns 3 if its harness fails.
 
+mod api_flags;
+mod auto_tls;
 mod bench;
 mod cert;
 mod compact;
+mod completions;
 mod config;
+mod corruption_flags;
 mod credentials;
 mod del;
 mod demo;
 mod doctor;
 mod engine_flags;
 mod entries;
-mod environment;
 mod geo;
 mod get;
 mod history_flags;
+mod import;
 mod initial_cluster;
 mod lease;
 mod listen;
@@ -35,6 +39,7 @@ mod settings;
 mod shard;
 mod sim;
 mod snapshot;
+mod snapshot_file;
 mod status;
 mod torture;
 mod txn;
@@ -43,13 +48,16 @@ mod wal;
 mod watch;
 mod workload;
 
+use std::ffi::OsString;
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use sha2::{Digest, Sha256};
 
 pub use self::serve::serve_by;
+use self::settings::Program;
 
 /// A replicated key-value store whose consensus code is model-checked as it ships.
 #[derive(Parser, Debug)]
@@ -64,6 +72,7 @@ enum Command {
     /// Run a local cluster, with one process for each member
     Up(up::Arguments),
     /// Run one member of a cluster
+    #[command(mut_args = serve::help::common_first, after_help = serve::help::FOOTER)]
     Serve(Box<serve::Arguments>),
     /// Issue TLS certificates for members and clients
     Cert(cert::Arguments),
@@ -73,6 +82,8 @@ enum Command {
     Doctor(doctor::Arguments),
     /// Save, verify or restore a backup
     Snapshot(snapshot::Arguments),
+    /// Copy a running etcd into a running cluster, and follow it until the switch
+    Import(import::Arguments),
     /// Create a new cluster from one surviving member after quorum is lost
     Recover(recover::Arguments),
     /// Replay and check recordings made with `dkv serve --record`
@@ -115,18 +126,42 @@ enum Command {
     Sim(sim::Arguments),
     /// Run a deterministic workload and print the SHA-256 of the resulting snapshot
     Workload(workload::Arguments),
+    /// Print a completion script for a shell
+    Completions(completions::Arguments),
 }
 
-/// Runs the command that the process was started with.
+/// Runs the command that the process was started with. Under the name `etcd`, that is `dkv serve`.
 #[must_use]
 pub fn run() -> ExitCode {
-    match Arguments::parse().command {
+    let line: Vec<OsString> = std::env::args_os().collect();
+    match &line[..] {
+        [program, flags @ ..] if Path::new(program).ends_with("etcd") => run_server(Program::Etcd, flags),
+        [_, command, flags @ ..] if command == "serve" => run_server(Program::Dkv, flags),
+        _ => run_command(Arguments::parse().command),
+    }
+}
+
+/// The server parses its own flags, because it takes etcd's flags and spellings too.
+fn run_server(program: Program, flags: &[OsString]) -> ExitCode {
+    let has = |names: &[&str]| flags.iter().any(|flag| names.iter().any(|name| flag == name));
+    if has(&["-h", "-help", "--help"]) {
+        // clap prints the help and exits.
+        run_command(Arguments::parse_from(["dkv", "serve", "--help"]).command)
+    } else if has(&["-version", "--version"]) {
+        print(&serve::help::etcd_version()).err().unwrap_or(ExitCode::SUCCESS)
+    } else {
+        serve::run(program, flags)
+    }
+}
+
+fn run_command(command: Command) -> ExitCode {
+    match command {
         Command::Up(arguments) => up::run(&arguments),
-        // It reads its arguments once more, with what stands elsewhere.
-        Command::Serve(_) => serve::run(),
+        Command::Serve(_) => unreachable!("`run` starts the server without this parser"),
         Command::Cert(arguments) => cert::run(&arguments),
         Command::Wal(arguments) => wal::run(&arguments),
         Command::Doctor(arguments) => doctor::run(&arguments),
+        Command::Import(arguments) => import::run(arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Replay(arguments) => replay::run(&arguments),
@@ -149,6 +184,7 @@ pub fn run() -> ExitCode {
         Command::Scenario(arguments) => scenario::run(&arguments),
         Command::Sim(arguments) => sim::run(&arguments),
         Command::Workload(arguments) => workload::run(&arguments),
+        Command::Completions(arguments) => completions::run(&arguments),
     }
 }
 

@@ -1,17 +1,18 @@
 //! `dkv recover`: turns one surviving member into a new single-member cluster after quorum is lost.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::initial_cluster::{self, InitialClusterError};
 use super::revision_bump::{BumpError, RevisionBump};
 use super::{FAILED, USAGE, fail, print};
-use crate::node::EngineKind;
 use crate::node::damage::{Corruption, Kind};
 use crate::node::disk::Directory;
 use crate::node::founding::{BEFORE, NewMember, Survivor, draw, finish, remains, replace, stranger};
+use crate::node::member::Identity;
 use crate::node::wal::{OpenError, SEGMENT_BYTES};
+use crate::node::{EngineKind, SharedEngine};
 use crate::tools::inspect;
 
 #[derive(clap::Args, Debug)]
@@ -43,7 +44,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum RecoverError {
+pub(super) enum RecoverError {
     /// Printing failed. That is already reported, and this is the exit status.
     #[error("cannot write the output")]
     Output(ExitCode),
@@ -116,13 +117,9 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     let state = bump.apply(&remains.state)?;
     let token = match initial_cluster_token {
         Some(token) => token.clone(),
-        None => format!("{:016x}", draw()?[0]),
+        None => random_token()?,
     };
-    let members = [(name.clone(), String::new())].into();
-    let identity = initial_cluster::identity(name, &members, &token).expect("it is the only one");
-    if identity.cluster == remains.identity.cluster {
-        return Err(RecoverError::SameClusterId);
-    }
+    let identity = new_identity(name, &token, &remains)?;
     print(&warning(path.display(), &remains))?;
     if !yes {
         print("\nType yes to continue: ")?;
@@ -132,16 +129,7 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
             return Err(RecoverError::Declined);
         }
     }
-    let kept = path.join(BEFORE);
-    disk.make_directory(BEFORE).map_err(|source| RecoverError::Archive { path: kept.clone(), source })?;
-    let founding = NewMember {
-        identity,
-        members: initial_cluster::ids(&members),
-        state: &state,
-        drawn: draw()?,
-        segment_bytes: SEGMENT_BYTES,
-    };
-    replace(&disk, &founding)?;
+    let kept = archive_and_replace(&disk, path, identity, &state)?;
     let (place, kept) = (path.display(), kept.display());
     print(&format!(
         "\nDone. The old data directory is preserved in {kept}. Start the new cluster with:\n  dkv serve \
@@ -150,8 +138,55 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     Ok(())
 }
 
+/// The recovery of `dkv serve --force-new-cluster`. It logs the warnings and asks for no confirmation.
+pub(super) fn recover_at_startup(
+    disk: &Directory,
+    path: &Path,
+    name: &str,
+    survivor: &Survivor,
+) -> Result<(), RecoverError> {
+    let identity = new_identity(name, &random_token()?, survivor)?;
+    for line in warning(path.display(), survivor).lines().filter(|line| !line.is_empty()) {
+        tracing::warn!("{line}");
+    }
+    let kept = archive_and_replace(disk, path, identity, &survivor.state)?;
+    tracing::warn!(
+        "forced the new cluster {:016x}; the old files are in {}",
+        identity.cluster,
+        kept.display()
+    );
+    Ok(())
+}
+
+fn random_token() -> io::Result<String> {
+    Ok(format!("{:016x}", draw()?[0]))
+}
+
+fn new_identity(name: &str, token: &str, survivor: &Survivor) -> Result<Identity, RecoverError> {
+    let identity = initial_cluster::identity(name, &[(name.to_owned(), ())].into(), token)?;
+    if identity.cluster == survivor.identity.cluster {
+        Err(RecoverError::SameClusterId)
+    } else {
+        Ok(identity)
+    }
+}
+
+/// Makes the directory that of the only member of a new cluster. Returns where the old files are.
+fn archive_and_replace(
+    disk: &Directory,
+    path: &Path,
+    identity: Identity,
+    state: &SharedEngine,
+) -> Result<PathBuf, RecoverError> {
+    let kept = path.join(BEFORE);
+    disk.make_directory(BEFORE).map_err(|source| RecoverError::Archive { path: kept.clone(), source })?;
+    let members = [identity.member].into();
+    replace(disk, &NewMember { identity, members, state, drawn: draw()?, segment_bytes: SEGMENT_BYTES })?;
+    Ok(kept)
+}
+
 /// Replaces the usual remedy for corruption, replacing the member, which needs a running cluster.
-fn unusable(error: io::Error) -> RecoverError {
+pub(super) fn unusable(error: io::Error) -> RecoverError {
     match error.get_ref().and_then(|error| error.downcast_ref::<OpenError>()) {
         Some(OpenError::Damaged(damage)) if damage.kind != Kind::OtherVersion => {
             RecoverError::Corrupt(damage.clone())

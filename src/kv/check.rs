@@ -9,6 +9,10 @@ use super::response::Refusal;
 /// transaction, the limit is reduced by the length of the outer transaction's longest list.
 pub const TXN_OPS_MAX: usize = 128;
 
+/// How far `--max-txn-ops` can raise [`TXN_OPS_MAX`] from feature level 2 on. Apply checks this constant and never a
+/// member's setting, so that all members compute the same result.
+pub(crate) const TXN_OPS_CEILING: usize = 16_384;
+
 /// Refuses a put that contradicts itself.
 pub(crate) fn check_put<B: Blob>(put: &Put<B>) -> Result<(), Refusal> {
     if put.ignore_value && !put.value.as_slice().is_empty() {

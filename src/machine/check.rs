@@ -6,9 +6,16 @@ use crate::kv::{Refusal, TXN_OPS_MAX};
 
 /// Checks the size of each list, then each put, then that no key is put twice or both put and deleted.
 pub fn check_txn(txn: &Txn) -> Result<(), Refusal> {
-    check_ops(txn, TXN_OPS_MAX)?;
-    writes(&txn.then)?;
-    writes(&txn.otherwise).map(drop)
+    txn.check_within(TXN_OPS_MAX)
+}
+
+impl Txn {
+    /// As [`check_txn`], with another limit on the size of the lists.
+    pub(crate) fn check_within(&self, ops_max: usize) -> Result<(), Refusal> {
+        check_ops(self, ops_max)?;
+        writes(&self.then)?;
+        writes(&self.otherwise).map(drop)
+    }
 }
 
 fn check_ops(txn: &Txn, budget: usize) -> Result<(), Refusal> {

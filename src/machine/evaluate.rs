@@ -5,7 +5,6 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 
-use super::check::check_txn;
 use super::command::{Command, Op, OpOutcome, Outcome, Refusal, Txn, TxnOutcome};
 use super::history::{self, ChangeId, read_at};
 use super::journal::Journal;
@@ -13,7 +12,7 @@ use super::leases::{Lease, LeaseChange, TTL_SECONDS_MAX, attachment};
 use super::meta::{Level, Meta, members_digest};
 use super::rules::{Rules, Shipped};
 use super::tables::{RowChange, Tables};
-use crate::kv::check::check_put;
+use crate::kv::check::{TXN_OPS_CEILING, check_put};
 use crate::kv::txn::{self, Changes, Overlay};
 use crate::kv::{
     self, Delete, DeleteOutcome, EngineError, KeyValue, LeaseId, Put, PutOutcome, Range, RangeOutcome,
@@ -199,7 +198,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     /// As in etcd, all compares are decided first. Then the puts and the reads of the chosen branches are checked, in
     /// this order, and then the operations run.
     pub(crate) fn txn(&mut self, txn: &Txn) -> Result<TxnOutcome, Halt> {
-        check_txn(txn)?;
+        txn.check_within(TXN_OPS_CEILING)?;
         let (mut branches, mut taken) = (Vec::new(), Vec::new());
         self.choose(txn, &mut branches, &mut taken)?;
         for op in &taken {

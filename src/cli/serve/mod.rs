@@ -1,8 +1,11 @@
 //! `dkv serve`: validates the configuration of one member and runs it.
 
+mod force;
+pub(super) mod help;
 mod join;
 mod ports;
 mod run;
+mod urls;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -11,17 +14,23 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::ArgAction::Set;
+use clap::builder::BoolishValueParser;
+
 use self::join::{JoinFlags, JoinFlagsError, Joining};
 use self::ports::{CLIENT_ADDRESS, Ports};
 use self::run::{ServeError, TRANSFER_ELECTIONS, serve};
+use self::urls::{ClientUrl, keep_first_peer_urls};
+use super::api_flags::ApiFlags;
+use super::corruption_flags::CorruptionFlags;
 use super::credentials::{MemberTls, TlsFlagsError};
 use super::engine_flags::{EngineFlags, NoDirectIo};
 use super::history_flags::{HistoryFlags, RetentionIsTime};
 use super::initial_cluster::{InitialClusterError, Url, alone, id, identity, members};
 use super::service::Signals;
-use super::settings::SettingsError;
+use super::settings::{Program, SettingsError};
 use super::{FAILED, USAGE, fail, log, settings};
-use crate::api::geo::LinkTls;
+use crate::api::geo::{LinkTls, UserFile, UserFileError};
 use crate::machine::{Level, Region};
 use crate::node::Pace;
 use crate::node::disk::{Directory, Disk};
@@ -77,15 +86,18 @@ pub(super) struct Arguments {
     /// Addresses to listen on for clients [default: 127.0.0.1:2379]
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     listen_client_urls: Vec<String>,
+    /// Addresses that serve clients only over HTTP; --listen-client-urls then serves only gRPC
+    #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
+    listen_client_http_urls: Vec<String>,
     /// Client addresses to publish in the member list [default: same as --listen-client-urls]
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     advertise_client_urls: Vec<String>,
-    /// Address to listen on for peers [default: this member's address in --initial-cluster]
-    #[arg(long, value_name = "ADDRESS")]
-    listen_peer_urls: Option<String>,
+    /// Addresses to listen on for peers [default: this member's address in --initial-cluster]
+    #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
+    listen_peer_urls: Vec<String>,
     /// This member's peer address; optional, and must match its entry in --initial-cluster if it has one
-    #[arg(long, value_name = "ADDRESS")]
-    initial_advertise_peer_urls: Option<String>,
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    initial_advertise_peer_urls: Vec<String>,
     /// Transport between members; quic needs peer certificates, and falls back to TCP for a peer without it
     #[arg(long, value_name = "TRANSPORT", default_value = "tcp", value_parser = ["tcp", "quic"])]
     peer_transport: String,
@@ -114,14 +126,25 @@ pub(super) struct Arguments {
     #[command(flatten)]
     credentials: MemberTls,
     #[command(flatten)]
+    corruption: CorruptionFlags,
+    /// File with NAME:PASSWORD of a root user in the linked clusters
+    #[arg(long, value_name = "FILE")]
+    geo_user_file: Option<PathBuf>,
+    #[command(flatten)]
+    api: ApiFlags,
+    #[command(flatten)]
     log: log::LogOptions,
+    /// After quorum is lost, make this the only member of a new cluster; writes that it lacks are lost. Restarts that
+    /// keep the flag do not repeat this
+    #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
+    force_new_cluster: bool,
     /// Record this member's consensus inputs for `dkv replay`; if FILE is a directory, write NAME.rec in it
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
     /// Stop recording before the file exceeds this size
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 30)]
     record_bytes: u64,
-    /// TOML file whose keys are these flags, such as name = "a"; flags and environment variables override it
+    /// etcd's YAML file, or a TOML file whose keys are these flags; flags and environment variables override it
     #[arg(long, value_name = "FILE")]
     config_file: Option<PathBuf>,
     /// Exit when standard input closes, and print the startup line on standard output in every log format
@@ -138,6 +161,8 @@ enum ConfigError {
     InitialCluster(#[from] InitialClusterError),
     #[error(transparent)]
     Tls(#[from] TlsFlagsError),
+    #[error(transparent)]
+    LinkUser(#[from] UserFileError),
     #[error(transparent)]
     Retention(#[from] RetentionIsTime),
     #[error(transparent)]
@@ -160,9 +185,7 @@ enum ConfigError {
     )]
     ElectionTimeoutTooShort(u64, u64),
     #[error("{0} needs --cert-file and --key-file")]
-    MissingCertificate(Url),
-    #[error("{0}: Unix sockets are not supported: use a TCP address such as http://127.0.0.1:2379")]
-    UnixSocket(String),
+    MissingCertificate(String),
     #[error("--shards: {0}")]
     Shards(#[from] ChangeError),
     #[error("--shards needs feature level 2: omit --max-level")]
@@ -171,26 +194,32 @@ enum ConfigError {
 
 /// The validated configuration of a member.
 struct Plan {
+    program: Program,
+    api: ApiFlags,
+    forces_new_cluster: bool,
     name: String,
     settings: Settings,
     extras: Extras,
     /// The number of data groups that a new cluster gets.
     shards: Option<u16>,
+    corruption: CorruptionFlags,
     progress_interval: Option<Duration>,
     /// Where it listens for other members.
-    peers: String,
+    peers: Vec<String>,
     /// How it connects with them.
     links: Links,
     uses_quic: bool,
     joining: Option<Joining>,
     ports: Ports,
     /// Where it listens for clients.
-    clients: Vec<Url>,
+    clients: Vec<ClientUrl>,
+    http_clients: Vec<ClientUrl>,
     /// Where it listens for those who watch it.
-    watchers: Vec<Url>,
+    watchers: Vec<ClientUrl>,
     /// What it needs to speak TLS with clients.
     credentials: Option<Arc<Credentials>>,
     link_tls: Option<LinkTls>,
+    link_user: Option<UserFile>,
     /// What its operator should know before it runs.
     warnings: BTreeSet<String>,
     log: log::LogOptions,
@@ -200,9 +229,8 @@ struct Plan {
 }
 
 /// Runs a member until it is stopped, or until it must not go on.
-pub(super) fn run() -> ExitCode {
-    // The first two are the program and this command.
-    serve_by::<Raft, _>(std::env::args_os().skip(2).collect(), |directory| directory)
+pub(super) fn run(program: Program, flags: &[OsString]) -> ExitCode {
+    serve_as::<Raft, _>(program, flags, |directory| directory)
 }
 
 /// Runs a member as `dkv serve` does with these arguments, but by rules of one's own, and with whatever `disk` puts in
@@ -212,11 +240,24 @@ pub fn serve_by<R: Rules, D>(arguments: Vec<OsString>, disk: impl FnOnce(Directo
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
-    let planned = settings::complete(arguments, std::env::vars_os().collect()).map_err(ConfigError::from);
-    let (plan, ignored) = match planned.and_then(|(arguments, ignored)| Ok((plan(arguments)?, ignored))) {
-        Ok(planned) => planned,
-        Err(error) => return fail(USAGE, &error),
-    };
+    serve_as::<R, D>(Program::Dkv, &arguments, disk)
+}
+
+fn serve_as<R: Rules, D>(program: Program, flags: &[OsString], disk: impl FnOnce(Directory) -> D) -> ExitCode
+where
+    D: Disk<File: Send> + Send + Sync + 'static,
+{
+    let planned =
+        settings::complete(program, flags, std::env::vars_os().collect()).map_err(ConfigError::from);
+    let (plan, ignored) =
+        match planned.and_then(|(arguments, ignored)| Ok((plan(program, arguments)?, ignored))) {
+            Ok(planned) => planned,
+            Err(ConfigError::Settings(SettingsError::Arguments(error))) => {
+                error.print().ok();
+                return ExitCode::from(USAGE);
+            }
+            Err(error) => return fail(USAGE, &error),
+        };
     let logger = match plan.log.install(&plan.name) {
         Ok(logger) => logger,
         Err(error) => return fail(FAILED, &format_args!("cannot start the logger: {error}")),
@@ -241,35 +282,27 @@ where
     }
 }
 
-impl Arguments {
-    /// The first address that names a Unix socket, which etcd accepts.
-    fn unix_socket(&self) -> Option<&String> {
-        let clients = self.listen_client_urls.iter().chain(&self.advertise_client_urls);
-        let peers = self.listen_peer_urls.iter().chain(&self.initial_advertise_peer_urls);
-        let mut urls = clients.chain(&self.listen_metrics_urls).chain(peers).chain(&self.initial_cluster);
-        urls.find(|url| url.contains("unix://") || url.contains("unixs://"))
-    }
-}
-
-fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
-    if let Some(url) = arguments.unix_socket() {
-        return Err(ConfigError::UnixSocket(url.clone()));
-    }
-    // As in etcd, `--listen-metrics-urls=` is an empty list.
-    arguments.listen_metrics_urls.retain(|url| !url.is_empty());
+fn plan(program: Program, mut arguments: Arguments) -> Result<Plan, ConfigError> {
     let token = arguments.initial_cluster_token;
+    let name = arguments.name.clone().unwrap_or_else(|| "default".to_owned());
+    // A member that replaces etcd must find etcd's directory and refuse it, and not start empty beside it.
+    let extension = if program == Program::Etcd { "etcd" } else { "dkv" };
+    let directory = arguments.data_dir.unwrap_or_else(|| format!("{name}.{extension}").into());
+    let uses_quic = arguments.peer_transport == "quic";
+    let client_urls = [&arguments.listen_client_urls[..], &arguments.advertise_client_urls].concat();
+    let tls_warnings = arguments.credentials.prepare(&directory, &client_urls, uses_quic)?;
     let peer_credentials = arguments.credentials.for_members()?;
     let speak_tls = peer_credentials.is_some();
-    let uses_quic = arguments.peer_transport == "quic";
     if uses_quic && !speak_tls {
         return Err(ConfigError::QuicNeedsCertificates);
     }
-    let listen =
-        arguments.listen_peer_urls.map(|url| Url::parse_peer_listener(&url, speak_tls)).transpose()?;
-    let name = arguments.name.clone().unwrap_or_else(|| "default".to_owned());
-    let directory = arguments.data_dir.unwrap_or_else(|| format!("{name}.dkv").into());
+    let listen = arguments.listen_peer_urls.iter().map(|url| Url::parse_peer_listener(url, speak_tls));
+    let listen: Vec<Url> = listen.collect::<Result<_, _>>()?;
     let (has_clients, mut ports) = (!arguments.listen_client_urls.is_empty(), Ports::default());
-    let addresses = (arguments.initial_advertise_peer_urls.as_deref(), listen.as_ref(), has_clients);
+    let mut advertised = arguments.initial_advertise_peer_urls;
+    let unused = keep_first_peer_urls(&name, &mut arguments.initial_cluster, &mut advertised, speak_tls)?;
+    let advertised = advertised.pop();
+    let addresses = (advertised.as_deref(), listen.first(), has_clients);
     let joining =
         arguments.join.plan((arguments.name.as_deref(), &directory), addresses, speak_tls, &mut ports)?;
     let is_founder = arguments.initial_cluster_state == "new" && joining.is_none();
@@ -286,7 +319,7 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
     let list = if let Some(joining) = &joining {
         alone(&name, Some(&joining.own.to_string()))
     } else if is_alone {
-        alone(&name, arguments.initial_advertise_peer_urls.as_deref())
+        alone(&name, advertised.as_deref())
     } else {
         arguments.initial_cluster
     };
@@ -299,7 +332,7 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         Map::new(groups, &Vec::from_iter((0..count).map(id)))?;
     }
     let own = &members[&name];
-    if let Some(url) = arguments.initial_advertise_peer_urls
+    if let Some(url) = advertised
         && Url::parse(&url, speak_tls)? != *own
     {
         return Err(ConfigError::PeerUrlMismatch { name, advertised: url, listed: own.clone() });
@@ -311,12 +344,13 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
         ));
     }
     let credentials = arguments.credentials.for_clients()?.map(Arc::new);
-    let clients = Url::parse_all(&arguments.listen_client_urls, credentials.is_some())?;
-    let watchers = Url::parse_all(&arguments.listen_metrics_urls, false)?;
+    let clients = ClientUrl::parse_all(&arguments.listen_client_urls, credentials.is_some())?;
+    let http_clients = ClientUrl::parse_all(&arguments.listen_client_http_urls, credentials.is_some())?;
+    let watchers = ClientUrl::parse_all(&arguments.listen_metrics_urls, false)?;
     if credentials.is_none()
-        && let Some(url) = clients.iter().chain(&watchers).find(|url| url.uses_tls)
+        && let Some(url) = clients.iter().chain(&http_clients).chain(&watchers).find(|url| url.uses_tls)
     {
-        return Err(ConfigError::MissingCertificate(url.clone()));
+        return Err(ConfigError::MissingCertificate(url.to_string()));
     }
     let recording = arguments.record.map(|place| recorder::Settings {
         file: if place.is_dir() { place.join(format!("{name}.rec")) } else { place },
@@ -324,9 +358,9 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
     });
     let told = match &arguments.advertise_client_urls[..] {
         [] => clients.clone(),
-        urls => Url::parse_all(urls, credentials.is_some())?,
+        urls => ClientUrl::parse_all(urls, credentials.is_some())?,
     };
-    let nowhere = told.iter().filter(|url| url.parsed().is_wildcard());
+    let nowhere = told.iter().filter(|url| url.is_wildcard());
     let nowhere = nowhere.map(|url| {
         format!(
             "{name} advertises the wildcard address {url}, which clients on other machines cannot use: set \
@@ -335,13 +369,22 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
     });
     let certificates =
         arguments.credentials.certificates().flat_map(|path| doctor::certificate_warnings(path));
-    let open = clients.iter().filter(|url| !url.uses_tls && arguments.credentials.authenticates_clients());
+    let open = clients
+        .iter()
+        .chain(&http_clients)
+        .filter(|url| !url.uses_tls && arguments.credentials.authenticates_clients());
     let open = open.map(|url| {
         format!(
             "{url} serves clients in plain text and without client certificates: use https:// to require them"
         )
     });
-    let warnings = certificates.chain(nowhere).chain(open).collect();
+    let warnings = certificates
+        .chain(tls_warnings)
+        .chain(nowhere)
+        .chain(open)
+        .chain(unused)
+        .chain(arguments.api.warning())
+        .collect();
     let note = |(name, url): (&String, &Url)| Note {
         name: name.clone(),
         peer_urls: vec![url.to_string()],
@@ -359,26 +402,32 @@ fn plan(mut arguments: Arguments) -> Result<Plan, ConfigError> {
     let is_on_disk = extras.engine.is_on_disk();
     let founders = members.iter().enumerate().filter(|_| is_founder);
     Ok(Plan {
-        peers: listen.unwrap_or_else(|| own.clone()).address,
+        program,
+        api: arguments.api,
+        forces_new_cluster: arguments.force_new_cluster,
+        peers: listen.iter().chain(listen.is_empty().then_some(own)).map(|url| url.address.clone()).collect(),
         links: Links::new(peer_credentials),
         uses_quic,
         joining,
         ports,
         clients,
+        http_clients,
         watchers,
         credentials,
+        link_user: arguments.geo_user_file.clone().map(UserFile::open).transpose()?,
         link_tls: arguments.credentials.for_links()?,
         warnings,
         log: arguments.log,
         extras,
         shards: arguments.shards,
+        corruption: arguments.corruption,
         progress_interval: arguments.history.progress_interval(),
         settings: Settings {
             // One that joins does not know yet who it is.
             identity,
             members: founders.map(|(at, member)| (id(at), note(member))).collect(),
             is_founder,
-            note: Note { client_urls: told.iter().map(Url::to_string).collect(), ..note((&name, own)) },
+            note: Note { client_urls: told.iter().map(ClientUrl::to_string).collect(), ..note((&name, own)) },
             directory,
             pace: Pace::new(
                 Duration::from_millis(arguments.heartbeat_interval),

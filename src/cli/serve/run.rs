@@ -8,20 +8,26 @@ use std::{fs, io};
 
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::Level;
 
-use super::Plan;
 use super::join::{self, Joining};
 use super::ports::Ports;
-use crate::api::{self, Api, Port};
+use super::urls::ClientUrl;
+use super::{Plan, force};
+use crate::api::{self, Api, Listener, Service};
+use crate::cli::listen::listen_unix;
 use crate::cli::print;
+use crate::cli::recover::RecoverError;
 use crate::cli::service::{self, Signals, Stop};
+use crate::cli::settings::Program;
 use crate::kv::{Revision, View};
+use crate::node::client::Client;
 use crate::node::disk::{Directory, Disk};
 use crate::node::founding;
 use crate::node::links::Links;
 use crate::node::member::Record;
+use crate::node::monitor::integrity::Checker;
 use crate::node::server::{Server, ServerError, Settings};
 use crate::node::shards::{GroupError, Launcher, Shards};
 use crate::node::storage::engine::forbid_reads_on_this_thread;
@@ -30,6 +36,7 @@ use crate::node::tcp::PeerPort;
 use crate::node::transport::rpc::{Introduction, JoinError, introduce};
 use crate::replica::Rules;
 use crate::shard::read_map;
+use crate::tls::Credentials;
 use crate::tools::supervisor::Event;
 
 /// How many election timeouts a stopping leader spends on transferring leadership.
@@ -37,6 +44,8 @@ pub(super) const TRANSFER_ELECTIONS: u32 = 3;
 
 /// How long a stopping member waits for standard output to accept its startup line.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+
+const READY_RETRY: Duration = Duration::from_millis(50);
 
 /// The stack of the thread that serves clients. Nested transactions need as much as a main thread has.
 const CLIENT_STACK_BYTES: usize = 8 << 20;
@@ -62,6 +71,8 @@ pub(super) enum ServeError {
     Join { directory: PathBuf, name: String, reasons: JoinError },
     #[error("{}: {source}", directory.display())]
     Enter { directory: PathBuf, source: join::JoinError },
+    #[error("{}: --force-new-cluster: {source}", directory.display())]
+    Force { directory: PathBuf, source: RecoverError },
     #[error("stopping: {0}")]
     Stopped(ServerError),
     #[error("stopping: {0}")]
@@ -151,16 +162,24 @@ async fn listen(
     })
 }
 
+/// Logs the line that scripts for etcd wait for. As in etcd, it means that the member has reached a quorum.
+async fn log_when_ready(client: Client) {
+    while client.read().await.is_err() {
+        sleep(READY_RETRY).await;
+    }
+    tracing::info!("ready to serve client requests");
+}
+
 /// Serves clients on this thread, or on another if their reads may block on the disk. That thread ends with the result.
 fn serve_clients(
-    listeners: Vec<(TcpListener, Port)>,
+    listeners: Vec<(Listener, Option<Arc<Credentials>>, Service)>,
     api: &Arc<Api>,
     is_on_disk: bool,
 ) -> io::Result<Option<oneshot::Sender<()>>> {
     if !is_on_disk {
-        listeners
-            .into_iter()
-            .for_each(|(listener, port)| drop(tokio::spawn(api::serve(listener, port, Arc::clone(api)))));
+        for (listener, credentials, service) in listeners {
+            tokio::spawn(api::serve_on(listener, credentials, service, Arc::clone(api)));
+        }
         return Ok(None);
     }
     forbid_reads_on_this_thread();
@@ -171,8 +190,8 @@ fn serve_clients(
         .stack_size(CLIENT_STACK_BYTES)
         .spawn(move || runtime.block_on(stopped))?;
     let _context = handle.enter();
-    for (listener, port) in listeners {
-        handle.spawn(api::serve(TcpListener::from_std(listener.into_std()?)?, port, Arc::clone(api)));
+    for (listener, credentials, service) in listeners {
+        handle.spawn(api::serve_on(listener.reregister()?, credentials, service, Arc::clone(api)));
     }
     Ok(Some(running))
 }
@@ -190,28 +209,43 @@ where
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_thp_disable(true).ok();
     let Plan { mut settings, peers, mut links, clients, until_input_ends, credentials, is_alone, .. } = plan;
-    // The transport takes one listener. That suffices, because a peer tries every address of a name.
-    let peer_listener = listen(&peers, &[], &mut plan.ports).await?.swap_remove(0);
+    let configured: Vec<_> = peers.iter().filter_map(|address| address.parse().ok()).collect();
+    let mut peer_listeners = Vec::new();
+    for address in &peers {
+        // One listener for a name suffices, because a peer tries all its addresses.
+        let others = Vec::from_iter(configured.iter().copied().filter(|other| address.parse() != Ok(*other)));
+        peer_listeners.push(listen(address, &others, &mut plan.ports).await?.swap_remove(0));
+    }
+    let peer_listener = peer_listeners.remove(0);
+    links = links.with_listeners(peer_listeners);
     if plan.uses_quic {
         let socket = peer_listener.local_addr().and_then(UdpSocket::bind);
         links = socket.and_then(|socket| links.with_quic(socket, &settings.note.told)).map_err(|source| {
-            Event::ListenFailed { address: peers.clone() }.report();
-            ServeError::Listen { address: format!("{peers} over UDP"), source }
+            Event::ListenFailed { address: peers[0].clone() }.report();
+            ServeError::Listen { address: format!("{} over UDP", peers[0]), source }
         })?;
     }
-    let configured: Vec<_> =
-        clients.iter().chain(&plan.watchers).filter_map(|url| url.address.parse().ok()).collect();
-    let mut listeners = Vec::new();
-    let watchers = plan.watchers.iter().map(|url| (url, true));
-    for (url, is_for_watching) in clients.iter().map(|url| (url, false)).chain(watchers) {
+    let service = if plan.http_clients.is_empty() { Service::All } else { Service::Grpc };
+    let lists =
+        [(&clients, service), (&plan.http_clients, Service::Http), (&plan.watchers, Service::Watching)];
+    let urls = lists.into_iter().flat_map(|(urls, service)| urls.iter().map(move |url| (url, service)));
+    let configured: Vec<_> = urls
+        .clone()
+        .filter(|(url, _)| !url.is_unix)
+        .filter_map(|(url, _)| url.address.parse().ok())
+        .collect();
+    let (mut listeners, mut socket_files) = (Vec::new(), Vec::new());
+    for (url, service) in urls {
         let credentials = credentials.clone().filter(|_| url.uses_tls);
-        let port = Port { credentials, is_for_watching };
-        listeners.extend(
-            listen(&url.address, &configured, &mut plan.ports)
-                .await?
-                .into_iter()
-                .map(|one| (one, port.clone())),
-        );
+        if url.is_unix {
+            let failed = |source| ServeError::Listen { address: url.to_string(), source };
+            let (listener, file) = listen_unix(&url.address).await.map_err(failed)?;
+            listeners.push((Listener::Unix(listener), credentials, service));
+            socket_files.push(file);
+        } else {
+            let bound = listen(&url.address, &configured, &mut plan.ports).await?;
+            listeners.extend(bound.into_iter().map(|one| (Listener::Tcp(one), credentials.clone(), service)));
+        }
     }
     let place = settings.directory.display().to_string();
     let path = settings.directory.clone();
@@ -226,6 +260,8 @@ where
     }
     let directory = Directory::take(&settings.directory).map_err(failed)?;
     founding::finish(&directory).map_err(failed)?;
+    force::apply(plan.forces_new_cluster, &directory, &path, &plan.name)
+        .map_err(|source| ServeError::Force { directory: path.clone(), source })?;
     let (callers, calls) = mpsc::channel(WAITING_CALLERS_MAX);
     // Others may take their time to answer.
     let begin = async {
@@ -252,20 +288,28 @@ where
     }
     let new_shards = |_| Shards::new(server.client.clone(), settings.identity.cluster, links.clone());
     let shards = shared_port.as_ref().map(new_shards).transpose().map_err(ServeError::Runtime)?;
+    let (checks, first, cluster) =
+        (plan.corruption.checks(), server.client.clone(), settings.identity.cluster);
+    Checker { checks, first, shards: shards.clone(), links: links.clone(), cluster }.start();
     let api = Api::new(server.client.clone(), settings.identity.cluster)
         .with_credentials(credentials)
         .with_links(links)
         .with_link_tls(plan.link_tls)
+        .with_link_user(plan.link_user)
         .with_shards(shards.clone());
+    let api = plan.api.apply(api);
     let api = Arc::new(match plan.progress_interval {
         Some(interval) => api.with_progress_interval(interval),
         None => api,
     });
     let _client_thread =
         serve_clients(listeners, &api, plan.extras.engine.is_on_disk()).map_err(ServeError::Runtime)?;
-    let clients = clients.iter().map(|url| if url.uses_tls { url.to_string() } else { url.address.clone() });
+    let clients = clients.iter().map(ClientUrl::short);
     let (clients, process) = (clients.collect::<Vec<_>>().join(","), std::process::id());
     signals.set_serving();
+    if plan.program == Program::Etcd {
+        tokio::spawn(log_when_ready(server.client.clone()));
+    }
     let begins = format!("serves clients on {clients}, data directory {place}, pid {process}");
     let (name, is_json) = (settings.note.name.clone(), plan.log.is_json());
     if is_json {

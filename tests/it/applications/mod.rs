@@ -4,10 +4,13 @@
 
 mod cluster;
 mod control_plane;
+mod deployment;
 mod etcdctl;
+mod kubeadm;
 mod kubernetes;
 mod libraries;
-mod process;
+mod migration;
+pub(crate) mod process;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,7 +28,7 @@ fn installed(tool: &str) -> Option<PathBuf> {
 }
 
 /// Whether a program is on the path. Reports a skipped test if it is not.
-fn has_program(program: &str) -> bool {
+pub(crate) fn has_program(program: &str) -> bool {
     let found = Command::new(program).arg("--help").output().is_ok();
     if !found {
         skip(&format!("an application test needs `{program}`: run .ci/install"));

@@ -12,7 +12,7 @@ fn invalid_peer_urls_are_explained() {
         (format!("--initial-cluster=a=localhost:{port},b=http://127.0.0.1:0{port}/"), "cannot both be at"),
         (format!("--initial-cluster=a=[::1]:{port},b=[0:0::0001]:{port}"), "cannot both be at"),
         (format!("--initial-cluster=a=127.0.0.1:{port},a=127.0.0.2:{port}"), "its one peer address"),
-        (format!("--listen-peer-urls=127.0.0.1:{port},127.0.0.2:{port}"), "only one peer address"),
+        ("--listen-peer-urls=unix://peers:0".to_owned(), "only clients can use Unix sockets"),
         (format!("--listen-peer-urls=https://127.0.0.1:{port}"), "needs --peer-cert-file"),
     ] {
         let (status, said) = Serve::start(&scratch.0, free_port(), &["--name=a", &flag]).err().expect(&flag);

@@ -58,16 +58,14 @@ fn etcd_variables_turn_on_tls_and_client_certificates() {
 fn what_cannot_be_honoured_stops_the_start() {
     let scratch = Scratch::new("unsupported-variables");
     for (variable, value, expected) in [
-        ("ETCD_CIPHER_SUITES", "TLS_AES_128_GCM_SHA256", "ETCD_CIPHER_SUITES is not supported"),
-        ("ETCD_TLS_MIN_VERSION", "TLS1.3", "ETCD_TLS_MIN_VERSION is not supported"),
-        ("ETCD_PEER_AUTO_TLS", "true", "`dkv cert`"),
-        ("DKV_CLIENT_CRL_FILE", "revoked.pem", "DKV_CLIENT_CRL_FILE is not supported"),
-        ("ETCD_PEER_CERT_ALLOWED_CN", "etcd", "dedicated CA"),
-        ("ETCD_AUTH_TOKEN", "jwt", "no users or tokens"),
+        ("ETCD_CIPHER_SUITES", "TLS_RSA_WITH_RC4_128_SHA", "has no supported suite"),
+        ("DKV_CLIENT_CRL_FILE", "revoked.pem", "--client-crl-file"),
+        ("ETCD_PEER_CERT_ALLOWED_CN", "etcd", "--peer-trusted-ca-file"),
+        ("ETCD_AUTH_TOKEN", "jwt", "ETCD_AUTH_TOKEN is not supported"),
         ("ETCD_DISCOVERY_SRV", "example.org", "initial-cluster"),
         ("ETCD_CLIENT_CERT_AUTH", "true", "--cert-file"),
         ("ETCD_HEARTBEAT_INTERVAL", "soon", "ETCD_HEARTBEAT_INTERVAL: invalid value"),
-        ("ETCD_LISTEN_METRICS_URLS", "unix://localhost:1", "Unix sockets are not supported"),
+        ("ETCD_LISTEN_METRICS_URLS", "unixs://localhost:1", "needs --cert-file"),
     ] {
         let mut command = serve(&scratch.0, &free_address(), &free_address());
         let (status, log) = Serve::begin(command.env(variable, value), String::new()).err().expect(variable);

@@ -1,0 +1,81 @@
+//! The flags of `dkv serve` for requests: their limits, tokens and the JSON gateway.
+
+use std::time::Duration;
+
+use clap::ArgAction::Set;
+use clap::builder::{BoolishValueParser, RangedU64ValueParser};
+
+use crate::api::{Api, RequestLimits};
+use crate::kv::check::TXN_OPS_CEILING;
+
+const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
+
+#[derive(clap::Args, Debug, Clone)]
+pub(super) struct ApiFlags {
+    /// Size of the largest request; at most 10485760
+    #[arg(long, value_name = "BYTES", default_value_t = DEFAULT.request_bytes, value_parser = up_to(RequestLimits::REQUEST_BYTES_CEILING))]
+    max_request_bytes: usize,
+    /// Limit on the compares of a transaction, and on the operations of each branch; at most 16384
+    #[arg(long, value_name = "COUNT", default_value_t = DEFAULT.txn_ops, value_parser = up_to(TXN_OPS_CEILING))]
+    max_txn_ops: usize,
+    /// Limit on the concurrent calls of one connection; 0 and values above 8192 mean 8192
+    #[arg(long, value_name = "COUNT", default_value_t = DEFAULT.calls)]
+    max_concurrent_streams: u32,
+    /// Ping a client that has been silent for this long; 0 means never [default: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = keepalive)]
+    grpc_keepalive_interval: Option<Duration>,
+    /// Close a connection that does not answer a ping within this time; 0 means never [default: 20s]
+    #[arg(long, value_name = "DURATION", value_parser = keepalive)]
+    grpc_keepalive_timeout: Option<Duration>,
+    /// Lifetime of an authentication token, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    auth_token_ttl: u32,
+    /// Serve the JSON gateway under /v3
+    #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
+    enable_grpc_gateway: bool,
+    /// Origins of web pages that may call this member; * allows all
+    #[arg(long, value_name = "ORIGIN,…", value_delimiter = ',')]
+    cors: Vec<String>,
+    /// Host names that HTTP requests may use [default: all names]
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',')]
+    host_whitelist: Vec<String>,
+}
+
+fn up_to(ceiling: usize) -> RangedU64ValueParser<usize> {
+    (1..=ceiling as u64).into()
+}
+
+fn keepalive(text: &str) -> Result<Duration, &'static str> {
+    let is_valid = |time: &Duration| time.is_zero() || (1..=365 * 86_400).contains(&time.as_secs());
+    humantime::parse_duration(text).ok().filter(is_valid).ok_or("expected 0, or a duration from 1s to 365d")
+}
+
+impl ApiFlags {
+    fn calls(&self) -> u32 {
+        match self.max_concurrent_streams {
+            0 => RequestLimits::CALLS_CEILING,
+            count => count.min(RequestLimits::CALLS_CEILING),
+        }
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        let calls = self.calls();
+        (calls != self.max_concurrent_streams)
+            .then(|| format!("--max-concurrent-streams is limited to {calls}: clients queue further calls"))
+    }
+
+    pub(super) fn apply(self, api: Api) -> Api {
+        let limits = RequestLimits {
+            request_bytes: self.max_request_bytes,
+            txn_ops: self.max_txn_ops,
+            calls: self.calls(),
+            keepalive_interval: self.grpc_keepalive_interval.unwrap_or(DEFAULT.keepalive_interval),
+            keepalive_timeout: self.grpc_keepalive_timeout.unwrap_or(DEFAULT.keepalive_timeout),
+        };
+        api.with_limits(limits)
+            .with_token_ttl(Duration::from_secs(self.auth_token_ttl.into()))
+            .with_gateway(self.enable_grpc_gateway)
+            .with_cors(self.cors)
+            .with_host_whitelist(self.host_whitelist)
+    }
+}

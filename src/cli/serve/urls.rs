@@ -1,0 +1,80 @@
+//! The forms of etcd's URLs beyond one host and port: Unix sockets for clients, and several peer URLs for a member.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::cli::initial_cluster::{InitialClusterError, Url};
+
+/// An address for clients.
+#[derive(Clone)]
+pub(super) struct ClientUrl {
+    /// A host and a port, or the path of a socket.
+    pub(super) address: String,
+    pub(super) is_unix: bool,
+    pub(super) uses_tls: bool,
+}
+
+impl ClientUrl {
+    /// `uses_tls` applies to the addresses without a scheme.
+    pub(super) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<ClientUrl>, InitialClusterError> {
+        let parse = |text: &String| match text.split_once("://") {
+            Some((scheme @ ("unix" | "unixs"), path)) if !path.is_empty() => {
+                Ok(ClientUrl { address: path.to_owned(), is_unix: true, uses_tls: scheme == "unixs" })
+            }
+            _ => Url::parse(text, uses_tls).map(|Url { address, uses_tls }| ClientUrl {
+                address,
+                is_unix: false,
+                uses_tls,
+            }),
+        };
+        texts.iter().map(parse).collect()
+    }
+
+    pub(super) fn is_wildcard(&self) -> bool {
+        !self.is_unix && crate::node::Address::of(&self.address).is_wildcard()
+    }
+
+    /// The URL without a leading `http://`.
+    pub(super) fn short(&self) -> String {
+        if self.uses_tls || self.is_unix { self.to_string() } else { self.address.clone() }
+    }
+}
+
+impl fmt::Display for ClientUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = if self.is_unix { "unix" } else { "http" };
+        write!(f, "{scheme}{}://{}", if self.uses_tls { "s" } else { "" }, self.address)
+    }
+}
+
+/// Keeps the first peer URL of each member in `cluster`, and the matching one in `advertised`. Returns a notice for each
+/// other URL.
+///
+/// As in etcd, a member with several entries must advertise them all. Otherwise two members may have the same name.
+pub(super) fn keep_first_peer_urls(
+    name: &str,
+    cluster: &mut Vec<String>,
+    advertised: &mut Vec<String>,
+    uses_tls: bool,
+) -> Result<Vec<String>, InitialClusterError> {
+    let own =
+        cluster.iter().filter_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.to_owned()));
+    let (own, urls) =
+        (Url::parse_all(&Vec::from_iter(own), uses_tls)?, Url::parse_all(advertised, uses_tls)?);
+    if own.len() > 1 && !own.iter().all(|url| urls.contains(url)) {
+        return Err(InitialClusterError::DuplicateName(name.to_owned()));
+    }
+    if let Some(position) = urls.iter().position(|url| Some(url) == own.first()) {
+        advertised.swap(0, position);
+    }
+    let mut unused = Vec::from_iter(advertised.iter().skip(1).map(|url| format!("{name}={url}")));
+    advertised.truncate(1);
+    let mut names = BTreeSet::new();
+    unused.extend(cluster.extract_if(.., |entry| {
+        entry.split_once('=').is_some_and(|(name, _)| !name.is_empty() && !names.insert(name.to_owned()))
+    }));
+    Ok(unused
+        .iter()
+        .map(|entry| format!("ignoring {entry}: peers connect to a member's first URL"))
+        .collect())
+}

@@ -1,0 +1,310 @@
+//! Merges the settings of `dkv serve`. Flags override the environment, which overrides the configuration file.
+//!
+//! `--heartbeat-interval` is `DKV_HEARTBEAT_INTERVAL` or `ETCD_HEARTBEAT_INTERVAL` in the environment, and
+//! `heartbeat-interval` in the file. All values become one command line, so the flag alone defines what is valid. Each
+//! value is first parsed by itself, so that an error names its source. [`etcd`] decides about the flags that dkv lacks.
+
+mod etcd;
+mod file;
+mod process;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use clap::builder::{BoolishValueParser, TypedValueParser};
+use clap::{Arg, Command};
+
+use self::etcd::Treatment;
+
+/// The setting that names the file.
+const FILE: &str = "config-file";
+
+/// An empty value unsets a flag of etcd, except for these. Their defaults could start the wrong cluster.
+const NEVER_UNSET: [&str; 5] =
+    ["name", "data-dir", "initial-cluster", "initial-cluster-state", "initial-cluster-token"];
+
+/// The name under which the program was started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Program {
+    Dkv,
+    Etcd,
+}
+
+/// Why the settings are invalid. `place` names a flag, an environment variable, or a line of the file.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SettingsError {
+    #[error("{}", headline(.0))]
+    Arguments(#[from] clap::Error),
+    #[error(
+        "unexpected argument {0:?}: the server takes only flags, and has no gateway or grpc-proxy command"
+    )]
+    NotAFlag(OsString),
+    #[error("{place} is not supported: {advice}. Remove the setting to start without it")]
+    Unsupported { place: String, advice: &'static str },
+    #[error("{place}: {reason}")]
+    Invalid { place: String, reason: String },
+    #[error("{}: {source}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+}
+
+/// A clap error without its prefix and its usage text.
+fn headline(error: &clap::Error) -> String {
+    error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
+}
+
+/// Where a value comes from. A later source overrides an earlier one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Yaml,
+    Toml,
+    EtcdVariable,
+    DkvVariable,
+    Flag,
+}
+
+/// A value for a setting, and where it was found.
+struct Found {
+    setting: String,
+    /// `None` for a bare flag.
+    value: Option<OsString>,
+    place: String,
+    source: Source,
+}
+
+impl Found {
+    fn text(&self) -> String {
+        self.value.as_ref().map_or("true".into(), |value| value.to_string_lossy()).into_owned()
+    }
+
+    fn invalid(&self, reason: String) -> SettingsError {
+        SettingsError::Invalid { place: self.place.clone(), reason }
+    }
+
+    /// Whether the value is `expected`, or another spelling of the same boolean.
+    fn is(&self, expected: &str) -> bool {
+        let boolean =
+            |text: &str| BoolishValueParser::new().parse_ref(&Command::default(), None, text.as_ref()).ok();
+        self.text() == expected || boolean(expected).is_some_and(|it| boolean(&self.text()) == Some(it))
+    }
+
+    fn to_argument(&self) -> OsString {
+        let mut argument = OsString::from(format!("--{}", self.setting));
+        argument.extend(self.value.iter().flat_map(|value| ["=".as_ref(), value.as_os_str()]));
+        argument
+    }
+}
+
+/// Reads the arguments of a command that has the flag `--config-file`, with what the environment and the file add to them.
+/// Also returns a notice for each setting that has no effect. A notice omits the value, which may be a secret.
+///
+/// # Errors
+/// A value is invalid, a setting must not be ignored, or the file cannot be read.
+pub(super) fn complete<A: clap::Args>(
+    program: Program,
+    given: &[OsString],
+    variables: Vec<(OsString, OsString)>,
+) -> Result<(A, Vec<String>), SettingsError> {
+    let command = A::augment_args(Command::new("dkv serve").no_binary_name(true));
+    let mut merge = Merge { command: &command, program, values: BTreeMap::new(), notices: Vec::new() };
+    process::flags(given)?
+        .into_iter()
+        .chain(process::variables(variables))
+        .try_for_each(|it| merge.add(it))?;
+    if let Some(path) =
+        merge.values.get(FILE).and_then(|found| found.value.clone()).filter(|it| !it.is_empty())
+    {
+        file::read(Path::new(&path))?.into_iter().try_for_each(|found| merge.add(found))?;
+    }
+    let (arguments, notices) = merge.finish()?;
+    Ok((A::from_arg_matches(&command.try_get_matches_from(arguments)?)?, notices))
+}
+
+/// The value that applies to each setting so far.
+struct Merge<'a> {
+    command: &'a Command,
+    program: Program,
+    values: BTreeMap<String, Found>,
+    notices: Vec<String>,
+}
+
+impl<'a> Merge<'a> {
+    /// The command's flag for a setting.
+    fn flag(&self, Found { setting, source, .. }: &Found) -> Option<&'a Arg> {
+        let flags =
+            || self.command.get_arguments().filter(|flag| *source == Source::Flag || !flag.is_hide_set());
+        let exact = flags().find(|flag| flag.get_long() == Some(setting));
+        if etcd::treatment(setting).is_none() {
+            return exact.filter(|_| *source != Source::EtcdVariable);
+        }
+        exact
+            .or_else(|| flags().find(|flag| flag.get_long().map(etcd::stable) == Some(etcd::stable(setting))))
+    }
+
+    fn add(&mut self, mut found: Found) -> Result<(), SettingsError> {
+        if found.setting == "feature-gates" {
+            return self.add_gates(&found);
+        }
+        let flag = self.flag(&found);
+        let is_known = flag.is_some() || etcd::treatment(&found.setting).is_some();
+        match found.source {
+            Source::Yaml | Source::Toml if !is_known || found.setting == FILE => {
+                return Err(found.invalid("there is no such setting".to_owned()));
+            }
+            Source::EtcdVariable | Source::DkvVariable if !is_known => {
+                self.notices.push(format!("ignoring {}: dkv has no such setting", found.place));
+                return Ok(());
+            }
+            // etcd's file has durations in nanoseconds.
+            Source::Yaml if flag.is_some_and(takes_duration) && found.text().parse::<u64>().is_ok() => {
+                found.value = Some(format!("{}ns", found.text()).into());
+            }
+            _ => {}
+        }
+        if let Some(name) = flag.and_then(Arg::get_long) {
+            name.clone_into(&mut found.setting);
+        }
+        let is_list = flag.is_some_and(|flag| flag.get_value_delimiter().is_some());
+        if is_list && found.value.is_some() {
+            // A repeated list flag adds to the list in dkv, and replaces it in etcd.
+            let adds = self.program == Program::Dkv && found.source == Source::Flag;
+            let earlier =
+                self.values.get(&found.setting).filter(|_| adds).map(Found::text).unwrap_or_default();
+            found.value = Some(extend_list(&earlier, &found.text()).into());
+        }
+        if self.values.get(&found.setting).is_none_or(|earlier| earlier.source <= found.source) {
+            self.values.insert(found.setting.clone(), found);
+        }
+        Ok(())
+    }
+
+    /// Adds the flags that the feature gates stand for.
+    fn add_gates(&mut self, found: &Found) -> Result<(), SettingsError> {
+        for gate in items(&found.text()) {
+            let known = gate.split_once('=').and_then(|(name, value)| {
+                Some((etcd::GATES.iter().find(|(known, _)| *known == name.trim())?, value.trim()))
+            });
+            let Some(((name, setting), value)) = known else {
+                let names = Vec::from_iter(etcd::GATES.iter().map(|(name, _)| *name)).join(", ");
+                return Err(
+                    found.invalid(format!("{gate:?} is not GATE=true or GATE=false. The gates are {names}"))
+                );
+            };
+            let (setting, place) = ((*setting).to_owned(), format!("{} {name}", found.place));
+            self.add(Found { setting, value: Some(value.into()), place, source: found.source })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the command line and the notices. An overridden value is never checked: only etcd may accept it.
+    fn finish(mut self) -> Result<(Vec<OsString>, Vec<String>), SettingsError> {
+        let (mut arguments, mut parser) = (Vec::new(), self.command.clone());
+        for found in self.values.into_values() {
+            match etcd::treatment(&found.setting) {
+                Some(_) if found.is("") && !NEVER_UNSET.contains(&found.setting.as_str()) => {}
+                Some(Treatment::Ignored(reason)) => {
+                    self.notices.push(format!("ignoring {}: {reason}", found.place))
+                }
+                Some(Treatment::Refused { unless: Some(harmless), .. }) if found.is(harmless) => {}
+                Some(Treatment::Refused { advice, .. }) => {
+                    return Err(SettingsError::Unsupported { place: found.place, advice });
+                }
+                Some(Treatment::Works) | None => {
+                    if found.source != Source::Flag {
+                        let parsed = parser.try_get_matches_from_mut([found.to_argument()]);
+                        parsed.map_err(|error| found.invalid(headline(&error)))?;
+                    }
+                    arguments.push(found.to_argument());
+                }
+            }
+        }
+        Ok((arguments, self.notices))
+    }
+}
+
+fn takes_duration(flag: &Arg) -> bool {
+    flag.get_value_names().is_some_and(|names| names == ["DURATION"])
+}
+
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Appends the items that `earlier` lacks.
+fn extend_list(earlier: &str, later: &str) -> String {
+    let added = items(later).filter(|item| items(earlier).all(|known| known != *item));
+    Vec::from_iter(items(earlier).chain(added)).join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+    use std::{env, fs, process};
+
+    use super::*;
+
+    #[derive(clap::Args, Debug, PartialEq)]
+    struct Sample {
+        #[arg(long, default_value = "nobody")]
+        name: String,
+        #[arg(long, default_value_t = 1)]
+        milk_litres: u32,
+        #[arg(long, value_delimiter = ',')]
+        eggs: Vec<String>,
+        #[arg(long)]
+        config_file: Option<PathBuf>,
+        #[arg(long, hide = true)]
+        secret: bool,
+    }
+
+    fn complete(given: &[&str], environment: &[(&str, &str)]) -> Result<Sample, SettingsError> {
+        let variables = environment.iter().map(|(name, value)| (name.into(), value.into())).collect();
+        super::complete(Program::Dkv, &Vec::from_iter(given.iter().map(OsString::from)), variables)
+            .map(|(sample, _)| sample)
+    }
+
+    #[test]
+    fn etcd_variables_yield_to_flags_and_to_dkv_variables() {
+        let name = |given, environment| complete(given, environment).expect("it is valid").name;
+        assert_eq!(name(&[], &[("ETCD_NAME", "etcd"), ("DKV_NAME", "")]), "etcd");
+        assert_eq!(name(&[], &[("ETCD_NAME", "etcd"), ("DKV_NAME", "dkv")]), "dkv");
+        assert_eq!(name(&[], &[("DKV_NAME", "dkv"), ("ETCD_NAME", "etcd")]), "dkv");
+        assert_eq!(name(&["--name=flag"], &[("ETCD_NAME", "etcd")]), "flag");
+        assert_eq!(name(&["--milk-litres=2"], &[("ETCD_MILK_LITRES", "much")]), "nobody");
+    }
+
+    #[test]
+    fn flags_come_before_the_environment_and_that_before_the_file() {
+        let path = env::temp_dir().join(format!("dkv-settings-{}.toml", process::id()));
+        let place = path.to_str().expect("it is text");
+        let with = |text: &str, given: &[&str], environment: &[(&str, &str)]| {
+            fs::write(&path, text).expect("there is room");
+            complete(&[&["--config-file", place], given].concat(), environment)
+        };
+        let file = "# for the shop\nname = \"file\"\nmilk-litres = 3\neggs = [\"a\", \"b\"]\n";
+        let found = with(file, &["--name", "flag"], &[("DKV_NAME", "variable"), ("DKV_MILK_LITRES", "2")]);
+        let Sample { name, milk_litres, eggs, .. } = found.expect("it makes sense");
+        assert_eq!((name.as_str(), milk_litres, eggs), ("flag", 2, vec!["a".to_owned(), "b".to_owned()]));
+        let elsewhere = complete(&[], &[("DKV_CONFIG_FILE", place), ("DKV_MILK_LITRES", "")]);
+        assert_eq!(elsewhere.expect("it makes sense").milk_litres, 3);
+
+        let refused = |text, expected: &str| {
+            let error = with(text, &[], &[]).expect_err("it is invalid").to_string();
+            assert!(error.starts_with(&format!("{place}, line 2: {expected}")), "{error}");
+        };
+        refused("\nmilk-litres = \"much\"", "milk-litres: invalid value 'much' for '--milk-litres");
+        refused("\nmilk = 3", "milk: there is no such setting");
+        refused("\nsecret = 3", "secret: there is no such setting");
+        refused("\nname = 1.5", "name: the value must be a string");
+        refused("\nname = ", "");
+        fs::remove_file(&path).expect("it is there");
+        assert!(with_missing(place).starts_with(place));
+        let error = complete(&[], &[("DKV_MILK_LITRES", "much")]).expect_err("it is invalid").to_string();
+        assert!(error.starts_with("DKV_MILK_LITRES: invalid value 'much'"), "{error}");
+    }
+
+    fn with_missing(place: &str) -> String {
+        complete(&["--config-file", place], &[]).expect_err("it is gone").to_string()
+    }
+}

@@ -1,0 +1,295 @@
+//! A member takes etcd's flags and its YAML file, and can run under etcd's name.
+
+#[path = "../../../src/cli/settings/etcd.rs"]
+mod table;
+
+use std::fs;
+use std::io::{Read, Write};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use dkv::api::messages::Request;
+use tonic::Code;
+use tonic::transport::Endpoint;
+
+use self::table::{FLAGS, GATES, Treatment, stable, treatment};
+use super::replies::{ask, assert_refused, prefix, put, txn};
+use super::settings::{dkv, free_address, make_certificates, serve, start};
+use crate::browser::request;
+use crate::directory::Scratch;
+use crate::formats::read;
+use crate::member::Serve;
+use crate::ports::skip;
+use crate::server::{free_port, succeed};
+
+fn flags_in(help: &str) -> Vec<&str> {
+    help.lines().filter_map(|line| line.trim().strip_prefix("--")?.split([' ', '[']).next()).collect()
+}
+
+/// dkv, through a link named `etcd`.
+fn as_etcd(directory: &Path) -> Command {
+    let link = directory.join("etcd");
+    if !link.exists() {
+        symlink(env!("CARGO_BIN_EXE_dkv"), &link).expect("the directory is writable");
+    }
+    let mut command = Command::new(link);
+    command.current_dir(directory);
+    command
+}
+
+#[track_caller]
+fn assert_stops(command: &mut Command, code: i32, expected: &str) {
+    let (status, log) = Serve::begin(command, String::new()).err().expect(expected);
+    assert!(status.code() == Some(code) && log.contains(expected), "{command:?}: {status}: {log}");
+}
+
+/// Repeats a command while the cluster has no leader, and returns its output.
+#[track_caller]
+fn answer(member: &Serve, line: &str) -> String {
+    let arguments = Vec::from_iter(line.split(' '));
+    let (is_ok, output) =
+        (0..20).map(|_| member.asked(&arguments)).find(|it| it.0).unwrap_or_else(|| member.asked(&arguments));
+    assert!(is_ok, "{line}: {output}");
+    output
+}
+
+#[test]
+fn the_table_has_every_flag_of_etcd_and_ignores_none_about_security() {
+    let Ok(output) = Command::new("etcd").arg("--help").output() else {
+        return skip("the table of flags needs `etcd`: run .ci/install");
+    };
+    let help = String::from_utf8([output.stdout, output.stderr].concat()).expect("it is text");
+    assert!(flags_in(&help).len() > 70, "{help}");
+    for section in help.split("\n\n") {
+        for flag in flags_in(section) {
+            let is_security = section.starts_with("Security:") || section.starts_with("Auth:");
+            assert!(
+                !(matches!(treatment(flag).expect(flag), Treatment::Ignored(_)) && is_security),
+                "{flag}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_table_agrees_with_the_help_and_the_manual() {
+    let help = succeed(dkv().args(["serve", "--help"]));
+    let mut own = Vec::from_iter(flags_in(&help).into_iter().map(stable));
+    assert_eq!(own[..3], ["name", "data-dir", "listen-client-urls"]);
+    own.push("feature-gates");
+    let mut rows = Vec::new();
+    for (names, expected) in FLAGS {
+        for name in names.split(' ') {
+            assert_eq!(treatment(name), Some(*expected), "{name} is listed twice");
+            assert_eq!(own.contains(&stable(name)), *expected == Treatment::Works, "{name}");
+        }
+        let effect = match expected {
+            Treatment::Works => "works".to_owned(),
+            Treatment::Ignored(reason) => format!("notice: {reason}"),
+            Treatment::Refused { unless: None, advice } => format!("refused: {advice}"),
+            Treatment::Refused { unless: Some(value), advice } => {
+                format!("refused unless `{value}`: {advice}")
+            }
+        };
+        rows.push(format!("| `--{}` | {effect} |", names.replace(' ', "`, `--")));
+    }
+    for (gate, flag) in GATES {
+        assert!(treatment(flag).is_some(), "{flag}");
+        rows.push(format!("| `{gate}` | `--{flag}` |"));
+    }
+    let page = read("docs/etcd-flags.md");
+    let documented = page.lines().filter(|line| line.starts_with("| `"));
+    assert!(documented.eq(&rows), "etcd-flags.md must have these rows:\n{}", rows.join("\n"));
+}
+
+#[test]
+fn a_refusal_is_the_same_for_a_flag_a_variable_and_a_key() {
+    let scratch = Scratch::new("refused-flags");
+    let (clients, peers) = (free_address(), free_address());
+    let member = || serve(&scratch.0, &clients, &peers);
+    for (names, treatment) in FLAGS {
+        let Treatment::Refused { advice, .. } = treatment else { continue };
+        for name in names.split(' ') {
+            assert_stops(member().arg(format!("--{name}=x")), 2, advice);
+            assert_stops(
+                member().env(format!("ETCD_{}", name.replace('-', "_").to_uppercase()), "x"),
+                2,
+                advice,
+            );
+            fs::write(scratch.0.join("file"), format!("{name}: x")).expect("there is space");
+            assert_stops(member().arg("--config-file=file"), 2, advice);
+        }
+    }
+    for (flag, expected) in [
+        ("--feature-gates=Other=true", "The gates are InitialCorruptCheck"),
+        ("--max-request-bytes=10485761", "1..=10485760"),
+        ("--max-txn-ops=16385", "1..=16384"),
+        ("--certfile=a.crt", "--cert-file"),
+    ] {
+        assert_stops(member().arg(flag), 2, expected);
+    }
+    for (text, expected) in [
+        ("peer-transport-security:\n  certfile: a", "line 2: peer-certfile: there is no such setting"),
+        ("peer-transport-security:\n  cert-file: a", "--peer-key-file"),
+        ("client-transport-security: {client-cert-auth: yes}", "--cert-file"),
+        ("name: &a soon\nheartbeat-interval: *a", "line 2: heartbeat-interval: invalid value 'soon'"),
+        ("watch-progress-notify-interval: 5000", "invalid value '5000ns'"),
+        ("name: a\n---\nname: b", "line 3: expected one document"),
+        ("name: {a: b}", "line 1: name: the value must be"),
+    ] {
+        fs::write(scratch.0.join("file"), text).expect("there is space");
+        assert_stops(member().arg("--config-file=file"), 2, expected);
+    }
+}
+
+#[test]
+fn the_sample_file_starts_a_member_however_it_was_saved() {
+    let (scratch, clients) = (Scratch::new("sample-file"), format!("localhost:{}", free_port()));
+    let text = read("tests/fixtures/etcd.conf.yml").replace("localhost:2379", &clients);
+    let text = text.replace("localhost:2380", &format!("localhost:{}", free_port()));
+    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [[b"# caf\xe9\n", text.as_bytes()].concat(), text.into_bytes(), windows.into_bytes(), utf16]
+    {
+        fs::write(scratch.0.join("etcd.conf"), bytes).expect("there is space");
+        let member = start(as_etcd(&scratch.0).args(["--config-file", "etcd.conf"]), &clients);
+        assert_eq!(answer(&member, "put k v"), "OK\n");
+        member.signal("-TERM");
+        let (_, log) = member.ended();
+        assert_eq!(log.matches("ignoring etcd.conf").count(), 11, "{log}");
+    }
+    assert!(scratch.0.join("default.etcd").is_dir());
+}
+
+#[test]
+fn a_link_named_etcd_takes_the_spellings_of_etcd() {
+    let (scratch, clients, peers) = (Scratch::new("etcd-link"), free_address(), free_address());
+    assert!(succeed(as_etcd(&scratch.0).arg("--version")).starts_with("etcd Version: 3.5."));
+    let [replaced, http] = [free_port(), free_port()];
+    let line = format!(
+        "-name x --name=a -listen-client-urls=http://127.0.0.1:{replaced} --listen-client-urls http://{clients} \
+         --listen-client-http-urls http://127.0.0.1:{http} -initial-advertise-peer-urls {peers} -enable-pprof \
+         --enable-pprof=true --enable-v2=F --cert-file= --log-outputs log,stderr"
+    );
+    let mut command = as_etcd(&scratch.0);
+    command.args(line.split(' ')).envs([("ETCD_ENABLE_PPROF", "1"), ("ETCD_ELECTION_TIMEOUT", "500\r")]);
+    let mut member = start(&mut command, &clients);
+    member.complains_of("a: ready to serve client requests");
+    assert_eq!(answer(&member, "put k v"), "OK\n");
+    let grpc = clients.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("it has a port");
+    let codes = [replaced, grpc, http].map(|port| request(port, "1.0", "GET", "/version", "").map(|it| it.0));
+    assert_eq!(codes, [None, Some(404), Some(200)]);
+    let log = fs::read_to_string(scratch.0.join("log")).expect("the member writes it");
+    assert_eq!(log.matches("ignoring").count(), 1, "{log}");
+}
+
+#[test]
+fn clients_connect_over_unix_sockets() {
+    if Command::new("etcdctl").arg("version").output().is_err() {
+        return skip("the test of Unix sockets needs `etcdctl`: run .ci/install");
+    }
+    let (scratch, peers) = (Scratch::new("unix-sockets"), free_address());
+    make_certificates(&scratch.0);
+    let mut command = serve(&scratch.0, "unix://plain:0,unixs://127.0.0.1:0", &peers);
+    command.args(["--cert-file=certs/a.crt", "--key-file=certs/a.key", "--engine=disk"]);
+    // A member that is killed leaves its sockets behind.
+    drop(start(&mut command, ""));
+    let member = start(&mut command, "");
+    for path in ["plain:0", "certs/ca.crt"] {
+        assert_stops(&mut serve(&scratch.0, &format!("unix://{path}"), &free_address()), 1, "already in use");
+    }
+    let etcdctl = |line: &str| {
+        let patient = ["--dial-timeout=60s", "--command-timeout=60s"];
+        succeed(Command::new("etcdctl").args(patient).args(line.split(' ')).current_dir(&scratch.0))
+    };
+    assert_eq!(etcdctl("--endpoints=unix://plain:0 put k v"), "OK\n");
+    assert_eq!(etcdctl("--endpoints=unixs://127.0.0.1:0 --cacert=certs/ca.crt get k"), "k\nv\n");
+    member.stop();
+    assert!(!scratch.0.join("plain:0").exists());
+}
+
+/// Member `b` keeps the default limits. It reaches `a` at the second of its peer listeners.
+#[tokio::test]
+async fn a_member_applies_what_another_accepted_under_raised_limits() {
+    let (scratch, [a, unused, b]) = (Scratch::new("raised-limits"), [(); 3].map(|()| free_address()));
+    let cluster = format!("--initial-cluster=a={a},a={unused},b={b}");
+    let raised =
+        format!("--name=a --listen-peer-urls={unused},{a} --max-request-bytes=10485760 --max-txn-ops=16384");
+    let members = [(format!("{unused},{a}"), &*raised), (b, "--name=b")].map(|(peers, flags)| {
+        let clients = free_address();
+        start(serve(&scratch.0, &clients, &peers).arg(&cluster).args(flags.split(' ')), &clients)
+    });
+    // A lease shows that the cluster has feature level 2.
+    answer(&members[0], "lease grant 60");
+    let connect = |member: &Serve| Endpoint::from_shared(format!("http://{}", member.clients));
+    let [a, b] = members.each_ref().map(|member| connect(member).expect("the URL is valid").connect_lazy());
+    let wide = |count| txn((0..count).map(|at| Request::Put(put(&format!("k{at}"), 1))));
+    for (channel, ops, bytes) in [(&a, 16_385, 10 << 20), (&b, 129, 3 << 19)] {
+        assert_refused(
+            ask(channel, "KV/Txn", &wide(ops)).await,
+            Code::InvalidArgument,
+            "too many operations",
+        );
+        assert_refused(
+            ask(channel, "KV/Put", &put("large", bytes)).await,
+            Code::InvalidArgument,
+            "too large",
+        );
+    }
+    let bytes = (10 << 20) - 20;
+    ask(&a, "KV/Txn", &wide(16_384)).await.expect("it is within the limit");
+    ask(&a, "KV/Put", &put("large", bytes)).await.expect("it is within the limit");
+    assert!(ask(&b, "KV/Range", &prefix("large")).await.expect("replies may be large") > bytes);
+    assert_eq!(answer(&members[1], "get k --prefix").lines().count(), 2 * 16_384);
+}
+
+#[test]
+fn the_limit_on_streams_reaches_the_client() {
+    const MAX_CONCURRENT_STREAMS: u8 = 3;
+    let (scratch, clients, peers) = (Scratch::new("stream-limit"), free_address(), free_address());
+    for (flag, expected) in [("7", 7_u32), ("4294967295", 8192)] {
+        let _member =
+            start(serve(&scratch.0, &clients, &peers).args(["--max-concurrent-streams", flag]), &clients);
+        let mut stream = std::net::TcpStream::connect(&clients).expect("the member listens");
+        stream.set_read_timeout(Some(std::time::Duration::from_secs(60))).expect("it is connected");
+        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").expect("it is connected");
+        let mut header = [0; 9];
+        stream.read_exact(&mut header).expect("the member sends its settings");
+        let mut settings = vec![0; header[2].into()];
+        stream.read_exact(&mut settings).expect("the frame is complete");
+        let limit = settings.chunks(6).find(|setting| setting[1] == MAX_CONCURRENT_STREAMS);
+        assert_eq!(limit.expect("there is a limit")[2..], expected.to_be_bytes());
+    }
+}
+
+#[test]
+fn a_new_cluster_is_forced_once_even_if_the_flag_stays() {
+    let (scratch, [a, b, c]) = (Scratch::new("force-new-cluster"), [(); 3].map(|()| free_address()));
+    let member = |peers: &str, flags: &str| {
+        let clients = free_address();
+        start(serve(&scratch.0, &clients, peers).args(flags.split(' ')), &clients)
+    };
+    let plain = format!("--initial-cluster=a={a},b={b} --name=b");
+    let forced = format!("{plain} --force-new-cluster");
+    let peers = |member: &Serve| {
+        assert_eq!(answer(member, "get k"), "k\nv\n");
+        let list = answer(member, "member list");
+        [&a, &b, &c].map(|address| list.contains(address))
+    };
+    let (lost, survivor) = (member(&a, &format!("{plain} --name=a")), member(&b, &forced));
+    answer(&survivor, "put k v");
+    drop(survivor);
+    assert_eq!(peers(&member(&b, &forced)), [true, true, false], "the flag was there from the start");
+    drop((lost, member(&b, &plain)));
+
+    let survivor = member(&b, &forced);
+    assert_eq!(peers(&survivor), [false, true, false]);
+    answer(&survivor, "config set open-join on");
+    let joined = member(&c, &format!("--name=c --join={b}"));
+    assert_eq!(peers(&joined), [false, true, true]);
+    drop(survivor);
+    let mut survivor = member(&b, &forced);
+    survivor.complains_of("ignoring --force-new-cluster");
+    assert_eq!(peers(&survivor), [false, true, true]);
+}
