@@ -56,11 +56,19 @@ pub(super) struct Budget {
     streams: Arc<Semaphore>,
     /// How many requests wait for `reserved_bytes`.
     waiting: AtomicUsize,
+    record_bytes: usize,
 }
 
 impl Default for Budget {
     fn default() -> Budget {
+        Budget::new(super::RequestLimits::DEFAULT.record_bytes())
+    }
+}
+
+impl Budget {
+    pub(super) fn new(record_bytes: usize) -> Budget {
         Budget {
+            record_bytes,
             small_bytes: semaphore(MEMBER_SMALL_BYTES),
             pieces: semaphore(MEMBER_PIECES),
             reserved_bytes: semaphore(MEMBER_RESERVED_BYTES),
@@ -116,6 +124,11 @@ impl Share {
             turns: semaphore(CONNECTION_TURNS),
             streams: semaphore(CONNECTION_STREAMS),
         })
+    }
+
+    /// The size of the largest key with its value.
+    pub(super) fn record_bytes(&self) -> usize {
+        self.member.record_bytes
     }
 
     /// Memory for a whole reply, if the reply is small and the memory is free now.

@@ -9,7 +9,6 @@
 use tonic::Status;
 
 use super::budget::Share;
-use super::grpc::REQUEST_BYTES_MAX;
 use super::walk::Walk;
 use super::{Api, errors};
 use crate::kv::{EngineError, KeyRange, KeyValue, LeaseId, View};
@@ -82,7 +81,7 @@ impl Api {
         }
         let (deletion, limit_bytes) = (deletion(), engine.cache_bytes.max(LIMIT_BYTES_MIN));
         let view = match deletion.named_keys() {
-            Some(count) if ((count * REQUEST_BYTES_MAX) as u64) < limit_bytes => return Ok(()),
+            Some(count) if ((count * share.record_bytes()) as u64) < limit_bytes => return Ok(()),
             Some(_) => self.client.view(),
             // The view of a member that is behind may lack any number of keys.
             None => self.client.read().await.map_err(errors::failed)?,

@@ -7,7 +7,6 @@
 use tonic::Status;
 
 use super::budget::{CONNECTION_RESERVED_BYTES, Permit, Share};
-use super::grpc::REQUEST_BYTES_MAX;
 use super::reads::{LISTED_KEY_BYTES, SHORT_KEYS};
 use super::walk::Walk;
 use super::{Api, errors};
@@ -70,13 +69,13 @@ impl Footprint {
     }
 
     /// Whether the response is within the limit whatever the store holds.
-    fn always_fits(&self) -> bool {
+    fn always_fits(&self, record_bytes: usize) -> bool {
         let keys = self.returned.iter().map(|(range, _)| match (&range.keys, range.limit) {
             (KeyRange::One(_), _) => 1,
             (_, 0) => u64::MAX,
             (_, limit) => limit,
         });
-        keys.fold(0, u64::saturating_add) < (WRITE_REPLY_BYTES_MAX / REQUEST_BYTES_MAX) as u64
+        keys.fold(0, u64::saturating_add) < (WRITE_REPLY_BYTES_MAX / record_bytes) as u64
     }
 
     fn bytes_max(&self) -> usize {
@@ -156,7 +155,7 @@ impl Api {
             return Ok(None);
         }
         // The view of a member that is behind would give too low an estimate.
-        let view = if footprint.always_fits() {
+        let view = if footprint.always_fits(share.record_bytes()) {
             self.client.view()
         } else {
             self.client.read().await.map_err(errors::failed)?

@@ -77,7 +77,7 @@ impl Default for Intake {
 impl Intake {
     pub(super) fn new(limits: RequestLimits) -> Intake {
         let room = Arc::new(Semaphore::new(REQUESTS_BYTES_MAX));
-        Intake { room, budget: Arc::default(), calls: Arc::default(), limits }
+        Intake { room, budget: Arc::new(Budget::new(limits.record_bytes())), calls: Arc::default(), limits }
     }
 
     pub(super) fn request_bytes_max(&self) -> usize {

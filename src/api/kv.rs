@@ -15,9 +15,9 @@ use super::messages::{
 use super::reply::{Field, Reply};
 use crate::kv::{
     Compare, Delete, KeyRange, KeyValue, LeaseId, Put, Range, RangeOutcome, Refusal, Relation, Revision,
-    TXN_OPS_MAX, Target,
+    Target,
 };
-use crate::machine::{Op, OpOutcome, Txn, TxnOutcome, check_txn};
+use crate::machine::{Op, OpOutcome, Txn, TxnOutcome};
 use crate::raft::Bytes;
 
 fn keys(key: &[u8], range_end: &[u8]) -> Result<KeyRange, Status> {
@@ -218,9 +218,9 @@ enum Step {
 }
 
 /// Validates a request. Returns the transaction, and what turns its outcome into the reply.
-pub(super) fn transaction(request: TxnRequest) -> Result<(Txn, Shapes), Status> {
-    let (txn, shapes) = nested(request, TXN_OPS_MAX)?;
-    check_txn(&txn).map_err(errors::refused)?;
+pub(super) fn transaction(request: TxnRequest, ops_max: usize) -> Result<(Txn, Shapes), Status> {
+    let (txn, shapes) = nested(request, ops_max)?;
+    txn.check_within(ops_max).map_err(errors::refused)?;
     Ok((txn, shapes))
 }
 

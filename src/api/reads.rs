@@ -16,7 +16,6 @@ use http::HeaderMap;
 use tonic::Status;
 
 use super::budget::{CONNECTION_RESERVED_BYTES, Share};
-use super::grpc::REQUEST_BYTES_MAX;
 use super::kv::{self, Read};
 use super::messages::{RangeRequest, ResponseHeader, SortTarget};
 use super::reply::{REPLY_BYTES_MAX, Reply, Scan};
@@ -153,7 +152,7 @@ async fn reply(
     let capacity = tally.passed;
     let list_bytes = if view.is_on_disk() && capacity == shape.limit.saturating_mul(2) {
         // The tally has ended early, and the later keys may have any size.
-        (capacity * (LISTED_KEY_BYTES + REQUEST_BYTES_MAX)).min(CONNECTION_RESERVED_BYTES)
+        (capacity * (LISTED_KEY_BYTES + share.record_bytes())).min(CONNECTION_RESERVED_BYTES)
     } else {
         tally.list_bytes()
     };

@@ -24,7 +24,7 @@ impl Api {
         share: Arc<Share>,
     ) -> Result<Reply, Status> {
         let is_serializable = is_serializable(&request);
-        let (txn, shapes) = kv::transaction(request)?;
+        let (txn, shapes) = kv::transaction(request, self.intake.limits.txn_ops)?;
         let (mut writes, mut is_deep) = (false, false);
         for_each_op(&txn, &mut |op| match op {
             Op::Range(..) => {}

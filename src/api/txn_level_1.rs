@@ -205,7 +205,7 @@ mod tests {
         let nested = TxnRequest { success: nested.into(), ..TxnRequest::default() };
         for (request, guard) in [(unless_exists("x", "a"), "x"), (nested.clone(), "x"), (nested, "y")] {
             let mut lowering = Lowering::new(Revision::FIRST);
-            let txn = lowering.txn(&transaction(request).expect("it is well-formed").0);
+            let txn = lowering.txn(&transaction(request, kv::TXN_OPS_MAX).expect("it is well-formed").0);
             assert_eq!(lowering.refusal, Some(Refusal::LeaseNotFound));
             let mut log = Log::<Shipped>::new(100);
             log.run(put(guard, ""));

@@ -17,8 +17,9 @@ use super::plan::{Choice, Plan, groups_of};
 use super::procedure::{Call, Next, Pause, Procedure, Step, propose};
 use super::recovery::has_finished;
 use super::rules::{Rules, Shipped};
+use crate::kv::check::TXN_OPS_CEILING;
 use crate::kv::{self, LeaseId, Revision};
-use crate::machine::{Op, Refusal, Txn, TxnOutcome, check_txn, for_each_op};
+use crate::machine::{Op, Refusal, Txn, TxnOutcome, for_each_op};
 use crate::raft::{self, Index};
 use crate::replica::Failure;
 
@@ -139,7 +140,10 @@ impl<R: Rules> Coordinator<R> {
     }
 
     fn check(&self) -> Result<(), TxnError> {
-        let mut checked = check_txn(&self.txn).map_err(|refusal| TxnError::Refused(Refusal::Store(refusal)));
+        let mut checked = self
+            .txn
+            .check_within(TXN_OPS_CEILING)
+            .map_err(|refusal| TxnError::Refused(Refusal::Store(refusal)));
         for_each_op(&self.txn, &mut |op| match op {
             Op::Put(put) if put.lease != LeaseId::NONE => checked = Err(TxnError::HasLease),
             Op::Range(_, Some(_)) if self.pinned.is_none() => checked = Err(TxnError::NeedsGroup),

@@ -209,7 +209,7 @@ impl Api {
         share: Arc<Share>,
     ) -> Result<Reply, Status> {
         let is_serializable = is_serializable(&request);
-        let (txn, shapes) = kv::transaction(request)?;
+        let (txn, shapes) = kv::transaction(request, self.intake.limits.txn_ops)?;
         let reply = move |outcome, header| shapes.answer(outcome, header);
         self.coordinate(routing, (txn, is_serializable), &share, reply).await
     }

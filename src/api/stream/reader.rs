@@ -15,7 +15,7 @@ use tonic::Status;
 
 use crate::api::budget::acquire;
 use crate::api::errors;
-use crate::api::grpc::{self, Intake, REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
+use crate::api::grpc::{self, Intake, REQUEST_TIMEOUT};
 use crate::api::repeated::Bounded;
 use crate::api::reply::PREFIX_BYTES;
 
@@ -114,7 +114,7 @@ impl Feeder<'_> {
                 Some(&[_, length @ ..]) => u32::from_be_bytes(length) as usize,
                 None => 0,
             };
-            if length > REQUEST_BYTES_MAX {
+            if length > self.intake.request_bytes_max() {
                 return Err(errors::too_large());
             }
             let missing = PREFIX_BYTES + length - bytes.len();
@@ -141,6 +141,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use crate::api::grpc::REQUEST_BYTES_MAX;
     use crate::api::proto::UnlockRequest;
 
     fn request(key_bytes: usize) -> UnlockRequest {
