@@ -103,7 +103,8 @@ fn mask(value: &mut Value) {
     }
 }
 
-/// Each line has a path, the number of replies to compare, and the body.
+/// Each line has a path, the number of replies to compare, and the body. With 0 only the status is compared: the reply
+/// depends on the server, or lacks its header in etcd 3.4.
 const SCRIPT: &str = r#"kv/put 1 {"key":"YQ==","value":"+/8=","unknown":[{"a":"}\"\\"}]}
 kv/put 1 {"key":"YQ==","prevKv":true,"lease":null} ignored
 lease/grant 1 {"ID":"9007199254740993","TTL":600}
@@ -138,15 +139,15 @@ election/observe 1 {"name":"ZQ=="}
 election/resign 1 {"leader":{"name":"ZQ==","key":"ZS83","rev":11,"lease":7}}
 kv/compaction 1 {"revision":4}
 watch 2 {"create_request":{"key":"YQ==","start_revision":2}}
-maintenance/alarm 1 {"action":"GET"}
+maintenance/alarm 0 {"action":"GET"}
 maintenance/defragment 0
 maintenance/hash 0
 maintenance/snapshot 0
-maintenance/transfer-leadership 1 {"targetID":1}
+maintenance/transfer-leadership 1 {"targetID":99}
 cluster/member/add 1 {"peerURLs":[]}
-cluster/member/remove 1 {"ID":1}
-cluster/member/promote 1 {"ID":1}
-cluster/member/update 0 {"ID":1}"#;
+cluster/member/remove 1 {"ID":99}
+cluster/member/promote 1 {"ID":99}
+cluster/member/update 1 {"ID":99,"peerURLs":["http://127.0.0.1:1"]}"#;
 
 const AUTH_SCRIPT: &str = r#"auth/authenticate 1 {"name":"root","password":"secret"}
 auth/user/add 1 {"name":"root","password":"old"}
