@@ -11,6 +11,7 @@ use prost::{Enumeration, Message};
 use super::Api;
 use super::geo::messages::LinkStatus;
 use super::messages::StatusResponse;
+use crate::auth::Summary;
 use crate::machine::Level;
 use crate::node::client::Client;
 use crate::node::quota::Filling;
@@ -62,6 +63,12 @@ pub(crate) struct Problems {
     /// The links to other clusters. Only the leader knows their problems.
     #[prost(message, repeated, tag = "17")]
     pub(crate) links: Vec<LinkStatus>,
+    /// Why the member has the alarm `CORRUPT`, for people.
+    #[prost(string, optional, tag = "20")]
+    pub(crate) corruption: Option<String>,
+    /// Authentication is on, but the member does not verify the certificates of its peers.
+    #[prost(bool, tag = "18")]
+    pub(crate) has_open_peer_port: bool,
 }
 
 /// What one member knows of another, beyond etcd's member list.
@@ -193,7 +200,10 @@ impl Api {
             members: members.collect(),
             auto_replace: settings.auto_replace,
             open_join: settings.open_join,
+            has_open_peer_port: Summary::of(&self.client.view()).is_ok_and(|auth| auth.is_enabled)
+                && self.links.as_ref().is_some_and(|links| !links.authenticates_peers()),
             levels: Some(levels),
+            corruption: self.client.integrity().alarm().map(|alarm| alarm.to_string()),
             links: self.client.link_statuses(),
             is_sharded: self.shards.is_some(),
             engine: Some(self.client.engine().kind.to_string()),

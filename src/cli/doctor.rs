@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use super::{FAILED, USAGE, fail, print};
-use crate::client::ClientTls;
+use crate::client::{ClientTls, Login};
 use crate::tools::doctor::{Diagnosis, Finding, examine};
 use crate::tools::json;
 
@@ -16,13 +16,15 @@ pub(super) struct Arguments {
     targets: Vec<String>,
     #[command(flatten)]
     credentials: ClientTls,
+    #[command(flatten)]
+    login: Login,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    let diagnosis = match examine(&arguments.targets, &arguments.credentials) {
+    let diagnosis = match examine(&arguments.targets, &arguments.credentials, &arguments.login) {
         Ok(diagnosis) => diagnosis,
         Err(error) => return fail(USAGE, &error),
     };

@@ -121,7 +121,9 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
         lines.push_str(&link_tables(&linked));
         if let Some(report) = report {
             lines = format!("Meta group:\n{lines}\nData groups:\n{report}");
-        } else if let Err(error) = &listed {
+        } else if let Err(error) = &listed
+            && !error.is_denied()
+        {
             has_failed = true;
             eprintln!("dkv: cannot list the data groups: {error}");
         }

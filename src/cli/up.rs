@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::{FAILED, USAGE, engine_flags, fail, print};
+use crate::client::Login;
 use crate::node::EngineKind;
 use crate::shard::GROUPS_MAX;
 use crate::tools::certificates;
@@ -61,6 +62,8 @@ pub(super) struct Arguments {
     /// Prefix of the keys that the regions replicate; may be repeated
     #[arg(long, default_value = "/global/", requires = "regions", conflicts_with_all = NOT_WITH_REGIONS)]
     prefix: Vec<String>,
+    #[command(flatten)]
+    login: Login,
 }
 
 /// Runs the cluster until it is interrupted.
@@ -74,6 +77,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         first_port: arguments.ports,
         engines: Engines { kinds: arguments.engine.clone(), cache_bytes: arguments.cache_bytes },
         tls: arguments.tls,
+        login: arguments.login.clone(),
         record: arguments.record.clone(),
         demo_port: arguments.demo.then(|| arguments.demo_port.unwrap_or(0)),
     };

@@ -1,6 +1,5 @@
 //! A client's TLS flags, under `etcdctl`'s names.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
@@ -20,14 +19,23 @@ pub(crate) struct ClientTls {
     client_key: Option<PathBuf>,
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, EndpointError> {
-    fs::read(path).map_err(|source| EndpointError::Read { path: path.to_owned(), source })
+fn read(path: &Path) -> Result<String, EndpointError> {
+    crate::tls::read_pem(path).map_err(|source| EndpointError::Read { path: path.to_owned(), source })
 }
 
 impl ClientTls {
     /// The settings of a client with a certificate.
     pub(crate) fn new([authority, certificate, key]: [PathBuf; 3]) -> ClientTls {
-        ClientTls { cacert: Some(authority), cert: Some(certificate), client_key: Some(key) }
+        ClientTls::of(Some(authority), Some(certificate), Some(key))
+    }
+
+    /// The settings from flags with other names.
+    pub(crate) fn of(
+        cacert: Option<PathBuf>,
+        cert: Option<PathBuf>,
+        client_key: Option<PathBuf>,
+    ) -> ClientTls {
+        ClientTls { cacert, cert, client_key }
     }
 
     /// Whether TLS is used without a client certificate. In TLS 1.3 a server that requires one rejects the

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use tonic::Status;
 
 use super::TIMEOUT;
+use crate::api::login::{ANONYMOUS, is_denied};
 use crate::tls::HandshakeError;
 
 /// Why a request failed.
@@ -18,7 +19,7 @@ pub(crate) enum ClientError {
     #[error("no member answers at {}", describe_all(.0))]
     Unreachable(Vec<(String, Unreachable)>),
     /// The member answered with an error.
-    #[error("{}", .0.message())]
+    #[error("{}{}", .0.message(), login_hint(.0))]
     Rejected(#[source] Status),
     /// The connection failed during the request.
     #[error("{}{}", root_cause(.source), certificate_hint(*.may_need_certificate))]
@@ -26,6 +27,13 @@ pub(crate) enum ClientError {
     /// A write timed out. It is not retried, because it may have taken effect.
     #[error("{address} did not answer within {} seconds: the request may have taken effect", TIMEOUT.as_secs())]
     OutcomeUnknown { address: String },
+}
+
+impl ClientError {
+    /// Whether the member refused the caller.
+    pub(crate) fn is_denied(&self) -> bool {
+        matches!(self, ClientError::Rejected(status) if is_denied(status))
+    }
 }
 
 /// Why an address and the TLS flags cannot be used to connect.
@@ -55,6 +63,9 @@ pub(crate) enum Unreachable {
     Timeout,
     #[error("the server closed the connection{}", certificate_hint(*.may_need_certificate))]
     Closed { may_need_certificate: bool },
+    /// The member refuses the caller.
+    #[error("{}", .0.message())]
+    Denied(#[source] Status),
 }
 
 impl From<tonic::transport::Error> for Unreachable {
@@ -75,6 +86,14 @@ impl Unreachable {
 
 fn describe_all(failures: &[(String, Unreachable)]) -> String {
     failures.iter().map(|(address, reason)| reason.describe(address)).collect::<Vec<_>>().join(", ")
+}
+
+fn login_hint(status: &Status) -> &'static str {
+    if status.message() == ANONYMOUS {
+        "; authentication is on: pass a user and its password (see --help)"
+    } else {
+        ""
+    }
 }
 
 fn certificate_hint(may_need_certificate: bool) -> &'static str {

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use super::{CONNECT_TIMEOUT, ClientError, Endpoints, TIMEOUT, Unreachable, call};
+use super::{CONNECT_TIMEOUT, ClientError, Connection, Endpoints, TIMEOUT, Unreachable, call};
 
 /// How long a connection may be silent before it is tested with a ping. etcd refuses pings more often than every
 /// five seconds.
@@ -24,7 +23,7 @@ pub(crate) struct Failover<'a> {
     members: &'a Endpoints,
     /// The position of the current endpoint.
     current: usize,
-    channel: Option<Channel>,
+    channel: Option<Connection>,
     /// The failures since the last success.
     failures: usize,
     /// Why each endpoint was unreachable. `None` once any has served the command.
@@ -47,7 +46,7 @@ impl<'a> Failover<'a> {
     /// Makes one unary call to the current member.
     pub(crate) async fn call<I, O>(&mut self, method: &'static str, request: I) -> Result<O, ClientError>
     where
-        I: Message + 'static,
+        I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
         let answer = timeout(TIMEOUT, call::<I, O>(self.channel().await?, method, request)).await;
@@ -67,7 +66,7 @@ impl<'a> Failover<'a> {
     }
 
     /// The connection to the current member.
-    pub(crate) async fn channel(&mut self) -> Result<Channel, ClientError> {
+    pub(crate) async fn channel(&mut self) -> Result<Connection, ClientError> {
         if let Some(channel) = &self.channel {
             return Ok(channel.clone());
         }
@@ -75,7 +74,7 @@ impl<'a> Failover<'a> {
         let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         let connected = timeout(CONNECT_TIMEOUT, endpoint.connect()).await.map_err(|_| self.timed_out())?;
         let channel = connected.map_err(|error| self.unreachable(error.into()))?;
-        Ok(self.channel.insert(channel).clone())
+        Ok(self.channel.insert(self.members.login.over(self.address(), channel)).clone())
     }
 
     /// The error for a call that the current member has not answered in time.

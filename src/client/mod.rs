@@ -1,8 +1,10 @@
 //! The gRPC client of the commands and tools. It works with dkv and with etcd.
 
+mod connection;
 mod credentials;
 mod error;
 mod failover;
+mod login;
 
 use std::error::Error;
 use std::time::Duration;
@@ -10,13 +12,16 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use prost::Message;
 use tokio::time::timeout;
+use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{IntoRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+pub(crate) use self::connection::Connection;
 pub(crate) use self::credentials::ClientTls;
 pub(crate) use self::error::{ClientError, EndpointError, Unreachable};
 pub(crate) use self::failover::{Failover, requiring_leader};
+pub(crate) use self::login::{Login, Secret};
 use crate::api::messages::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse};
 
 #[derive(clap::Args, Debug)]
@@ -26,6 +31,8 @@ pub(crate) struct Endpoints {
     pub(crate) endpoints: Vec<String>,
     #[command(flatten)]
     pub(crate) credentials: ClientTls,
+    #[command(flatten)]
+    pub(crate) login: Login,
 }
 
 /// The timeout for connecting, including the TLS handshake.
@@ -36,63 +43,70 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Makes one unary call.
 pub(crate) async fn call<I, O>(
-    channel: Channel,
+    connection: impl Into<Connection>,
     method: &'static str,
     request: impl IntoRequest<I>,
 ) -> Result<O, Status>
 where
-    I: Message + 'static,
+    I: Message + Clone + 'static,
     O: Message + Default + 'static,
 {
-    call_with_metadata(channel, method, request).await.map(Response::into_inner)
+    call_with_metadata::<I, O>(connection.into(), method, request.into_request()).await.map(Response::into_inner)
 }
 
 /// Makes one unary call, and returns the response with its metadata.
 pub(crate) async fn call_with_metadata<I, O>(
-    channel: Channel,
+    connection: impl Into<Connection>,
     method: &'static str,
     request: impl IntoRequest<I>,
 ) -> Result<Response<O>, Status>
 where
-    I: Message + 'static,
+    I: Message + Clone + 'static,
     O: Message + Default + 'static,
 {
-    let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
-    client.ready().await.map_err(|error| Status::from_error(error.into()))?;
-    let codec: ProstCodec<I, O> = ProstCodec::default();
-    client.unary(request.into_request(), PathAndQuery::from_static(method), codec).await
+    let call = |mut client: Grpc<Channel>, request| async move {
+        client.unary(request, PathAndQuery::from_static(method), ProstCodec::default()).await
+    };
+    connection.into().send(request.into_request(), call).await
 }
 
 /// Makes a call with one request and any number of responses.
 pub(crate) async fn call_streaming<I, O>(
-    channel: Channel,
+    connection: impl Into<Connection>,
     method: &'static str,
     request: Request<I>,
 ) -> Result<Streaming<O>, Status>
 where
-    I: Message + 'static,
+    I: Message + Clone + 'static,
     O: Message + Default + 'static,
 {
-    let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
-    client.ready().await.map_err(|error| Status::from_error(error.into()))?;
-    let codec: ProstCodec<I, O> = ProstCodec::default();
-    client.server_streaming(request, PathAndQuery::from_static(method), codec).await.map(Response::into_inner)
+    let connection = connection.into();
+    connection.refresh().await?;
+    let call = |mut client: Grpc<Channel>, request| async move {
+        client.server_streaming(request, PathAndQuery::from_static(method), ProstCodec::default()).await
+    };
+    connection.send(request, call).await.map(Response::into_inner)
 }
 
 /// Starts streaming a backup from a member.
-pub(crate) async fn stream(channel: Channel) -> Result<Streaming<SnapshotResponse>, Status> {
-    call_streaming(channel, "/etcdserverpb.Maintenance/Snapshot", Request::new(SnapshotRequest {})).await
+pub(crate) async fn stream(connection: impl Into<Connection>) -> Result<Streaming<SnapshotResponse>, Status> {
+    call_streaming(connection.into(), "/etcdserverpb.Maintenance/Snapshot", Request::new(SnapshotRequest {}))
+        .await
 }
 
 impl Endpoints {
-    /// Endpoints without TLS.
+    /// Endpoints without TLS and without a user.
     pub(crate) fn plain(endpoints: Vec<String>) -> Endpoints {
-        Endpoints { endpoints, credentials: ClientTls::default() }
+        Endpoints { endpoints, credentials: ClientTls::default(), login: Login::default() }
     }
 
-    /// One address, with the same TLS flags.
+    /// One address, with the same TLS flags and user.
     pub(crate) fn only(&self, address: &str) -> Endpoints {
-        Endpoints { endpoints: vec![address.to_owned()], credentials: self.credentials.clone() }
+        Endpoints {
+            endpoints: vec![address.to_owned()],
+            credentials: self.credentials.clone(),
+            login: self.login.clone(),
+        }
     }
 
     /// The error for a failed call: the member's answer, or a failure of the connection.
@@ -164,13 +178,13 @@ impl<'a> Reachable<'a> {
     ///
     /// # Errors
     /// No endpoint is left, or an endpoint is invalid.
-    pub(crate) async fn next(&mut self) -> Result<(&'a String, Channel), ClientError> {
+    pub(crate) async fn next(&mut self) -> Result<(&'a String, Connection), ClientError> {
         while let Some(address) = self.remaining.next() {
             let endpoint = self.members.endpoint(address)?.connect_timeout(CONNECT_TIMEOUT);
             // `connect_timeout` does not cover the TLS handshake.
             match timeout(CONNECT_TIMEOUT, endpoint.connect()).await {
                 Ok(Ok(channel)) if self.remaining.len() == 0 || responds(channel.clone()).await => {
-                    return Ok((address, channel));
+                    return Ok((address, self.members.login.over(address, channel)));
                 }
                 Ok(Ok(_)) | Err(_) => self.skip(address),
                 Ok(Err(error)) => self.skipped.push((address.clone(), error.into())),
@@ -199,6 +213,12 @@ where
     let mut reachable = Reachable::of(members);
     loop {
         let (address, channel) = reachable.next().await?;
+        // A write has not been sent while the login lasts, so the next member may still get it.
+        let Ok(login) = timeout(TIMEOUT, channel.log_in()).await else {
+            reachable.skip(address);
+            continue;
+        };
+        login.map_err(|status| members.failed(status))?;
         let request = Request::from_parts(metadata.clone(), extensions.clone(), message.clone());
         match timeout(TIMEOUT, call::<I, O>(channel, method, request)).await {
             Ok(answer) => return answer.map_err(|status| members.failed(status)),

@@ -20,13 +20,13 @@ impl Audience {
             ("/etcdserverpb.KV" | "/etcdserverpb.Lease" | "/v3lockpb.Lock" | "/v3electionpb.Election", _)
             | ("/etcdserverpb.Auth", "UserGet" | "RoleGet")
             | ("/etcdserverpb.Cluster", "MemberList")
+            | ("/dkv.Shards", "List")
             | ("/etcdserverpb.Maintenance", "Alarm") => Audience::Users,
             ("/grpc.health.v1.Health", _)
             | ("/etcdserverpb.Auth", "Authenticate")
             | ("/etcdserverpb.Maintenance", "Status") => Audience::Anyone,
             ("/etcdserverpb.Auth" | "/etcdserverpb.Maintenance" | "/dkv.Diagnostics", _)
-            | ("/dkv.Geo", "Status" | "Pull")
-            | ("/dkv.Shards", "List") => Audience::Root,
+            | ("/dkv.Geo", "Status" | "Pull") => Audience::Root,
             _ => Audience::CurrentRoot,
         }
     }

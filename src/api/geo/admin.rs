@@ -6,10 +6,11 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use super::messages::{ChangeResponse, ForgetRequest, Hello, HelloPrefix, LinkRequest, UnlinkRequest};
-use super::remote::{LinkTls, Remote, RemoteError, complete_url};
+use super::remote::{LinkAccess, Remote, RemoteError, complete_url};
 use super::{random, refused};
 use crate::api::{Api, errors};
 use crate::geo::{CLOCK_AHEAD_MAX, Command, PREFIX_BYTES_MAX, PREFIXES_MAX, Peer, Phase, Refusal, Reply};
+use crate::kv::{KeyRange, View};
 use crate::node::client::clock_micros;
 
 const NAME_BYTES_MAX: usize = 32;
@@ -81,18 +82,18 @@ fn validate(
 }
 
 /// Returns a member's answer, and the least difference of the clocks that explains it.
-async fn greet(url: &str, tls: Option<&LinkTls>) -> Result<(Hello, Duration), RemoteError> {
-    let mut remote = Remote::connect(url, tls).await?;
+async fn greet(url: &str, access: &LinkAccess) -> Result<(Hello, Duration), RemoteError> {
+    let mut remote = Remote::connect(url, access).await?;
     let (before, hello, after) = (clock_micros(), remote.hello().await?, clock_micros());
     let skew = before.saturating_sub(hello.clock).max(hello.clock.saturating_sub(after));
     Ok((hello, Duration::from_micros(skew)))
 }
 
 /// Asks all URLs at once. Returns one answer, and a note if some URLs gave none.
-async fn survey(urls: &[String], tls: Option<&LinkTls>) -> Result<(Hello, Option<String>), LinkError> {
+async fn survey(urls: &[String], access: &LinkAccess) -> Result<(Hello, Option<String>), LinkError> {
     let ask = |url: &String| {
-        let (url, tls) = (url.clone(), tls.cloned());
-        async move { (greet(&url, tls.as_ref()).await, url) }
+        let (url, access) = (url.clone(), access.clone());
+        async move { (greet(&url, &access).await, url) }
     };
     let (mut found, mut silent) = (None::<(Hello, String)>, Vec::new());
     for (answer, url) in urls.iter().map(ask).collect::<JoinSet<_>>().join_all().await {
@@ -159,9 +160,9 @@ impl Api {
     }
 
     pub(super) async fn link(&self, request: LinkRequest) -> Result<ChangeResponse, Status> {
-        let urls = validate(&request, self.link_tls.is_some())?;
+        let urls = validate(&request, self.link_access.tls.is_some())?;
         let (LinkRequest { name, prefixes, .. }, own_id) = (request, self.identify().await?);
-        let (other, note) = survey(&urls, self.link_tls.as_ref()).await?;
+        let (other, note) = survey(&urls, &self.link_access).await?;
         let overlaps = |HelloPrefix { prefix, .. }: &&HelloPrefix| {
             prefixes.iter().any(|own| own != prefix && (own.starts_with(prefix) || prefix.starts_with(own)))
         };
@@ -182,6 +183,12 @@ impl Api {
             notes.push(format!(
                 "data flows once you have run `dkv geo link` on {name} too, with the same prefixes"
             ));
+        }
+        for prefix in prefixes.iter().filter(|prefix| self.client.geo().space(prefix.as_bytes()).is_none()) {
+            let (view, keys) = (self.client.view(), KeyRange::From(prefix.as_bytes().into()));
+            if view.range(&keys).next().transpose()?.is_some_and(|kv| kv.key.starts_with(prefix.as_bytes())) {
+                notes.push(format!("warning: the existing keys under {prefix:?} lose against any write or delete of the same key in {name}"));
+            }
         }
         let keys = prefixes.iter().map(|prefix| prefix.as_bytes().into()).collect();
         self.change_links(&Command::Link { peer: Peer::new(name, other.id, urls), prefixes: keys }).await?;

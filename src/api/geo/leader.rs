@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::puller::Puller;
 use super::random;
-use super::remote::LinkTls;
+use super::remote::LinkAccess;
 use crate::geo::{Command, Peer, Phase, Reply, Shipped, State};
 use crate::kv::Key;
 use crate::node::client::Client;
@@ -22,14 +22,14 @@ const POLL: Duration = Duration::from_millis(100);
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops.
-pub(super) async fn run(client: Client, tls: Option<LinkTls>) {
+pub(super) async fn run(client: Client, access: LinkAccess) {
     tokio::select! {
         () = client.stopped() => {}
-        () = supervise(&client, tls) => {}
+        () = supervise(&client, access) => {}
     }
 }
 
-async fn supervise(client: &Client, tls: Option<LinkTls>) {
+async fn supervise(client: &Client, access: LinkAccess) {
     // Dropping a `JoinSet` ends its task.
     let mut pullers = BTreeMap::<(Peer, Key), JoinSet<()>>::new();
     let mut next_collection = Instant::now();
@@ -39,9 +39,13 @@ async fn supervise(client: &Client, tls: Option<LinkTls>) {
         pullers.retain(|link, task| wanted.contains(link) && task.try_join_next().is_none());
         for link in wanted {
             pullers.entry(link).or_insert_with_key(|(peer, prefix)| {
-                JoinSet::from_iter([
-                    Puller::new(client.clone(), tls.clone(), peer.clone(), prefix.clone()).run()
-                ])
+                JoinSet::from_iter([Puller::new(
+                    client.clone(),
+                    access.clone(),
+                    peer.clone(),
+                    prefix.clone(),
+                )
+                .run()])
             });
         }
         let is_urgent = state.spaces.iter().any(|space| space.phase != Phase::Active);

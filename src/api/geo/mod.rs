@@ -7,7 +7,7 @@
 //! | `status` | reports links, hashes and stamps |
 //! | `source` | streams batches to another cluster, from any member |
 //! | `leader`, `puller` | run on the leader: pull batches, propose merges, and tidy |
-//! | `remote` | connects to another cluster |
+//! | `remote`, `user` | connect and log in to another cluster |
 
 mod admin;
 mod leader;
@@ -16,18 +16,20 @@ mod puller;
 mod remote;
 mod source;
 mod status;
+mod user;
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use http::{Request, Response};
-use hyper::body::Incoming;
 use tonic::Status;
 use tonic::body::Body;
 
-pub(crate) use self::remote::{LinkTls, RemoteError};
+pub(crate) use self::remote::{LinkAccess, LinkTls, RemoteError};
 pub(super) use self::source::PULLS_MAX;
+pub(crate) use self::user::{UserFile, UserFileError};
 use super::Api;
+use super::grpc::RequestBody;
 use crate::geo;
 
 /// The start of the paths of all its methods.
@@ -35,19 +37,26 @@ pub(super) const SERVICE: &str = "/dkv.Geo/";
 
 impl Api {
     /// Sets the files for links with `https` URLs.
-    pub(crate) fn with_link_tls(self, link_tls: Option<LinkTls>) -> Api {
-        Api { link_tls, ..self }
+    pub(crate) fn with_link_tls(mut self, tls: Option<LinkTls>) -> Api {
+        self.link_access.tls = tls;
+        self
+    }
+
+    /// Sets the user as which links log in.
+    pub(crate) fn with_link_user(mut self, user: Option<UserFile>) -> Api {
+        self.link_access.user = user;
+        self
     }
 
     /// Starts the task that runs the links while this member leads, unless it has been started.
     pub(super) fn start_links(&self) {
         if self.shards.is_none() {
-            let start = || drop(tokio::spawn(leader::run(self.client.clone(), self.link_tls.clone())));
+            let start = || drop(tokio::spawn(leader::run(self.client.clone(), self.link_access.clone())));
             self.links_started.call_once(start);
         }
     }
 
-    pub(super) async fn call_geo(self: &Arc<Api>, request: Request<Incoming>) -> Response<Body> {
+    pub(super) async fn call_geo(self: &Arc<Api>, request: Request<RequestBody>) -> Response<Body> {
         let (uri, intake) = (request.uri().clone(), &self.intake);
         match uri.path() {
             messages::LINK => intake.unary(request, |request| self.link(request)).await,

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use tonic::Streaming;
 
 use super::messages::{PullRequest, Pulled};
-use super::remote::{LinkTls, Remote, RemoteError, in_time};
+use super::remote::{LinkAccess, Remote, RemoteError, in_time};
 use crate::api::errors;
 use crate::codec::{DecodeError, from_bytes, to_bytes};
 use crate::geo::{Batch, CLOCK_AHEAD_MAX, Command, Conflict, Peer, Refusal, Reply};
@@ -53,7 +53,7 @@ enum PullError {
 
 pub(super) struct Puller {
     client: Client,
-    tls: Option<LinkTls>,
+    access: LinkAccess,
     peer: Peer,
     prefix: Key,
     progress: Arc<SharedProgress>,
@@ -63,9 +63,9 @@ pub(super) struct Puller {
 }
 
 impl Puller {
-    pub(super) fn new(client: Client, tls: Option<LinkTls>, peer: Peer, prefix: Key) -> Puller {
+    pub(super) fn new(client: Client, access: LinkAccess, peer: Peer, prefix: Key) -> Puller {
         let progress = client.metrics().pullers.register(peer.id, prefix.clone());
-        Puller { client, tls, peer, prefix, progress, failures: 0, next_log: Instant::now() }
+        Puller { client, access, peer, prefix, progress, failures: 0, next_log: Instant::now() }
     }
 
     /// Tries the URLs in turn, until the link is removed.
@@ -85,7 +85,10 @@ impl Puller {
     }
 
     async fn pull_from(&mut self, url: &str) -> Result<(), PullError> {
-        let mut remote = Remote::connect(url, self.tls.as_ref()).await?;
+        if self.client.geo().space(&self.prefix).is_some_and(|space| space.is_rolled_back) {
+            return Err(PullError::Refused(Refusal::RolledBack));
+        }
+        let mut remote = Remote::connect(url, &self.access).await?;
         while let Some(mut expected) = self.client.geo().pull(self.peer.id, &self.prefix) {
             let mut stream = remote.pull(PullRequest { pull: to_bytes(&expected) }).await?;
             while self.client.geo().pull(self.peer.id, &self.prefix).as_ref() == Some(&expected) {
@@ -130,7 +133,9 @@ impl Puller {
             if let Some(reply) = reply {
                 match reply.await.map_err(PullError::NotCommitted)? {
                     Reply::Merged(conflicts) => conflicts.iter().for_each(|conflict| self.log(conflict)),
-                    Reply::Refused(Refusal::Malformed) => return Err(PullError::Refused(Refusal::Malformed)),
+                    Reply::Refused(refusal @ (Refusal::Malformed | Refusal::RolledBack)) => {
+                        return Err(PullError::Refused(refusal));
+                    }
                     // The cursor has moved, or the link is gone.
                     _ => break,
                 }

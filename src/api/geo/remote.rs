@@ -1,7 +1,6 @@
 //! Connects to the client port of a member of another cluster.
 
 use std::error::Error;
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,6 +14,8 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::messages::{HELLO, Hello, PULL, PullRequest, Pulled};
+use super::user::{UserFile, UserFileError};
+use crate::api::login::{Token, is_denied};
 use crate::tls::{self, HandshakeError};
 
 /// How long the other end may be silent, while connecting or later.
@@ -37,6 +38,13 @@ pub(crate) struct LinkTls {
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
 }
 
+/// What this member presents to other clusters.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LinkAccess {
+    pub(super) tls: Option<LinkTls>,
+    pub(super) user: Option<UserFile>,
+}
+
 /// Why a member of another cluster is of no use.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RemoteError {
@@ -44,6 +52,13 @@ pub(crate) enum RemoteError {
     NoAuthority,
     #[error("--geo-trusted-ca-file, --geo-cert-file or --geo-key-file is unusable: {0}")]
     Credentials(String),
+    #[error(transparent)]
+    UserFile(#[from] UserFileError),
+    #[error(
+        "{0}: a link needs a user with the role root in the other cluster, from `dkv serve --geo-user-file` or \
+         --geo-cert-file on every member of this cluster"
+    )]
+    Denied(String),
     /// A failure that may pass, or that another member may not have.
     #[error("{0}")]
     Connection(String),
@@ -62,6 +77,7 @@ impl From<Status> for RemoteError {
             status.message().chars().filter(|one| !one.is_control()).take(MESSAGE_CHARS_MAX).collect();
         match status.source() {
             Some(source) => RemoteError::Connection(cause(source)),
+            None if is_denied(&status) => RemoteError::Denied(message),
             None if status.code() == Code::Unimplemented => RemoteError::Unsupported,
             None if status.code() == Code::FailedPrecondition => RemoteError::Refused(message),
             None => RemoteError::Connection(message),
@@ -82,7 +98,7 @@ impl LinkTls {
 
     fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, RemoteError> {
         let read = |path: &PathBuf| {
-            fs::read(path).map_err(|error| RemoteError::Credentials(format!("{}: {error}", path.display())))
+            tls::read_pem(path).map_err(|error| RemoteError::Credentials(format!("{}: {error}", path.display())))
         };
         // tonic would accept a file without certificates, and then trust no server.
         tls::certificates(&self.authorities).map_err(|error| RemoteError::Credentials(error.to_string()))?;
@@ -120,34 +136,63 @@ impl From<tonic::transport::Error> for RemoteError {
 }
 
 /// A connection to a member of another cluster.
-pub(super) struct Remote(Grpc<Channel>);
+pub(super) struct Remote {
+    client: Grpc<Channel>,
+    channel: Channel,
+    user: Option<UserFile>,
+    token: Token,
+}
 
 impl Remote {
-    pub(super) async fn connect(url: &str, tls: Option<&LinkTls>) -> Result<Remote, RemoteError> {
+    pub(super) async fn connect(url: &str, access: &LinkAccess) -> Result<Remote, RemoteError> {
         let mut endpoint = Endpoint::from_shared(url.to_owned())?
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES);
         if url.starts_with("https://") {
-            let tls = tls.ok_or(RemoteError::NoAuthority)?.clone();
+            let tls = access.tls.clone().ok_or(RemoteError::NoAuthority)?;
             let secured = spawn_blocking(move || tls.secure(endpoint)).await;
             endpoint = secured.map_err(|error| RemoteError::Credentials(error.to_string()))??;
         }
-        Ok(Remote(Grpc::new(in_time(endpoint.connect()).await?).max_decoding_message_size(MESSAGE_BYTES_MAX)))
+        let channel = in_time(endpoint.connect()).await?;
+        let client = Grpc::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let mut remote = Remote { client, channel, user: access.user.clone(), token: Token::default() };
+        remote.log_in().await.map(|()| remote)
+    }
+
+    async fn log_in(&mut self) -> Result<(), RemoteError> {
+        let Some(user) = self.user.clone() else { return Ok(()) };
+        let read = spawn_blocking(move || user.read()).await;
+        let (name, password) = read.map_err(|error| RemoteError::Connection(error.to_string()))??;
+        self.token = in_time(Token::request(self.channel.clone(), &name, &password)).await?;
+        Ok(())
+    }
+
+    async fn prepare<T>(&mut self, message: T) -> Result<Request<T>, RemoteError> {
+        in_time(self.client.ready()).await?;
+        let mut request = Request::new(message);
+        self.token.add_to(request.metadata_mut());
+        Ok(request)
     }
 
     pub(super) async fn hello(&mut self) -> Result<Hello, RemoteError> {
-        in_time(self.0.ready()).await?;
-        let call = self.0.unary(Request::new(()), PathAndQuery::from_static(HELLO), ProstCodec::default());
+        let request = self.prepare(()).await?;
+        let call = self.client.unary(request, PathAndQuery::from_static(HELLO), ProstCodec::default());
         Ok(in_time(call).await?.into_inner())
     }
 
+    /// Opens a stream of batches. The token may have expired during an earlier stream.
     pub(super) async fn pull(&mut self, request: PullRequest) -> Result<Streaming<Pulled>, RemoteError> {
-        in_time(self.0.ready()).await?;
-        let call = self.0.server_streaming(
-            Request::new(request),
-            PathAndQuery::from_static(PULL),
-            ProstCodec::default(),
-        );
+        match self.try_pull(request.clone()).await {
+            Err(RemoteError::Denied(_)) if self.user.is_some() => self.log_in().await?,
+            opened => return opened,
+        }
+        self.try_pull(request).await
+    }
+
+    async fn try_pull(&mut self, request: PullRequest) -> Result<Streaming<Pulled>, RemoteError> {
+        let request = self.prepare(request).await?;
+        let call =
+            self.client.server_streaming(request, PathAndQuery::from_static(PULL), ProstCodec::default());
         Ok(in_time(call).await?.into_inner())
     }
 }

@@ -1,5 +1,6 @@
 //! `dkv bench`: measures the throughput and latency of a dkv or etcd cluster.
 
+mod auth;
 mod engine;
 mod large;
 mod regions;
@@ -72,6 +73,8 @@ enum Command {
     Transports(TransportsArguments),
     /// Measure local clusters with delays between three regions: latency by layout, lease reads, failover and links
     Regions(regions::Arguments),
+    /// Measure the throughput and CPU time of local clusters with authentication, against those without
+    Auth(auth::Arguments),
 }
 
 #[derive(clap::Args, Debug)]
@@ -260,6 +263,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             Command::Failover(arguments) => print_unless_interrupted(run_failover(arguments)).await,
             Command::CatchUp(arguments) => print_unless_interrupted(run_catch_up(arguments)).await,
             Command::Transports(arguments) => print_unless_interrupted(run_transports(arguments)).await,
+            Command::Auth(arguments) => print_unless_interrupted(auth::run(arguments)).await,
             Command::Regions(arguments) => regions::run(arguments).await,
             Command::Large(arguments) => large::run(arguments).await,
             Command::Engine(arguments) => engine::run(arguments).await,

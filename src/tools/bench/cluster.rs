@@ -151,6 +151,18 @@ impl Cluster {
         usage.map_err(|source| Error::Usage { name: member.name().to_owned(), source })
     }
 
+    /// The CPU time of each member during `work`, in seconds.
+    pub(super) async fn cpu_during<T>(&self, work: impl Future<Output = T>) -> Result<(Vec<f64>, T), Error> {
+        let members = 0..self.members.len();
+        let times =
+            || members.clone().map(|member| Ok(self.usage(member)?.cpu)).collect::<Result<Vec<_>, Error>>();
+        let (before, output) = (times()?, work.await);
+        Ok((
+            times()?.into_iter().zip(before).map(|(after, before)| (after - before).as_secs_f64()).collect(),
+            output,
+        ))
+    }
+
     pub(super) async fn status(&self, member: usize) -> Result<StatusResponse, Error> {
         let endpoint = Endpoints::plain(vec![self.addresses[member].clone()]);
         Ok(submit(&endpoint, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?)

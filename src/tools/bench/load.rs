@@ -10,16 +10,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::Error;
 use crate::api::messages::{
     Compare, CompareResult, CompareTarget, PutRequest, PutResponse, RangeRequest, RangeResponse, Request,
     RequestOp, TargetUnion, TxnRequest, TxnResponse,
 };
-use crate::client::{Endpoints, call};
+use crate::client::{Connection, Endpoints, TIMEOUT, call};
 use crate::cluster::random::Random;
 
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -131,7 +130,7 @@ struct Shared {
 }
 
 struct Client {
-    channel: Channel,
+    channel: Connection,
     load: Load,
     value: Vec<u8>,
     random: Random,
@@ -207,7 +206,7 @@ impl Clients {
         for address in addresses.iter().cycle().take(connections) {
             let endpoint = members.endpoint(address)?;
             match endpoint.tcp_nodelay(true).connect().await {
-                Ok(channel) => channels.push(channel),
+                Ok(channel) => channels.push(members.login.over(address, channel)),
                 Err(_) => drop(unreachable.insert(address.clone())),
             }
         }
@@ -217,6 +216,11 @@ impl Clients {
                 return Err(error);
             }
             eprintln!("dkv: {error}; using the other endpoints");
+        }
+        for channel in &channels {
+            timeout(TIMEOUT, channel.log_in())
+                .await
+                .map_err(|_| Error::Timeout { what: "the login", timeout: TIMEOUT })??;
         }
         let begin = Instant::now() + warm_up;
         let shared = Arc::new(Shared { begin, stop: AtomicBool::new(false), completed: AtomicU64::new(0) });

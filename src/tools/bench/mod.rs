@@ -4,7 +4,9 @@
 //! machine. [`watch`], [`keys`] and [`leases`] measure etcd and dkv [`side_by_side`].
 //! [`large`] holds a member on disk to a memory limit, and [`engine`] measures the engines without a server.
 //! [`shards`] measures what sharding costs, [`transports`] what QUIC costs, and [`regions`] what distance costs.
+//! [`auth`] measures what authentication costs.
 
+pub(crate) mod auth;
 pub(crate) mod catch_up;
 mod cluster;
 pub(crate) mod compare;
@@ -144,7 +146,7 @@ fn interrupted() -> Result<impl Future<Output = ()>, Error> {
 /// Makes one unary call.
 async fn request<I, O>(channel: &Channel, method: &'static str, request: I) -> Result<O, Error>
 where
-    I: Message + 'static,
+    I: Message + Clone + 'static,
     O: Message + Default + 'static,
 {
     Ok(timeout(SILENCE_MAX, call(channel.clone(), method, request)).await.map_err(|_| Error::Silence)??)

@@ -90,23 +90,11 @@ async fn start(setup: Setup<'_>, data: &Path, members: u16, groups: u16) -> Resu
     settle(&mut cluster).await.map(|()| cluster)
 }
 
-/// The CPU time of each member during `work`, in seconds.
-async fn cpu_during<T>(cluster: &Cluster, work: impl Future<Output = T>) -> Result<(Vec<f64>, T), Error> {
-    let members = 0..cluster.endpoints().endpoints.len();
-    let times =
-        || members.clone().map(|member| Ok(cluster.usage(member)?.cpu)).collect::<Result<Vec<_>, Error>>();
-    let (before, output) = (times()?, work.await);
-    Ok((
-        times()?.into_iter().zip(before).map(|(after, before)| (after - before).as_secs_f64()).collect(),
-        output,
-    ))
-}
-
 async fn size(cluster: &Cluster, members: u16, duration: Duration) -> Result<Size, Error> {
     let clients = Clients::start(load(Operation::Put, 96), &cluster.endpoints(), Duration::ZERO).await?;
     sleep(duration / 5).await;
     let before = clients.completed();
-    let (seconds, ()) = cpu_during(cluster, sleep(duration)).await?;
+    let (seconds, ()) = cluster.cpu_during(sleep(duration)).await?;
     let puts = (clients.completed() - before).max(1) as f64;
     clients.stop().await.check()?;
     Ok(Size {
@@ -142,7 +130,7 @@ pub(crate) async fn run(setup: Setup<'_>, duration: Duration) -> Result<Costs, E
     cluster.stop().await;
 
     let cluster = start(setup, &data, MEMBERS, IDLE_GROUPS).await?;
-    let (seconds, ()) = cpu_during(&cluster, sleep(duration)).await?;
+    let (seconds, ()) = cluster.cpu_during(sleep(duration)).await?;
     let idle_cpu_percent = 100.0 * seconds.iter().sum::<f64>() / f64::from(MEMBERS) / duration.as_secs_f64();
     cluster.stop().await;
 

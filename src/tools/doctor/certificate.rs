@@ -1,16 +1,12 @@
 //! Checks the validity period of the certificates in a PEM file.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
 use x509_parser::pem::Pem;
 use x509_parser::time::ASN1Time;
 
 use super::{Finding, Problem};
-
-/// The most that is read of a file.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const DAY_SECONDS: i64 = 86_400;
 
@@ -24,8 +20,7 @@ pub(super) const RENEW: &str =
 /// # Errors
 /// The file cannot be read.
 pub(super) fn examine(path: &Path) -> io::Result<Vec<Finding>> {
-    let (place, mut bytes) = (path.display(), Vec::new());
-    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    let (place, bytes) = (path.display(), crate::tls::read_pem(path)?.into_bytes());
     let (mut findings, mut count) = (Vec::new(), 0);
     let mut find = |problem, reason: String, remedy: &str| {
         findings.push(Finding::new(place.to_string(), problem, reason, remedy));

@@ -15,11 +15,12 @@ use super::groups::{self, Host};
 use super::levels::LevelReport;
 use super::{Finding, Problem, regions, repair};
 use crate::api::diagnostics::{self, Problems, RefusalKind};
+use crate::api::login::is_denied;
 use crate::api::messages::{
     HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusRequest,
     StatusResponse,
 };
-use crate::client::{Endpoints, Unreachable, call, call_with_metadata};
+use crate::client::{self, Endpoints, Unreachable, call, call_with_metadata};
 use crate::host::address::Address;
 use crate::node::damage::REPLACE;
 use crate::node::monitor::digest::is_too_large_to_hash;
@@ -217,11 +218,16 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
     let endpoint = members.endpoint(address)?.connect_timeout(TIMEOUT);
     let silent = |_: Elapsed| Unreachable::Timeout;
     let channel = timeout(TIMEOUT, endpoint.connect()).await.map_err(silent)??;
-    let before = SystemTime::now();
-    let method = "/etcdserverpb.Maintenance/Status";
+    let channel = members.login.over(address, channel);
     // A server listens, but it uses another protocol or rejects this client.
-    let refused =
-        |_: Status| Unreachable::Closed { may_need_certificate: members.credentials.may_need_certificate() };
+    let refused = |status: Status| {
+        if is_denied(&status) || status.code() == Code::ResourceExhausted {
+            return Unreachable::Denied(status);
+        }
+        Unreachable::Closed { may_need_certificate: members.credentials.may_need_certificate() }
+    };
+    timeout(client::TIMEOUT, channel.log_in()).await.map_err(silent)?.map_err(refused)?;
+    let (before, method) = (SystemTime::now(), "/etcdserverpb.Maintenance/Status");
     let status = call_with_metadata::<_, StatusResponse>(channel.clone(), method, StatusRequest {});
     let status = timeout(TIMEOUT, status).await.map_err(silent)?.map_err(refused)?;
     let date =
@@ -277,6 +283,18 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
                 "the disk is full: the member serves reads, but gives up leadership or rejects writes";
             let remedy = "Free space on this member's disk. The member resumes by itself";
             findings.push(Finding::new(address, Problem::FullDisk, reason, remedy));
+        }
+        if problems.has_open_peer_port {
+            let reason = "authentication is on without peer TLS that verifies certificates, so any process that reaches \
+                          the peer port can read and change all keys";
+            let remedy =
+                "Start every member with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file";
+            findings.push(Finding::new(address, Problem::OpenPeerPort, reason, remedy));
+        }
+        if let Some(cause) = &problems.corruption {
+            let remedy = crate::node::monitor::integrity::REMEDY;
+            let reason = format!("alarm CORRUPT: {cause}");
+            findings.push(Finding::new(address, Problem::ReplicasDiffer, reason, remedy));
         }
         for stall in &problems.stalls {
             let remedy = "Check this member's disk and the kernel log. The member resumes by itself when the disk does. \
@@ -419,6 +437,8 @@ fn no_answers(answers: &Answers) -> Finding {
     let mut causes = answers.values().filter_map(|answer| answer.as_ref().err());
     let (problem, remedy) = if causes.clone().any(is_expired) {
         (Problem::ExpiredCertificate, RENEW)
+    } else if causes.clone().any(|cause| matches!(cause, Unreachable::Denied(_))) {
+        (Problem::NoAccess, "Authentication is on. Pass --user and the password of a user with the role root")
     } else if causes.all(|cause| matches!(cause, Unreachable::Connect(_) | Unreachable::Timeout)) {
         let remedy = "Check these addresses, or pass the address of another member. If no member is \
                       running, start them";

@@ -36,7 +36,7 @@ use self::engines::MemberEngine;
 use self::levels::LevelReport;
 use super::inspect::group_directories;
 use super::up::kept_in;
-use crate::client::{ClientTls, EndpointError, Endpoints};
+use crate::client::{ClientTls, EndpointError, Endpoints, Login};
 use crate::node::shards::report::ClusterReport;
 
 /// The kind of a finding.
@@ -70,7 +70,7 @@ pub(crate) enum Problem {
     SeveralClusters,
     /// Members hold different keys where they must hold the same.
     ReplicasDiffer,
-    /// A server listens, but its TLS settings do not match ours.
+    /// A server listens, but its TLS settings do not match ours, or it refuses our user.
     NoAccess,
     /// A member does not answer, and the others do without it.
     SilentMember,
@@ -94,6 +94,8 @@ pub(crate) enum Problem {
     NoSpare,
     /// Any process can join the cluster.
     OpenJoin,
+    /// Authentication is on, but a peer port accepts any process.
+    OpenPeerPort,
     /// The loss of one region would leave no quorum.
     CriticalRegion,
     /// No changes arrive from a linked cluster.
@@ -109,7 +111,7 @@ impl Problem {
 
     /// Whether the cluster works, but its settings deserve a look.
     pub(crate) fn is_warning(self) -> bool {
-        matches!(self, Problem::NoSpare | Problem::OpenJoin | Problem::CriticalRegion)
+        matches!(self, Problem::NoSpare | Problem::OpenJoin | Problem::OpenPeerPort | Problem::CriticalRegion)
     }
 }
 
@@ -142,6 +144,7 @@ impl fmt::Display for Problem {
             Problem::UnusableCertificate => "unusable certificate",
             Problem::NoSpare => "no spare",
             Problem::OpenJoin => "open join",
+            Problem::OpenPeerPort => "open peer port",
             Problem::CriticalRegion => "critical region",
             Problem::BrokenLink => "broken link",
         })
@@ -256,11 +259,18 @@ pub(crate) fn certificate_warnings(path: &Path) -> Vec<String> {
 ///
 /// # Errors
 /// A target does not exist or cannot be read.
-pub(crate) fn examine(targets: &[String], credentials: &ClientTls) -> Result<Diagnosis, DoctorError> {
+pub(crate) fn examine(
+    targets: &[String],
+    credentials: &ClientTls,
+    login: &Login,
+) -> Result<Diagnosis, DoctorError> {
     let (paths, addresses): (Vec<&String>, Vec<&String>) =
         targets.iter().partition(|place| Path::new(place).exists());
-    let members =
-        Endpoints { endpoints: addresses.into_iter().cloned().collect(), credentials: credentials.clone() };
+    let members = Endpoints {
+        endpoints: addresses.into_iter().cloned().collect(),
+        credentials: credentials.clone(),
+        login: login.clone(),
+    };
     for address in &members.endpoints {
         if !address.contains(':') {
             return Err(DoctorError::UnknownTarget(address.clone()));

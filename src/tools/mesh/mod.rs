@@ -15,7 +15,7 @@ use super::proxy::wan::Line;
 use crate::api::geo::messages::{
     ChangeResponse, GeoStatus, GeoStatusRequest, HELLO, LINK, LinkRequest, STATUS,
 };
-use crate::client::{ClientError, Endpoints, submit};
+use crate::client::{ClientError, Endpoints, Login, submit};
 
 /// The pause between two attempts to link, and between two comparisons of the hashes.
 const POLL: Duration = Duration::from_millis(100);
@@ -29,12 +29,20 @@ pub(crate) struct Region {
 
 impl Region {
     /// Whether some members run, and all of those can take part in a link. A new cluster first raises its feature level.
-    async fn is_ready(&self) -> bool {
+    async fn is_ready(&self, login: &Login) -> bool {
         let mut has_answered = false;
         for address in &self.addresses {
-            match submit(&Endpoints::plain(vec![address.clone()]), HELLO, ()).await {
+            match submit(
+                &Endpoints { login: login.clone(), ..Endpoints::plain(vec![address.clone()]) },
+                HELLO,
+                (),
+            )
+            .await
+            {
                 Ok(()) => has_answered = true,
                 Err(ClientError::Unreachable(_)) => {}
+                // Waiting would not help, and the link reports the error.
+                Err(error) if error.is_denied() => return true,
                 Err(_) => return false,
             }
         }
@@ -45,7 +53,7 @@ impl Region {
 /// Whether repeating a request to a cluster that is ready would not help.
 fn is_final(error: &ClientError) -> bool {
     let ClientError::Rejected(status) = error else { return false };
-    matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition)
+    error.is_denied() || matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition)
 }
 
 /// The hash of each prefix that a cluster replicates.
@@ -69,6 +77,7 @@ pub(super) struct Mesh {
     lines: BTreeMap<(usize, usize), Line>,
     /// The URLs at which the first region reaches the second.
     urls: BTreeMap<(usize, usize), Vec<String>>,
+    login: Login,
 }
 
 impl Mesh {
@@ -89,21 +98,27 @@ impl Mesh {
             }
             lines.insert((a, b), line);
         }
-        Ok(Mesh { regions, lines, urls })
+        Ok(Mesh { regions, lines, urls, login: Login::default() })
+    }
+
+    /// Sets the user that creates the links.
+    pub(super) fn with_login(self, login: Login) -> Mesh {
+        Mesh { login, ..self }
     }
 
     /// Makes each cluster pull from all others. Waits up to `timeout` for clusters that are still starting.
     pub(super) async fn link(&self, prefixes: &[String], timeout: Duration) -> Result<(), Error> {
         let deadline = Instant::now() + timeout;
         for region in &self.regions {
-            while !region.is_ready().await && Instant::now() < deadline {
+            while !region.is_ready(&self.login).await && Instant::now() < deadline {
                 sleep(POLL).await;
             }
         }
         for ((from, to), urls) in &self.urls {
             let (from, to) = (&self.regions[*from], &self.regions[*to].name);
             let request = LinkRequest { name: to.clone(), urls: urls.clone(), prefixes: prefixes.to_vec() };
-            let mut members = Endpoints::plain(from.addresses.clone());
+            let mut members =
+                Endpoints { login: self.login.clone(), ..Endpoints::plain(from.addresses.clone()) };
             while let Err(error) = submit::<_, ChangeResponse>(&members, LINK, request.clone()).await {
                 if is_final(&error) || Instant::now() > deadline {
                     return Err(Error::Link {

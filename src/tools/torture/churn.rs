@@ -67,7 +67,7 @@ impl Nemesis<'_> {
     /// Sends a request to a random member.
     async fn request<I, O>(&mut self, method: &'static str, request: I) -> Result<O, Status>
     where
-        I: Message + 'static,
+        I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
         let member = self.random_member();

@@ -35,7 +35,7 @@ use super::spares::{Slot, Stage};
 use crate::api::messages::{PutRequest, PutResponse};
 use crate::api::page::events::{self, Viewers};
 use crate::api::page::{PAGE, file, files};
-use crate::client::{Endpoints, submit};
+use crate::client::{Endpoints, Login, submit};
 use crate::node::disk::Directory;
 use crate::node::member::Record;
 use crate::tools::proxy::{LinkFaults, Proxy};
@@ -77,6 +77,7 @@ pub(super) struct Demo {
     /// The port of the page.
     port: u16,
     secret: String,
+    login: Login,
 }
 
 fn text(status: StatusCode, body: impl Into<String>) -> Response<Body> {
@@ -106,6 +107,7 @@ impl Demo {
         nodes: usize,
         data: &Path,
         port: u16,
+        login: Login,
     ) -> Result<(String, Arc<Proxy>), Error> {
         let random = || getrandom::u64().map_err(Error::Random);
         let proxy = Proxy::new(slots.len(), random()?, true);
@@ -129,6 +131,7 @@ impl Demo {
             viewers: Viewers::default(),
             port,
             secret,
+            login,
         });
         tokio::spawn(demo.serve(listener));
         Ok((address, proxy))
@@ -269,6 +272,7 @@ impl Demo {
         let value = self.writes.fetch_add(1, Ordering::Relaxed).to_string().into_bytes();
         let request = PutRequest { key: KEY.into(), value, ..PutRequest::default() };
         let endpoint = Endpoints::plain(vec![self.slots[member].ports.client_address()]);
+        let endpoint = Endpoints { login: self.login.clone(), ..endpoint };
         match submit::<_, PutResponse>(&endpoint, "/etcdserverpb.KV/Put", request).await {
             Ok(answer) => {
                 let revision = answer.header.unwrap_or_default().revision;

@@ -29,7 +29,7 @@ use super::supervisor::restart::{Desired, keep_running};
 use super::supervisor::{self, Engines, MemberFlags, Process, WrongEngineCount};
 use super::{certificates, inspect, mesh};
 use crate::api::messages::{RangeRequest, RangeResponse};
-use crate::client::{ClientTls, Endpoints, submit};
+use crate::client::{ClientTls, Endpoints, Login, submit};
 use crate::node::EngineKind;
 use crate::node::disk::Directory;
 use crate::node::quota;
@@ -68,6 +68,8 @@ pub(crate) struct Options {
     pub(crate) first_port: Option<u16>,
     pub(crate) engines: Engines,
     pub(crate) tls: bool,
+    /// The user that manages spares, links regions and writes for the demo page.
+    pub(crate) login: Login,
     /// The directory for the members' recordings.
     pub(crate) record: Option<PathBuf>,
     /// The port of the demo page, if there is one. 0 means any free port.
@@ -278,7 +280,11 @@ impl<'a> Cluster<'a> {
 
     fn client(&self, endpoints: Vec<String>) -> Endpoints {
         let files = self.client_certificates().map(certificates::client_files);
-        Endpoints { endpoints, credentials: files.map(ClientTls::new).unwrap_or_default() }
+        Endpoints {
+            endpoints,
+            credentials: files.map(ClientTls::new).unwrap_or_default(),
+            login: self.options.login.clone(),
+        }
     }
 
     fn process(&self, program: &Path, number: usize) -> Process {
@@ -338,7 +344,9 @@ impl<'a> Cluster<'a> {
         let mut terminate = signal(SignalKind::terminate()).map_err(Error::Runtime)?;
         let nodes = self.file.settings().nodes.into();
         let demo = match self.options.demo_port {
-            Some(port) => Some(Demo::start(&self.slots, nodes, self.data, port).await?),
+            Some(port) => {
+                Some(Demo::start(&self.slots, nodes, self.data, port, self.options.login.clone()).await?)
+            }
             None => None,
         };
         let (page, proxy) = demo.unzip();
@@ -453,7 +461,7 @@ impl<'a> Cluster<'a> {
         saved.unwrap_or_else(|error| notify(Notice::NotSaved(error)));
     }
 
-    /// Waits up to [`ANNOUNCE_DELAY`] until each of these members can read from all data groups.
+    /// Waits up to [`ANNOUNCE_DELAY`] until each of these members can read from all data groups, or denies the read.
     async fn groups_serve(&self, serving: &BTreeSet<String>) -> bool {
         // A range without a tag goes to every group.
         let range =
@@ -463,7 +471,7 @@ impl<'a> Cluster<'a> {
                 let member = self.client(vec![member.client_address()]);
                 while submit::<_, RangeResponse>(&member, "/etcdserverpb.KV/Range", range.clone())
                     .await
-                    .is_err()
+                    .is_err_and(|error| !error.is_denied())
                 {
                     sleep(GROUPS_POLL).await;
                 }

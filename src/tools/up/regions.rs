@@ -61,6 +61,7 @@ pub(crate) fn run(
     let link = async {
         drop(seen.wait_for(|serving| serving.len() == names.len()).await);
         let mesh = Mesh::start(regions.clone(), &|a, b| round_trips.between(a, b)).await?;
+        let mesh = mesh.with_login(options.login.clone());
         mesh.link(prefixes, LINK_TIMEOUT).await?;
         linked(&data, &regions);
         std::future::pending().await

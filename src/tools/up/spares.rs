@@ -85,7 +85,7 @@ pub(super) struct Keeper {
     pub(super) slots: Vec<Slot>,
     /// The number of initial members. The later slots are spares.
     pub(super) nodes: usize,
-    /// The TLS flags for the members' client ports.
+    /// The TLS flags and the user for the members' client ports.
     pub(super) client: Endpoints,
     pub(super) peers_use_tls: bool,
     /// The demo's proxy, which must know a spare's id before the spare connects.

@@ -206,7 +206,7 @@ impl Bench<'_> {
         request: I,
     ) -> Result<O, Error>
     where
-        I: Message + 'static,
+        I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
         self.progress.show(format_args!("{what}"));

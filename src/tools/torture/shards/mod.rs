@@ -94,7 +94,7 @@ async fn call_at<I, O>(
     message: I,
 ) -> Result<O, Status>
 where
-    I: Message + 'static,
+    I: Message + Clone + 'static,
     O: Message + Default + 'static,
 {
     let mut request = Request::new(message);

@@ -100,7 +100,7 @@ async fn within_timeout<T>(request: impl Future<Output = Result<T, Status>>) -> 
 
 async fn call<I, O>(channel: Channel, method: &'static str, request: I) -> Result<O, Status>
 where
-    I: Message + 'static,
+    I: Message + Clone + 'static,
     O: Message + Default + 'static,
 {
     within_timeout(crate::client::call(channel, method, request)).await
