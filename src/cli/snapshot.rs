@@ -1,10 +1,10 @@
-//! `dkv snapshot`: saves a backup, verifies it, and restores a new cluster from it.
+//! `dkv snapshot`: saves a backup, verifies it, and restores a new cluster from it or from an etcd snapshot.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -14,17 +14,22 @@ use tonic::Streaming;
 use super::initial_cluster::{self, InitialClusterError};
 use super::request::run as run_request;
 use super::revision_bump::{BumpError, RevisionBump};
+use super::snapshot_file::{SnapshotFile, progress};
 use super::{FAILED, USAGE, fail, print};
 use crate::api::messages::{SnapshotResponse, StatusRequest, StatusResponse};
+use crate::auth::{ACCOUNTS_BYTES_MAX, Accounts};
 use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, stream, submit};
+use crate::codec::to_bytes;
+use crate::geo;
 use crate::kv::{EngineError, Revision, View};
 use crate::machine::{Level, Meta};
-use crate::node::backup::{self, Frame, Summary};
+use crate::node::SharedEngine;
+use crate::node::backup::{Frame, Summary};
 use crate::node::disk::{Directory, create_for_owner, missing_directories, sync_parent};
 use crate::node::founding::{NewMember, draw, finish, found_with};
 use crate::node::member::Identity;
 use crate::node::storage::layout::{self, Contents, GROUPS, LOCK};
-use crate::node::storage::restore::Layout;
+use crate::node::storage::restore::{Extract, Layout};
 use crate::node::storage::snapshots::Put;
 use crate::node::wal::SEGMENT_BYTES;
 use crate::shard::{ChangeError, GROUPS_MAX};
@@ -32,9 +37,6 @@ use crate::tools::json;
 
 /// How long a member may say nothing while it sends a backup.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-
-/// The time between two lines about long work.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -46,9 +48,9 @@ pub(super) struct Arguments {
 enum Command {
     /// Save a backup of one member's store; the file appears only once it is complete
     Save(Save),
-    /// Check a backup's integrity, and print its revision, key count, hash, history and leases
+    /// Check a backup or an etcd snapshot, and print its revision, key count, hash, history and leases
     Verify(Verify),
-    /// Create a data directory for a new cluster from a backup; run it once for each member
+    /// Create a data directory for a new cluster from a backup or an etcd snapshot; run it once for each member
     Restore(Restore),
 }
 
@@ -61,9 +63,24 @@ struct Save {
 }
 
 #[derive(clap::Args, Debug)]
-struct Verify {
-    /// The backup file
+struct Input {
+    /// A backup of dkv, or a snapshot of etcd. A snapshot of etcd is read into memory
     file: PathBuf,
+    /// Do not check the SHA-256 of an etcd snapshot; a copy of etcd's member/snap/db has none
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    skip_hash_check: Option<bool>,
+}
+
+impl Input {
+    fn open(&self) -> Result<(SnapshotFile, Summary), SnapshotError> {
+        SnapshotFile::open(&self.file, self.skip_hash_check == Some(true)).map_err(io_error(&self.file))
+    }
+}
+
+#[derive(clap::Args, Debug)]
+struct Verify {
+    #[command(flatten)]
+    input: Input,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -71,8 +88,8 @@ struct Verify {
 
 #[derive(clap::Args, Debug)]
 struct Restore {
-    /// The backup file
-    file: PathBuf,
+    #[command(flatten)]
+    input: Input,
     /// Name of this member in --initial-cluster
     #[arg(long, default_value = "default")]
     name: String,
@@ -111,6 +128,11 @@ enum SnapshotError {
          the leases and save another backup"
     )]
     HasLeases(usize),
+    #[error(
+        "the users and roles take {0} bytes, and a sharded cluster allows {ACCOUNTS_BYTES_MAX}: restore without \
+         --shards, or delete some and save another backup"
+    )]
+    AccountsTooLarge(usize),
     #[error("{} exists and is not a regular file", .0.display())]
     NotAFile(PathBuf),
     #[error("the member sent nothing for {} seconds", SILENCE_MAX.as_secs())]
@@ -138,19 +160,27 @@ enum VerifyJson {
         revision: u64,
         keys: usize,
         hash: u32,
-        index: u64,
-        term: u64,
-        cluster: String,
-        members: Vec<String>,
         level: u8,
         oldest_revision: u64,
         leases: usize,
+        users: usize,
+        roles: usize,
+        auth_enabled: bool,
+        #[serde(flatten)]
+        origin: OriginJson,
     },
     Invalid {
         file: String,
         whole: bool,
         reason: String,
     },
+}
+
+#[derive(Serialize)]
+#[serde(tag = "format", rename_all = "lowercase")]
+enum OriginJson {
+    Dkv { index: u64, term: u64, cluster: String, members: Vec<String> },
+    Etcd { size_bytes: u64 },
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
@@ -168,27 +198,6 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             Err(error) => fail(FAILED, &error),
         },
     }
-}
-
-/// Reports on standard error how far long work is.
-fn progress(work: &str) -> impl FnMut(u64, u64) {
-    let mut reported_at = Instant::now();
-    move |done_bytes, total_bytes| {
-        if reported_at.elapsed() >= PROGRESS_INTERVAL {
-            reported_at = Instant::now();
-            drop(writeln!(io::stderr(), "{work}: {} of {} MiB", done_bytes >> 20, total_bytes >> 20));
-        }
-    }
-}
-
-/// Opens a backup and verifies it.
-fn open(path: &Path) -> Result<(File, Frame, Summary), SnapshotError> {
-    let verified = File::open(path).and_then(|file| {
-        let frame = backup::open(&file, &mut progress("verifying the checksum"))?;
-        let summary = frame.summarize(&file, &mut progress("verifying the keys"))?;
-        Ok((file, frame, summary))
-    });
-    verified.map_err(io_error(path))
 }
 
 async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError> {
@@ -214,7 +223,7 @@ async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError
             report(received_bytes, received_bytes.saturating_add(message.remaining_bytes));
         }
         out.sync_all().map_err(here)?;
-        let (.., saved) = open(&writing)?;
+        let (_, saved) = SnapshotFile::open(&writing, false).map_err(io_error(&writing))?;
         fs::rename(&writing, file).and_then(|()| sync_parent(file)).map_err(here)?;
         let status: Result<StatusResponse, _> =
             submit(&members.only(address), "/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
@@ -246,9 +255,12 @@ async fn begin(members: &Endpoints) -> Result<(&String, Streaming<SnapshotRespon
     }
 }
 
-fn verify(Verify { file, json }: &Verify) -> ExitCode {
-    let read = open(file).and_then(|(_, frame, summary)| Ok((Meta::of(&summary.head)?, frame, summary)));
-    let (meta, Frame { cluster, configuration, .. }, Summary { head, keys, leases, hash }) = match read {
+fn verify(Verify { input, json }: &Verify) -> ExitCode {
+    let file = &input.file;
+    let read = input
+        .open()
+        .and_then(|(opened, store)| Ok((Meta::of(&store.head)?, Accounts::of(&store.head)?, opened, store)));
+    let (meta, accounts, opened, Summary { head, keys, leases, hash }) = match read {
         Ok(read) => read,
         Err(reason) => {
             if *json {
@@ -264,6 +276,20 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
     };
     let (position, place, level) = (head.position(), file.display(), meta.level);
     let oldest_revision = meta.compacted.unwrap_or_default().max(Revision::FIRST).0;
+    let (origin, origin_text) = match opened {
+        SnapshotFile::Backup(_, Frame { cluster, configuration, .. }) => (
+            OriginJson::Dkv {
+                index: position.applied.index.0,
+                term: position.applied.term.0,
+                cluster: format!("{cluster:016x}"),
+                members: configuration.members().map(|member| format!("{member:x}")).collect(),
+            },
+            format!("cluster {cluster:016x} with members {configuration}, up to entry {}", position.applied),
+        ),
+        SnapshotFile::Etcd { .. } => {
+            (OriginJson::Etcd { size_bytes: head.size_bytes() }, format!("etcd; {}", describe_size(&head)))
+        }
+    };
     let text = if *json {
         json::line(&VerifyJson::Valid {
             file: place.to_string(),
@@ -271,13 +297,13 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
             revision: position.revision.0,
             keys,
             hash,
-            index: position.applied.index.0,
-            term: position.applied.term.0,
-            cluster: format!("{cluster:016x}"),
-            members: configuration.members().map(|member| format!("{member:x}")).collect(),
             level: level.number(),
             oldest_revision,
             leases,
+            users: accounts.users.len(),
+            roles: accounts.roles.len(),
+            auth_enabled: accounts.summary.is_enabled,
+            origin,
         })
     } else {
         let history = if level >= Level::HISTORY {
@@ -286,26 +312,58 @@ fn verify(Verify { file, json }: &Verify) -> ExitCode {
             String::new()
         };
         format!(
-            "{place} is valid\n  revision {}, {keys} keys, hash {hash}\n  from cluster {cluster:016x} with \
-             members {configuration}, up to entry {}\n  feature level {level}{history}\n",
-            position.revision.0, position.applied
+            "{place} is valid\n  revision {}, {keys} keys, hash {hash}\n  from {origin_text}\n  \
+             feature level {level}{history}\n{}",
+            position.revision.0,
+            describe_accounts(&accounts).map(|text| format!("  {text}\n")).unwrap_or_default()
         )
     };
     print(&text).err().unwrap_or(ExitCode::SUCCESS)
 }
 
+fn describe_size(store: &SharedEngine) -> String {
+    format!("the store takes {} MiB of --quota-backend-bytes", store.size_bytes().div_ceil(1 << 20))
+}
+
+fn describe_accounts(Accounts { summary, roles, users }: &Accounts) -> Option<String> {
+    let state = if summary.is_enabled { "on" } else { "off" };
+    (summary.version > 0)
+        .then(|| format!("{} users and {} roles, with authentication {state}", users.len(), roles.len()))
+}
+
+/// The lines that say what a restore keeps and drops.
+fn notes(file: &SnapshotFile, Summary { head, keys, leases, .. }: &Summary) -> Result<String, EngineError> {
+    let mut notes = String::new();
+    if let SnapshotFile::Etcd { detached_keys, .. } = *file {
+        notes += &format!("etcd's snapshot has {keys} keys and {leases} leases; {}.\n", describe_size(head));
+        if detached_keys > 0 {
+            notes += &format!(
+                "Warning: the leases of {detached_keys} keys are missing, so these keys will not expire.\n"
+            );
+        }
+    }
+    notes.extend(describe_accounts(&Accounts::of(head)?).map(|text| format!("It has {text}.\n")));
+    for geo::Peer { name, .. } in geo::State::of(head)?.peers {
+        notes += &format!(
+            "Warning: the link to cluster {name:?} was dropped. Create it again with `dkv geo link`.\n"
+        );
+    }
+    Ok(notes)
+}
+
 /// Mixes the store and the number of shards into the cluster id. Members with the same names and token, but with
 /// different stores, must not accept each other.
-fn beginning_with(identity: Identity, store: &Summary, shards: Option<u16>) -> Identity {
+fn beginning_with(identity: Identity, file: &SnapshotFile, store: &Summary, shards: Option<u16>) -> Identity {
     let position = store.head.position();
     let words = [identity.cluster, position.applied.index.0, position.revision.0, store.hash.into()];
-    let words = words.into_iter().chain(shards.map(u64::from));
+    let checksum = if let SnapshotFile::Etcd { checksum, .. } = *file { Some(checksum.into()) } else { None };
+    let words = words.into_iter().chain(shards.map(u64::from)).chain(checksum);
     let digest = Sha256::digest(Vec::from_iter(words.flat_map(u64::to_be_bytes)));
     Identity { cluster: u64::from_be_bytes(std::array::from_fn(|at| digest[at])).max(1), ..identity }
 }
 
 fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
-    let Restore { file, name, initial_cluster, initial_cluster_token: token, data_dir, shards, bump } =
+    let Restore { input, name, initial_cluster, initial_cluster_token: token, data_dir, shards, bump } =
         arguments;
     let alone = initial_cluster::alone(name, None);
     let initial_cluster = if initial_cluster.is_empty() { &alone } else { initial_cluster };
@@ -319,14 +377,21 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     if missing_directories(&directory).is_empty() {
         require_empty(&Directory::look_at(&directory).map_err(io_error(&directory))?, &directory)?;
     }
-    let (opened, frame, mut store) = open(file)?;
-    if identity.cluster == frame.cluster {
+    let (file, mut store) = input.open()?;
+    if matches!(&file, SnapshotFile::Backup(_, frame) if frame.cluster == identity.cluster) {
         return Err(SnapshotError::SameClusterId);
     } else if layout.is_some() && store.leases > 0 {
         return Err(SnapshotError::HasLeases(store.leases));
     }
+    let notes = notes(&file, &store)?;
     store.head = bump.apply(&store.head)?.for_new_cluster();
-    let identity = beginning_with(identity, &store, *shards);
+    let accounts = Accounts::of(&store.head)?;
+    let accounts_bytes = to_bytes(&accounts).len();
+    if layout.is_some() && accounts_bytes > ACCOUNTS_BYTES_MAX {
+        return Err(SnapshotError::AccountsTooLarge(accounts_bytes));
+    }
+    let layout = layout.map(|layout| layout.with_accounts(&accounts));
+    let identity = beginning_with(identity, &file, &store, *shards);
     let place = directory.display();
     let founding = NewMember {
         identity,
@@ -337,13 +402,16 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     };
     let (revision, report) = (store.head.position().revision, &mut progress("restoring"));
     create_member(&directory, &founding, |put| match &layout {
-        Some(layout) => layout.write((&directory, &founding), (&opened, &frame, revision), report, put),
-        None => frame.rewrite(&opened, &store, report, put),
+        Some(layout) => {
+            let extract: Extract<'_> = &|part, progress, put| file.extract(&store, part, progress, put);
+            layout.write((&directory, &founding), (extract, revision), report, put)
+        }
+        None => file.rewrite(&store, report, put),
     })?;
     let (revision, groups) =
         (revision.0, shards.map(|count| format!(" with {count} shards")).unwrap_or_default());
     Ok(format!(
-        "Restored member {name} of a new cluster{groups} into {place}, at revision {revision}.\nRestore the other \
+        "Restored member {name} of a new cluster{groups} into {place}, at revision {revision}.\n{notes}Restore the other \
          members, if any. Then start this one, adding your --listen-client-urls and TLS flags:\n  dkv serve --name {name} --data-dir {place} \
          --initial-cluster {} --initial-cluster-token {token}\n",
         initial_cluster.join(",")

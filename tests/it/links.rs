@@ -252,7 +252,9 @@ fn a_restored_cluster_is_linked_again_and_revives_no_key() {
 
     drop(us);
     let flags = format!("--initial-cluster default=127.0.0.1:{} --initial-cluster-token new", free_port());
-    succeed(dkv(&format!("snapshot restore {backup} {flags} --data-dir")).arg(scratch.0.join("new")));
+    let output =
+        succeed(dkv(&format!("snapshot restore {backup} {flags} --data-dir")).arg(scratch.0.join("new")));
+    assert!(output.contains("was dropped. Create it again with `dkv geo link`"), "{output}");
     let us = start(&scratch, "new", &flags);
     awaits(&us, "geo status", "no links");
     run(&us, "put g/new 2");

@@ -137,7 +137,7 @@ pub(crate) struct Frame {
 
 /// What is known of a backup's store after one pass over it.
 pub(crate) struct Summary {
-    /// The store without its keys, its history and its leases.
+    /// The store. It may lack its keys, its history and its leases.
     pub(crate) head: SharedEngine,
     pub(crate) keys: usize,
     pub(crate) leases: usize,
@@ -222,15 +222,14 @@ impl Frame {
     }
 }
 
-/// Checks a backup's SHA-256, and reads its header and its trailer.
-pub(crate) fn open(file: &impl DiskFile, progress: Progress<'_>) -> io::Result<Frame> {
-    let length_bytes = file.length_bytes()?;
-    if length_bytes < BLOCK_BYTES || length_bytes % BLOCK_BYTES != HASH_BYTES {
-        return Err(invalid(format!(
-            "the file is truncated or is not a backup: {length_bytes} bytes is not a valid length"
-        )));
-    }
-    let hashed_bytes = length_bytes - HASH_BYTES;
+/// Whether a file of this length can end with a SHA-256. etcd's snapshots follow the same rule.
+pub(crate) fn has_sha256(length_bytes: u64) -> bool {
+    length_bytes >= BLOCK_BYTES && length_bytes % BLOCK_BYTES == HASH_BYTES
+}
+
+/// Checks that a file ends with the SHA-256 of the rest.
+pub(crate) fn check_sha256(file: &impl DiskFile, progress: Progress<'_>) -> io::Result<()> {
+    let hashed_bytes = file.length_bytes()?.saturating_sub(HASH_BYTES);
     let mut expected = [0; HASH_BYTES as usize];
     file.read_at(hashed_bytes, &mut expected)?;
     let (mut hash, mut at, mut chunk) = (Sha256::new(), 0, vec![0; CHUNK_BYTES]);
@@ -245,6 +244,19 @@ pub(crate) fn open(file: &impl DiskFile, progress: Progress<'_>) -> io::Result<F
     if hash.finalize()[..] != expected {
         return Err(invalid("the backup is corrupt: SHA-256 mismatch"));
     }
+    Ok(())
+}
+
+/// Checks a backup's SHA-256, and reads its header and its trailer.
+pub(crate) fn open(file: &impl DiskFile, progress: Progress<'_>) -> io::Result<Frame> {
+    let length_bytes = file.length_bytes()?;
+    if !has_sha256(length_bytes) {
+        return Err(invalid(format!(
+            "the file is truncated or is not a backup: {length_bytes} bytes is not a valid length"
+        )));
+    }
+    let hashed_bytes = length_bytes - HASH_BYTES;
+    check_sha256(file, progress)?;
     let mut trailer = [0; TRAILER_BYTES as usize];
     file.read_at(hashed_bytes - TRAILER_BYTES, &mut trailer)?;
     let words = trailer.strip_prefix(MAGIC).and_then(|words| {
@@ -257,8 +269,7 @@ pub(crate) fn open(file: &impl DiskFile, progress: Progress<'_>) -> io::Result<F
         let mut magic = [0; ETCD_MAGIC.len()];
         file.read_at(ETCD_MAGIC_OFFSET, &mut magic)?;
         return Err(invalid(if magic == ETCD_MAGIC {
-            "the file is an etcd database, which dkv cannot read. Copy the keys from a running etcd with \
-             `etcdctl make-mirror`"
+            "the file is an etcd database: convert it with `dkv snapshot restore`"
         } else {
             "the checksum is valid, but the file is not a backup that this version of dkv can read"
         }));

@@ -7,22 +7,29 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use super::backup::{Frame, Progress};
+use super::backup::Progress;
 use super::bootstrap::{NewMember, draw, found_with};
-use super::disk::{Directory, DiskFile, create_directory_for_owner, sync_parent};
+use super::disk::{Directory, create_directory_for_owner, sync_parent};
 use super::engine::SharedEngine;
 use super::layout::GROUPS;
 use super::snapshots::{CHUNK_BYTES, Put};
+use crate::auth::Accounts;
 use crate::kv::{Key, Revision, SESSION_TTL_ENTRIES};
-use crate::machine::{Machine, Shipped, write_snapshot};
+use crate::machine::{Machine, RowChange, Shipped, commit_rows, write_snapshot};
 use crate::node::membership::member_file::Identity;
 use crate::node::shards::group_cluster;
 use crate::raft::{EntryId, NodeId, Term};
 use crate::shard::{self, Change, ChangeError, Command, GroupId, Map, slot_of};
 
+/// Streams the snapshot of a store without keys, with those keys of the backup that a predicate accepts.
+pub(crate) type Extract<'a> =
+    &'a dyn Fn((&SharedEngine, &dyn Fn(&Key) -> bool), Progress<'_>, Put<'_>) -> io::Result<()>;
+
 /// The groups of a new sharded cluster.
 pub(crate) struct Layout {
     map: Map,
+    /// The rows of the users and roles, which every group has.
+    accounts: Vec<RowChange>,
     /// The store of the meta group.
     pub(crate) meta: SharedEngine,
 }
@@ -41,7 +48,18 @@ impl Layout {
     pub(crate) fn new(groups: u16, members: &BTreeSet<NodeId>) -> Result<Layout, ChangeError> {
         let members = Vec::from_iter(members.iter().copied());
         let map = Map::new(groups, &members)?;
-        Ok(Layout { map, meta: founded(Revision::FIRST, &Command::Map(Change::Found { groups, members })) })
+        Ok(Layout {
+            map,
+            accounts: Vec::new(),
+            meta: founded(Revision::FIRST, &Command::Map(Change::Found { groups, members })),
+        })
+    }
+
+    /// Gives the cluster users and roles.
+    pub(crate) fn with_accounts(mut self, accounts: &Accounts) -> Layout {
+        self.accounts = accounts.to_rows();
+        commit_rows(&mut self.meta, self.accounts.clone()).expect("the store is in memory");
+        self
     }
 
     /// Creates the data groups of the member `meta` below `path`, with the keys of a backup at `revision`. Then streams
@@ -52,7 +70,7 @@ impl Layout {
     pub(crate) fn write(
         &self,
         (path, meta): (&Path, &NewMember<'_>),
-        (file, frame, revision): (&impl DiskFile, &Frame, Revision),
+        (extract, revision): (Extract<'_>, Revision),
         progress: Progress<'_>,
         put: Put<'_>,
     ) -> io::Result<()> {
@@ -64,17 +82,19 @@ impl Layout {
         let own: Vec<GroupId> = self.map.groups_at(member).collect();
         for (done, &group) in (0..).zip(&own) {
             let slots = self.map.initial_slots(group);
+            let mut state = founded(revision, &Command::Found(slots.clone()));
+            commit_rows(&mut state, self.accounts.clone())?;
             let replica = NewMember {
                 identity: Identity { cluster: group_cluster(cluster, group), member },
                 members: self.map.groups[&group].founders.iter().copied().collect(),
-                state: &founded(revision, &Command::Found(slots.clone())),
+                state: &state,
                 drawn: draw()?,
                 segment_bytes: meta.segment_bytes,
             };
             let is_own = |key: &Key| slots.contains(slot_of(key));
             let mut progress = |at, size| progress(done * size + at, own.len() as u64 * size);
             found_with(&Directory::take(&groups.join(group.to_string()))?, &replica, |put| {
-                frame.extract(file, replica.state, &is_own, &mut progress, put)
+                extract((&state, &is_own), &mut progress, put)
             })?;
         }
         write_snapshot::<Shipped, _>(&self.meta, CHUNK_BYTES, put)

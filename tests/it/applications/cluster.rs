@@ -27,18 +27,61 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts the members, and waits until each of them serves leases, which need the same level as watches.
     pub(super) fn start(name: &str) -> Cluster {
+        Cluster::start_with(name, Cluster::spawn)
+    }
+
+    /// Starts three members of etcd with the same addresses and certificates.
+    pub(super) fn start_etcd(name: &str) -> Cluster {
+        Cluster::start_with(name, Cluster::spawn_etcd)
+    }
+
+    fn start_with(name: &str, spawn: fn(&Cluster, usize) -> Process) -> Cluster {
         let scratch = Scratch::new(&format!("applications-{name}"));
         let mut cluster =
             Cluster { members: Vec::new(), scratch, client_port: free_port(), peer_port: free_port() };
         run(cluster.dkv().args(cluster.recipe("certificates"))).expect("dkv creates the certificates");
-        cluster.members = (0..NAMES.len()).map(|member| cluster.spawn(member)).collect();
+        cluster.start_members(spawn);
+        cluster
+    }
+
+    fn start_members(&mut self, spawn: fn(&Cluster, usize) -> Process) {
+        self.members = (0..NAMES.len()).map(|member| spawn(self, member)).collect();
         for member in 0..NAMES.len() {
             eventually("leases", || {
-                cluster.members.iter_mut().for_each(Process::assert_running);
-                run(&mut cluster.etcdctl_at(member, "lease list"))
+                self.members.iter_mut().for_each(Process::assert_running);
+                run(&mut self.etcdctl_at(member, "lease list"))
             });
         }
-        cluster
+    }
+
+    /// Replaces the members of etcd with members of dkv that are restored from a file.
+    pub(super) fn restore(&mut self, file: &str) {
+        self.members.clear();
+        for name in NAMES {
+            let mut restore = self.dkv();
+            restore.args(["snapshot", "restore", file, "--name", name, "--initial-cluster-token=restored"]);
+            run(restore.args(["--initial-cluster", &self.initial_cluster("https")]))
+                .expect("dkv restores it");
+        }
+        self.start_members(Cluster::spawn);
+    }
+
+    fn initial_cluster(&self, scheme: &str) -> String {
+        [0, 1, 2]
+            .map(|member| format!("{}={scheme}://{}:{}", NAMES[member], address(member), self.peer_port))
+            .join(",")
+    }
+
+    fn spawn_etcd(&self, member: usize) -> Process {
+        let (name, client) = (NAMES[member], self.endpoint(member));
+        let peer = format!("http://{}:{}", address(member), self.peer_port);
+        let flags = format!(
+            "--name {name} --listen-client-urls https://{client} --advertise-client-urls https://{client} \
+             --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster {} \
+             --cert-file certs/{name}.crt --key-file certs/{name}.key --trusted-ca-file certs/ca.crt",
+            self.initial_cluster("http")
+        );
+        Process::start(&format!("etcd {name}"), command("etcd", self.directory()).args(flags.split(' ')))
     }
 
     /// The working directory of the members and their clients. It contains `certs`.

@@ -54,6 +54,11 @@ pub(super) struct ControlPlane {
 impl ControlPlane {
     /// Starts the programs in `bin`, and waits until the API server is ready.
     pub(super) fn start(bin: &Path, cluster: &Cluster) -> ControlPlane {
+        let (api, server) = ControlPlane::start_api_server(bin, cluster, &[]);
+        ControlPlane { api, processes: [server, ControlPlane::start_controllers(bin, cluster)] }
+    }
+
+    pub(super) fn start_api_server(bin: &Path, cluster: &Cluster, flags: &[&str]) -> (Api, Process) {
         let (directory, port) = (cluster.directory(), free_port());
         let api = Api { url: format!("https://127.0.0.1:{port}"), directory: directory.to_owned() };
         let kubeconfig = json!({
@@ -70,17 +75,19 @@ impl ControlPlane {
         write("tokens.csv", format!("{TOKEN},admin,admin,system:masters\n"));
 
         let mut server = command(bin.join("kube-apiserver"), directory);
-        server.args(cluster.recipe("apiserver")).args(API_SERVER_FLAGS);
+        server.args(cluster.recipe("apiserver")).args(API_SERVER_FLAGS).args(flags);
         server.args([format!("--secure-port={port}"), format!("--event-ttl={}s", EVENT_TTL.as_secs())]);
         let mut server = Process::start("kube-apiserver", &mut server);
         eventually("the API server", || {
             server.assert_running();
             api.get_text("/readyz")
         });
-        let mut controllers = command(bin.join("kube-controller-manager"), directory);
-        let controllers =
-            Process::start("kube-controller-manager", controllers.args(CONTROLLER_MANAGER_FLAGS));
-        ControlPlane { api, processes: [server, controllers] }
+        (api, server)
+    }
+
+    pub(super) fn start_controllers(bin: &Path, cluster: &Cluster) -> Process {
+        let mut controllers = command(bin.join("kube-controller-manager"), cluster.directory());
+        Process::start("kube-controller-manager", controllers.args(CONTROLLER_MANAGER_FLAGS))
     }
 }
 
@@ -98,7 +105,7 @@ impl Api {
         curl
     }
 
-    fn call(&self, method: &str, path: &str, arguments: &[&str]) -> Result<String, String> {
+    pub(super) fn call(&self, method: &str, path: &str, arguments: &[&str]) -> Result<String, String> {
         run(self.curl(path).args(["--max-time", "60", "--request", method]).args(arguments))
     }
 

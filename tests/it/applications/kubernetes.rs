@@ -11,7 +11,7 @@ use super::control_plane::{Api, ControlPlane, EVENT_TTL, Watch, revision};
 use super::process::{Process, TIMEOUT, eventually, run};
 use super::{has_program, installed};
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -57,7 +57,7 @@ fn labelled(group: &str, number: usize) -> Value {
 }
 
 /// Creates an object. If an attempt fails but takes effect, the object is read instead.
-fn create(api: &Api, collection: &str, object: &Value) -> Value {
+pub(super) fn create(api: &Api, collection: &str, object: &Value) -> Value {
     let path = format!("{collection}/{}", object["metadata"]["name"].as_str().expect("it has a name"));
     eventually(&path, || api.create(collection, object).or_else(|error| api.get(&path).or(Err(error))))
 }
@@ -137,7 +137,7 @@ fn an_event_expires(api: &Api) {
 }
 
 /// No kubelet runs, so the Pods stay pending and no image is pulled.
-fn a_deployment_gets_its_pods(api: &Api, name: &str) {
+pub(super) fn a_deployment_gets_its_pods(api: &Api, name: &str) {
     let deployment = json!({
         "metadata": { "name": name },
         "spec": {

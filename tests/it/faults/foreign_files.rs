@@ -126,7 +126,7 @@ fn a_data_directory_of_etcd_is_recognized() {
     let commands = [&restore, "recover etcd --force-new-cluster --yes", "wal verify etcd", "doctor etcd"];
     let outputs = commands.map(|line| dkv(&scratch.0, line).1);
     for output in outputs.into_iter().chain(serve(&scratch.0.join("etcd"), &[]).err()) {
-        assert!(output.contains("an etcd data directory") && output.contains("make-mirror"), "{output}");
+        assert!(output.contains("an etcd data directory") && output.contains("snapshot restore"), "{output}");
     }
     assert_kept(&scratch.0, &files);
     assert_eq!(names(&scratch.0.join("etcd")).len(), 1);

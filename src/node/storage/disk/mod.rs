@@ -231,7 +231,7 @@ pub(crate) const ETCD_DIRECTORY: &str = "this is an etcd data directory, which d
 
 /// What to do instead.
 pub(crate) const ETCD_REMEDY: &str =
-    "Use another directory, and copy the keys from a running etcd with `etcdctl make-mirror`";
+    "Use another directory, and fill it from an etcd snapshot with `dkv snapshot restore`";
 
 /// Whether `path` has etcd's layout, in which `member` is a directory.
 pub(crate) fn is_etcd_directory(path: &Path) -> bool {

@@ -90,11 +90,12 @@ impl SharedEngine {
         self.layers.flushed(base, id, durable);
     }
 
-    /// The same store without member metadata and without links to other clusters.
+    /// The same store without member metadata, links to other clusters, and valid tokens.
     #[must_use]
     pub(crate) fn for_new_cluster(&self) -> SharedEngine {
         let mut engine = self.clone();
         engine.head.replicated.members = Members::default();
+        crate::auth::end_tokens(&mut engine).expect("the Meta table is in memory");
         crate::geo::detach(&mut engine).expect("the Meta table is in memory");
         engine
     }

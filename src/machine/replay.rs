@@ -1,0 +1,84 @@
+//! Builds a store from the changes that another store has recorded, with their revisions.
+
+use alloc::vec::Vec;
+
+use super::history::{self, ChangeId};
+use super::leases::{Lease, LeaseChange, attachment};
+use super::meta::{Level, Meta};
+use super::tables::TableEngine;
+use crate::kv::{Batch, Change, EngineError, KeyRange, LeaseId, Position, Revision};
+use crate::raft::{EntryId, Index, Term};
+
+/// A store under construction.
+pub(crate) struct Replay<E> {
+    engine: E,
+    meta: Meta,
+    next: ChangeId,
+}
+
+impl<E: TableEngine> Replay<E> {
+    /// Starts with an empty engine. Changes before `compacted` will leave no history.
+    pub(crate) fn new(engine: E, compacted: Option<Revision>) -> Replay<E> {
+        let first_event = compacted.map_or(Revision::FIRST, |revision| revision.max(Revision::FIRST));
+        let meta = Meta { level: Level::HISTORY, compacted, first_event, ticks: 0 };
+        Replay { engine, meta, next: ChangeId::first_of(Revision::FIRST) }
+    }
+
+    /// Moves on to `revision`, which must not precede the current one.
+    pub(crate) fn advance(&mut self, revision: Revision) {
+        if revision > self.next.revision {
+            self.next = ChangeId::first_of(revision);
+        }
+    }
+
+    /// Applies the next change of the current revision.
+    pub(crate) fn apply(&mut self, change: Change) -> Result<(), EngineError> {
+        let (key, is_delete) = match &change {
+            Change::Put(kv) => (&kv.key, false),
+            Change::Delete(key) => (key, true),
+        };
+        let mut rows = Vec::new();
+        if self.next.revision >= self.meta.first_event {
+            let old = self.engine.get(key)?.map(|old| old.record);
+            // A delete at the compacted revision is an event, although the record that it deleted is gone.
+            if old.is_some() || !is_delete || Some(self.next.revision) == self.meta.compacted {
+                history::log(&mut rows, self.next, key, old, is_delete);
+                self.next.sequence += 1;
+            }
+        }
+        self.engine.commit_all(self.batch([change]), rows)
+    }
+
+    /// Grants the leases, each with its time to live in seconds, and attaches their keys. Returns the store, and the
+    /// number of keys whose lease does not exist. Those keys stay, without a lease.
+    pub(crate) fn finish(mut self, leases: &[(LeaseId, u64)]) -> Result<(E, usize), EngineError> {
+        self.advance(self.meta.first_event);
+        let batch = self.batch([]);
+        let renewed = batch.position.applied.index;
+        let grant = |&(id, ttl_seconds)| {
+            LeaseChange::Renewed(Lease { id, ttl_seconds, renewed, tick: 0 }).to_change()
+        };
+        self.engine.commit_all(batch, leases.iter().map(grant).chain([self.meta.to_change()]).collect())?;
+
+        let (mut attachments, mut detached) = (Vec::new(), Vec::new());
+        for kv in self.engine.range(&KeyRange::all()) {
+            let mut kv = kv?;
+            if Lease::get(&self.engine, kv.record.lease)?.is_some() {
+                attachments.push(attachment(kv.record.lease, &kv.key, true));
+            } else if kv.record.lease != LeaseId::NONE {
+                kv.record.lease = LeaseId::NONE;
+                detached.push(Change::Put(kv));
+            }
+        }
+        let count = detached.len();
+        self.engine.commit_all(self.batch(detached), attachments)?;
+        Ok((self.engine, count))
+    }
+
+    /// The store is placed as if each revision had taken one entry of the first term.
+    fn batch<C>(&self, changes: C) -> Batch<C> {
+        let revision = self.next.revision;
+        let position = Position { applied: EntryId::new(Term(1), Index(revision.0)), revision };
+        Batch { changes, sessions: Vec::new(), note: None, position }
+    }
+}

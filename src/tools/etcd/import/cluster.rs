@@ -1,0 +1,237 @@
+//! One side of an import: calls that survive the failure of a member, and reading all keys in pages.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use prost::Message;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::{Code, Status, Streaming};
+
+use super::batch::Content;
+use super::{Error, Progress, Report, Side};
+use crate::api::messages::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
+use crate::api::proto::watch_request::RequestUnion;
+use crate::api::proto::{
+    Event, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+    WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use crate::api::sharded::admin::LIST;
+use crate::client::{ClientError, Endpoints, Failover, TIMEOUT, call, call_streaming, requiring_leader};
+use crate::tools::shards::unless_unsharded;
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
+
+/// The size that a page aims at. A request can limit only the number of keys.
+const PAGE_BYTES: usize = 4 << 20;
+const FIRST_PAGE_KEYS: usize = 16;
+const PAGE_KEYS_MAX: usize = 4096;
+
+pub(super) struct Cluster<'a> {
+    side: Side,
+    members: &'a Endpoints,
+    failover: Failover<'a>,
+    report: Report<'a>,
+    id: Option<u64>,
+    /// The result of the last call of [`Cluster::revision`].
+    latest: i64,
+    retries: u64,
+}
+
+fn all_keys(revision: i64) -> RangeRequest {
+    RangeRequest { key: vec![0], range_end: vec![0], revision, ..RangeRequest::default() }
+}
+
+impl<'a> Cluster<'a> {
+    /// Fails if no member answers. Later calls wait for the cluster without a limit.
+    pub(super) async fn connect(
+        side: Side,
+        members: &'a Endpoints,
+        report: Report<'a>,
+    ) -> Result<Cluster<'a>, Error> {
+        let failover = Failover::new(members);
+        let mut cluster = Cluster { side, members, failover, report, id: None, latest: 0, retries: 0 };
+        cluster.revision().await?;
+        loop {
+            match unless_unsharded(cluster.failover.call(LIST, ()).await) {
+                Ok(None) => return Ok(cluster),
+                Ok(Some(_)) => return Err(Error::Sharded(side)),
+                Err(error) => cluster.recover(error).await?,
+            }
+        }
+    }
+
+    /// Another handle, for concurrent calls.
+    pub(super) fn fork(&self) -> Cluster<'a> {
+        Cluster { failover: self.failover.fork(), ..*self }
+    }
+
+    pub(super) fn is_same(&self, other: &Cluster<'_>) -> bool {
+        self.id == other.id
+    }
+
+    /// The number of calls that have been repeated.
+    pub(super) fn retries(&self) -> u64 {
+        self.retries
+    }
+
+    /// Makes a call that is safe to repeat.
+    pub(super) async fn call<I, O>(&mut self, method: &'static str, request: I) -> Result<O, Error>
+    where
+        I: Message + Clone + 'static,
+        O: Message + Default + 'static,
+    {
+        loop {
+            match self.failover.call(method, request.clone()).await {
+                Ok(response) => return Ok(response),
+                Err(error) => self.recover(error).await?,
+            }
+        }
+    }
+
+    /// Moves on to the next member, unless a retry cannot help.
+    pub(super) async fn recover(&mut self, error: ClientError) -> Result<(), Error> {
+        let side = self.side;
+        if let ClientError::Rejected(status) = &error {
+            match (status.code(), status.message()) {
+                (_, "etcdserver: mvcc: required revision has been compacted") => {
+                    return Err(Error::Compacted);
+                }
+                (_, "etcdserver: too many requests") => {}
+                (Code::ResourceExhausted | Code::NotFound | Code::DataLoss, _) => {
+                    return Err(Error::Client(side, error));
+                }
+                _ => {}
+            }
+        }
+        self.retries += 1;
+        if let Some(error) = self.failover.recover(error).await.map_err(|error| Error::Client(side, error))? {
+            (self.report)(Progress::Reconnecting { side, reason: error.to_string() });
+        }
+        Ok(())
+    }
+
+    /// Checks that a response is from the same cluster as all before it. Returns its revision.
+    pub(super) fn check_header(&mut self, header: Option<&ResponseHeader>) -> Result<i64, Error> {
+        let header = header.filter(|header| *self.id.get_or_insert(header.cluster_id) == header.cluster_id);
+        header.map(|header| header.revision).ok_or(Error::Replaced(self.side))
+    }
+
+    /// The current revision, by a linearizable read.
+    pub(super) async fn revision(&mut self) -> Result<i64, Error> {
+        let request = RangeRequest { key: vec![0], count_only: true, ..RangeRequest::default() };
+        let response: RangeResponse = self.call(RANGE, request).await?;
+        let revision = self.check_header(response.header.as_ref())?;
+        if revision < self.latest {
+            return Err(Error::Replaced(self.side));
+        }
+        self.latest = revision;
+        Ok(revision)
+    }
+
+    /// The number of keys at a revision. 0 is the current one.
+    pub(super) async fn count(&mut self, revision: i64) -> Result<i64, Error> {
+        let response: RangeResponse =
+            self.call(RANGE, RangeRequest { count_only: true, ..all_keys(revision) }).await?;
+        Ok(response.count)
+    }
+
+    pub(super) async fn leases(&mut self) -> Result<BTreeSet<i64>, Error> {
+        let response: LeaseLeasesResponse =
+            self.call("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await?;
+        Ok(response.leases.iter().map(|lease| lease.id).collect())
+    }
+
+    /// Makes one attempt to renew leases, all at once.
+    pub(super) async fn renew(&mut self, ids: &[i64]) -> Result<Vec<LeaseKeepAliveResponse>, ClientError> {
+        let channel = self.failover.channel().await?;
+        let renew =
+            |&id| call(channel.clone(), "/etcdserverpb.Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id });
+        let calls = JoinSet::from_iter(ids.iter().map(renew));
+        let answers = timeout(TIMEOUT, calls.join_all()).await.map_err(|_| self.failover.timed_out())?;
+        let responses =
+            answers.into_iter().collect::<Result<_, _>>().map_err(|status| self.members.failed(status))?;
+        self.failover.succeeded();
+        Ok(responses)
+    }
+
+    /// Watches all keys.
+    pub(super) async fn watch(&mut self, start_revision: i64) -> Result<Streaming<WatchResponse>, Error> {
+        loop {
+            // A source that was restored meanwhile would serve the watch, but with other events.
+            self.revision().await?;
+            match self.open_watch(start_revision).await {
+                Ok(responses) => return Ok(responses),
+                Err(error) => self.recover(error).await?,
+            }
+        }
+    }
+
+    async fn open_watch(&mut self, start_revision: i64) -> Result<Streaming<WatchResponse>, ClientError> {
+        let create =
+            WatchCreateRequest { key: vec![0], range_end: vec![0], start_revision, ..Default::default() };
+        let request =
+            requiring_leader(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        let call = call_streaming(self.failover.channel().await?, "/etcdserverpb.Watch/Watch", request);
+        let opened = timeout(TIMEOUT, call).await.map_err(|_| self.failover.timed_out())?;
+        opened.map_err(|status| self.members.failed(status))
+    }
+
+    /// The events in a message of a watch, or `None` if the watch must be opened again.
+    pub(super) async fn events(
+        &mut self,
+        message: Result<Option<WatchResponse>, Status>,
+    ) -> Result<Option<Vec<Event>>, Error> {
+        match message
+            .and_then(|message| message.ok_or_else(|| Status::unavailable("the member has ended the watch")))
+        {
+            Ok(response) if response.compact_revision > 0 => Err(Error::Compacted),
+            Ok(response) if response.canceled => Err(Error::WatchCancelled(response.cancel_reason)),
+            Ok(response) => self.check_header(response.header.as_ref()).map(|_| Some(response.events)),
+            Err(status) => self.recover(self.members.failed(status)).await.map(|()| None),
+        }
+    }
+}
+
+/// A cursor over all keys of a cluster.
+pub(super) struct Scan {
+    revision: i64,
+    page: VecDeque<KeyValue>,
+    /// Where the next page starts, unless this one is the last.
+    next: Option<Vec<u8>>,
+    limit: usize,
+}
+
+impl Scan {
+    /// Revision 0 reads each page at the current revision.
+    pub(super) fn at(revision: i64) -> Scan {
+        Scan { revision, page: VecDeque::new(), next: Some(vec![0]), limit: FIRST_PAGE_KEYS }
+    }
+
+    /// The next key.
+    pub(super) async fn peek(&mut self, cluster: &mut Cluster<'_>) -> Result<Option<&[u8]>, Error> {
+        while self.page.is_empty()
+            && let Some(key) = self.next.clone()
+        {
+            let request = RangeRequest { key, limit: self.limit as i64, ..all_keys(self.revision) };
+            match cluster.failover.call::<_, RangeResponse>(RANGE, request).await {
+                Ok(page) => {
+                    cluster.check_header(page.header.as_ref())?;
+                    let key_bytes = page.encoded_len() / self.limit + 1;
+                    self.limit = (PAGE_BYTES / key_bytes).clamp(1, PAGE_KEYS_MAX.min(2 * self.limit));
+                    self.next =
+                        page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
+                    self.page = page.kvs.into();
+                }
+                // The page may have been too large, for a limit of the member or for the timeout.
+                Err(_) if self.limit > 1 => self.limit = 1,
+                Err(error) => cluster.recover(error).await?,
+            }
+        }
+        Ok(self.page.front().map(|kv| &kv.key[..]))
+    }
+
+    /// Moves past `key` if it is the next key, and returns its content.
+    pub(super) fn take(&mut self, key: &[u8]) -> Option<Content> {
+        self.page.pop_front_if(|kv| kv.key == key).map(|kv| (kv.value, kv.lease))
+    }
+}

@@ -1,0 +1,5 @@
+//! Takes over etcd's data: from a snapshot file, or from a running cluster.
+
+mod bolt;
+pub(crate) mod import;
+pub(crate) mod snapshot;

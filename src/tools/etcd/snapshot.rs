@@ -1,0 +1,190 @@
+//! Converts an etcd snapshot into a store in memory. A snapshot is etcd's database followed by its SHA-256.
+//!
+//! | bucket | key | value |
+//! |---|---|---|
+//! | `key` | revision:8 `_` sequence:8, and `t` for a delete | `mvccpb.KeyValue` |
+//! | `meta` | `scheduledCompactRev`, `finishedCompactRev` | a revision in the same form |
+//! | `lease` | the id | [`StoredLease`] |
+//! | `auth` | `authEnabled`, `authRevision` | one byte, eight bytes |
+//! | `authUsers`, `authRoles` | the name | `authpb.User`, `authpb.Role` |
+//!
+//! Numbers are big-endian. The other buckets describe the old cluster's members and alarms, and are not read.
+
+use std::fs::File;
+use std::io;
+
+use prost::Message;
+
+use super::bolt::{self, Database, corrupt};
+use crate::api::{messages, proto};
+use crate::auth::{Access, Accounts, Permission, User};
+use crate::kv::{Change, KeyValue, LeaseId, Record, Revision, SESSION_TTL_ENTRIES};
+use crate::machine::{Replay, TTL_SECONDS_MAX, commit_rows};
+use crate::node::SharedEngine;
+use crate::node::backup::{Progress, check_sha256, has_sha256};
+
+/// The highest revision that is accepted. It leaves half of the API's range to the new cluster.
+const REVISION_MAX: u64 = 1 << 62;
+
+/// A lease as etcd stores it.
+#[derive(Message)]
+struct StoredLease {
+    #[prost(int64, tag = "1")]
+    id: i64,
+    #[prost(uint64, tag = "2")]
+    ttl_seconds: u64,
+}
+
+/// The content of a snapshot.
+pub(crate) struct Converted {
+    pub(crate) store: SharedEngine,
+    /// The number of keys that named a lease which the snapshot lacks.
+    pub(crate) detached_keys: usize,
+}
+
+/// Whether a file begins as etcd's snapshots and databases do.
+pub(crate) fn is_snapshot(file: &File) -> bool {
+    bolt::is_database(file)
+}
+
+/// Checks the SHA-256 at the end of a snapshot.
+pub(crate) fn check_hash(file: &File, progress: Progress<'_>) -> io::Result<()> {
+    if has_sha256(file.metadata()?.len()) {
+        return check_sha256(file, progress);
+    }
+    Err(io::Error::other(
+        "the etcd snapshot has no checksum, so it may be truncated. If it is the file member/snap/db of a stopped \
+         etcd, pass --skip-hash-check",
+    ))
+}
+
+/// Reads a snapshot or a bare database. The result depends only on the content of its buckets.
+pub(crate) fn convert(file: &File, progress: Progress<'_>) -> io::Result<Converted> {
+    let database = Database::open(file)?;
+    let mut replay = Replay::new(SharedEngine::new(SESSION_TTL_ENTRIES), compacted(&database)?);
+    let (mut done_bytes, total_bytes) = (0, file.metadata()?.len());
+    database.for_each("key", &mut |key, value| {
+        done_bytes += (key.len() + value.len()) as u64;
+        progress(done_bytes, total_bytes);
+        let (revision, is_delete) = revision(key)?;
+        replay.advance(revision);
+        // `etcdutl snapshot restore --bump-revision` marks its revision with an empty value.
+        if !value.is_empty() {
+            replay.apply(change(revision, is_delete, value)?)?;
+        }
+        Ok(())
+    })?;
+    let (mut store, detached_keys) = replay.finish(&leases(&database)?)?;
+    commit_rows(&mut store, accounts(&database)?.to_rows())?;
+    Ok(Converted { store, detached_keys })
+}
+
+/// Decodes a revision, and whether it is marked as a delete.
+fn revision(bytes: &[u8]) -> io::Result<(Revision, bool)> {
+    let number = bytes.first_chunk().map(|number| u64::from_be_bytes(*number));
+    match (number, bytes.get(8), bytes.get(17..)) {
+        (Some(number @ ..=REVISION_MAX), Some(b'_'), Some(mark @ (b"" | b"t"))) => {
+            Ok((Revision(number), !mark.is_empty()))
+        }
+        _ => Err(corrupt("a revision is malformed")),
+    }
+}
+
+/// A compaction counts once it is scheduled, because etcd may have removed a part of its revisions.
+fn compacted(database: &Database<'_>) -> io::Result<Option<Revision>> {
+    let mut compacted = None;
+    database.for_each("meta", &mut |key, value| {
+        if matches!(key, b"scheduledCompactRev" | b"finishedCompactRev") {
+            compacted = compacted.max(Some(revision(value)?.0));
+        }
+        Ok(())
+    })?;
+    Ok(compacted)
+}
+
+fn change(revision: Revision, is_delete: bool, value: &[u8]) -> io::Result<Change> {
+    let kv = messages::KeyValue::decode(value).map_err(corrupt)?;
+    let key = kv.key.as_slice().into();
+    if is_delete {
+        return Ok(Change::Delete(key));
+    }
+    let [created, modified, version] =
+        [kv.create_revision, kv.mod_revision, kv.version].map(i64::cast_unsigned);
+    // A member would refuse to load any other record.
+    let is_possible = !kv.key.is_empty()
+        && modified == revision.0
+        && (Revision::FIRST.0 + 1..=modified).contains(&created)
+        && (1..=modified - created + 1).contains(&version);
+    if !is_possible {
+        return Err(corrupt(format_args!("a key at revision {} has inconsistent revisions", revision.0)));
+    }
+    let (value, lease) = (kv.value.into(), LeaseId(kv.lease));
+    let record = Record { value, create_revision: Revision(created), mod_revision: revision, version, lease };
+    Ok(Change::Put(KeyValue { key, record }))
+}
+
+fn leases(database: &Database<'_>) -> io::Result<Vec<(LeaseId, u64)>> {
+    let mut leases = Vec::new();
+    database.for_each("lease", &mut |key, value| {
+        let StoredLease { id, ttl_seconds } = StoredLease::decode(value).map_err(corrupt)?;
+        if id == 0 || key != id.to_be_bytes() || ttl_seconds > TTL_SECONDS_MAX {
+            return Err(corrupt(format_args!("lease {id:x} is malformed")));
+        }
+        leases.push((LeaseId(id), ttl_seconds.max(1)));
+        Ok(())
+    })?;
+    Ok(leases)
+}
+
+fn accounts(database: &Database<'_>) -> io::Result<Accounts> {
+    let mut accounts = Accounts::default();
+    database.for_each("auth", &mut |key, value| {
+        match (key, value) {
+            (b"authEnabled", [flag @ (0 | 1)]) => accounts.summary.is_enabled = *flag == 1,
+            (b"authRevision", _) => {
+                let revision = u64::from_be_bytes(value.try_into().map_err(corrupt)?);
+                accounts.summary.revision = revision.clamp(1, REVISION_MAX) - 1;
+            }
+            // To skip a damaged row could turn authentication off.
+            _ => return Err(corrupt("the state of authentication is malformed")),
+        }
+        Ok(())
+    })?;
+    database.for_each("authUsers", &mut |key, value| {
+        let user = proto::User::decode(value).map_err(corrupt)?;
+        let has_password =
+            !user.password.is_empty() && !user.options.is_some_and(|options| options.no_password);
+        let password = has_password.then(|| user.password.as_slice().into());
+        accounts
+            .users
+            .insert(name(key)?, User { password_set: 1, roles: user.roles.into_iter().collect(), password });
+        Ok(())
+    })?;
+    database.for_each("authRoles", &mut |key, value| {
+        let role = proto::Role::decode(value).map_err(corrupt)?;
+        let mut permissions =
+            role.key_permission.into_iter().map(permission).collect::<io::Result<Vec<_>>>()?;
+        permissions.sort_by(|a, b| a.key.cmp(&b.key));
+        accounts.roles.insert(name(key)?, permissions);
+        Ok(())
+    })?;
+    accounts.summary.version = u64::from(accounts != Accounts::default());
+    Ok(accounts)
+}
+
+fn name(bytes: &[u8]) -> io::Result<String> {
+    String::from_utf8(bytes.to_vec()).map_err(|_| {
+        io::Error::other(format!(
+            "the user or role \"{}\" is not UTF-8: delete it in etcd",
+            bytes.escape_ascii()
+        ))
+    })
+}
+
+fn permission(stored: proto::Permission) -> io::Result<Permission> {
+    let access = [Access::Read, Access::Write, Access::ReadWrite]
+        .into_iter()
+        .find(|access| *access as i32 == stored.perm_type)
+        .ok_or_else(|| corrupt("a permission has an unknown type"))?;
+    Ok(Permission::new(access, stored.key, stored.range_end))
+}

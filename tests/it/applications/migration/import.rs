@@ -1,0 +1,122 @@
+//! `dkv import`, from etcd to dkv and back.
+
+use std::process::Command;
+
+use super::{Process, Server, dkv, eventually, fails, parse, scratch, succeeds};
+
+fn import(source: &Server, target: &Server, flags: &str) -> Command {
+    let from = source.credentials.replace("--", "--from-");
+    let line = format!(
+        "import --from {} {from} --endpoints {} {} {flags}",
+        source.address, target.address, target.credentials
+    );
+    dkv(source.directory, &line)
+}
+
+#[track_caller]
+fn wait_until_caught_up(import: &mut Process, source: &Server) {
+    let revision = source.revision();
+    eventually("the import", || {
+        import.assert_running();
+        let last = import.lines().last().map(|line| parse(line)).unwrap_or_default();
+        if last["state"] == "caught_up" && last["revision"] == revision {
+            Ok(())
+        } else {
+            Err(last.to_string())
+        }
+    });
+}
+
+#[track_caller]
+fn assert_equal(source: &Server, target: &Server) {
+    assert!(source.contents() == target.contents(), "the keys differ");
+    assert_eq!(source.leases(), target.leases());
+}
+
+#[test]
+fn an_import_follows_through_restarts_and_leads_back_to_etcd() {
+    let Some(scratch) = scratch("follow") else { return };
+    succeeds(dkv(&scratch.0, "cert a=127.0.0.1"));
+    let flags =
+        "--data-dir etcd --cert-file certs/a.crt --key-file certs/a.key --trusted-ca-file certs/ca.crt";
+    let credentials = "--cacert certs/ca.crt --cert certs/client.crt --key certs/client.key";
+    let mut target = Server::dkv(&scratch.0, "dkv", "");
+    let mut etcd = Server::etcd_with(&scratch.0, "https", flags, credentials);
+    etcd.enable_auth();
+    ["a/", "b/1/", "b/2/"].into_iter().for_each(|prefix| etcd.fill(prefix));
+    for key in ["b/large1", "b/large2"] {
+        etcd.run_with_input(&format!("put {key}"), &"x".repeat(900_000));
+    }
+    let [revoked, _without_keys] = [3000, 4000].map(|ttl| etcd.grant(ttl));
+    etcd.run(&format!("put brief 1 --lease {revoked}"));
+    let mut running = Process::start("the import", &mut import(&etcd, &target, "--json"));
+    wait_until_caught_up(&mut running, &etcd);
+    assert_equal(&etcd, &target);
+
+    // This revision exceeds one transaction.
+    etcd.run("del b/ --prefix");
+    wait_until_caught_up(&mut running, &etcd);
+    etcd.restart();
+    etcd.run(&format!("lease revoke {revoked}"));
+    target.process.kill();
+    etcd.fill("c/");
+    target.restart();
+    let lease = etcd.grant(5000);
+    etcd.run(&format!("put last 1 --lease {lease}"));
+    running.interrupt();
+    assert!(running.wait().success());
+    assert_equal(&etcd, &target);
+    assert!(target.run(&format!("lease timetolive {lease}")).contains("TTL(5000s)"));
+
+    target.run("put after switch");
+    let back = Server::etcd(&scratch.0, "back");
+    assert!(succeeds(import(&target, &back, "--once")).contains("with 202 keys and 2 leases"));
+    assert_equal(&target, &back);
+}
+
+#[test]
+fn an_import_destroys_data_only_when_told_to() {
+    let Some(scratch) = scratch("refusals") else { return };
+    let (target, etcd) = (Server::dkv(&scratch.0, "dkv", ""), Server::etcd(&scratch.0, "etcd"));
+    etcd.run("put shared old");
+    target.run("put own 1");
+    fails(import(&etcd, &target, "--once"), "the target has 1 keys");
+    fails(import(&target, &target, "--once --overwrite"), "the same cluster id");
+    assert_eq!(target.run("get ! --from-key"), "own\n1\n");
+
+    let mut running = Process::start("the import", &mut import(&etcd, &target, "--overwrite --json"));
+    wait_until_caught_up(&mut running, &etcd);
+    assert_equal(&etcd, &target);
+    target.run("put shared switched");
+    etcd.run("put shared late");
+    assert_eq!(running.wait().code(), Some(1));
+    assert!(running.errors().contains("the target has changed"));
+    assert_eq!(target.run("get shared"), "shared\nswitched\n");
+}
+
+#[test]
+fn an_import_recovers_from_a_compaction() {
+    let Some(scratch) = scratch("compaction") else { return };
+    let (mut target, etcd) = (Server::dkv(&scratch.0, "dkv", ""), Server::etcd(&scratch.0, "etcd"));
+    etcd.fill("key/");
+    let mut running = Process::start("the import", &mut import(&etcd, &target, "--json"));
+    wait_until_caught_up(&mut running, &etcd);
+    // The import waits for the target, and has no watch yet.
+    target.process.kill();
+    let has_printed =
+        |running: &Process, state| running.lines().iter().any(|line| parse(line)["state"] == state);
+    eventually("the outage", || has_printed(&running, "reconnecting").then_some(()).ok_or(String::new()));
+    etcd.run("del key/1 --prefix");
+    etcd.run(&format!("compaction {} --physical", etcd.revision()));
+    target.restart();
+    wait_until_caught_up(&mut running, &etcd);
+    assert!(has_printed(&running, "compacted"));
+    assert_equal(&etcd, &target);
+
+    // Finishing needs the source, so only a second signal ends the import.
+    drop(etcd);
+    running.interrupt();
+    eventually("the notice", || running.errors().contains("finishing").then_some(()).ok_or(String::new()));
+    running.interrupt();
+    assert_eq!(running.wait().code(), Some(130));
+}
