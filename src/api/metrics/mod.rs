@@ -308,6 +308,12 @@ impl MemberMetrics {
             states.into(),
         )?;
         out.counter("dkv_gossip_sent_bytes_total", "Bytes of gossip sent.", counts.gossip_sent_bytes.get())?;
+        let (checks, is_corrupt) = (&counts.integrity, counts.integrity.alarm().is_some());
+        out.gauge("dkv_corrupt", "Whether this member has the alarm CORRUPT.", u64::from(is_corrupt))?;
+        let help = "Corruption checks that a majority confirmed.";
+        out.counter("dkv_corruption_checks_passed_total", help, checks.passed.get())?;
+        let help = "Corruption checks without a majority.";
+        out.counter("dkv_corruption_checks_undecided_total", help, checks.undecided.get())?;
         out.counter("dkv_replacements_total", "Dead voters replaced by spares.", counts.replacements.get())?;
         out.counter("dkv_evictions_total", "Dead learners removed.", counts.evictions.get())
     }

@@ -115,6 +115,7 @@ impl Api {
                 biased;
                 () = ending.cancelled() => return,
                 _ = closing.wait_for(|closes| *closes) => Err(errors::stopped()),
+                alarm = api.client.integrity().alarmed() => Err(super::corruption::error(alarm)),
                 () = api.leader_lost(), if requires_leader => Err(errors::no_leader()),
                 outcome = call.run(handler) => outcome,
             };

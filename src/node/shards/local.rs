@@ -31,7 +31,9 @@ pub(super) fn leads(client: &Client) -> bool {
 /// Whether a replica should get a request. One that is cut off or still catching up would only delay it.
 pub(super) fn can_answer(client: &Client, request: &Request) -> bool {
     let role = client.role();
-    role.is_voter && (role.knows_leader || matches!(request, Request::StaleRead(Query::Run { .. })))
+    role.is_voter
+        && client.integrity().alarm().is_none()
+        && (role.knows_leader || matches!(request, Request::StaleRead(Query::Run { .. })))
 }
 
 /// A request without a caller is a member's own.
