@@ -115,7 +115,7 @@ pub struct Summary {
     pub revision: u64,
     /// Tokens of earlier versions are invalid.
     pub tokens_since: u64,
-    /// The key that signs tokens. It is empty until the first login.
+    /// The key that signs tokens. It is empty until a member needs it.
     pub token_key: Secret,
 }
 

@@ -16,7 +16,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after each endpoint has failed once.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-const NO_LEADER: &str = "etcdserver: no leader";
+pub(crate) const NO_LEADER: &str = "etcdserver: no leader";
 
 /// The member that a command uses. It stays the same until it fails.
 pub(crate) struct Failover<'a> {

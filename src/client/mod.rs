@@ -20,7 +20,7 @@ use tonic_prost::ProstCodec;
 pub(crate) use self::connection::Connection;
 pub(crate) use self::credentials::ClientTls;
 pub(crate) use self::error::{ClientError, EndpointError, Unreachable};
-pub(crate) use self::failover::{Failover, requiring_leader};
+pub(crate) use self::failover::{Failover, NO_LEADER, requiring_leader};
 pub(crate) use self::login::{Login, Secret};
 use crate::api::messages::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse};
 

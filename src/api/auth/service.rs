@@ -11,9 +11,7 @@ use crate::api::grpc::RequestBody;
 use crate::api::messages::ResponseHeader;
 use crate::api::repeated::Bounded;
 use crate::api::{Api, errors, proto};
-use crate::auth::{
-    Access, Accounts, AuthError, Change, Command, Need, Permission, ROOT, Secret, Summary, User,
-};
+use crate::auth::{Access, Accounts, AuthError, Change, Command, Need, Permission, Secret, Summary, User};
 use crate::kv::View;
 use crate::machine::Outcome;
 
@@ -111,10 +109,7 @@ impl Api {
         request: proto::AuthenticateRequest,
     ) -> Result<proto::AuthenticateResponse, Status> {
         self.catch_up().await;
-        let summary = self.client.accounts();
-        if summary.is_enabled && summary.token_key.bytes.is_empty() {
-            self.submit_auth(&Command::TokenKey(random_bytes::<32>()?[..].into())).await?;
-        }
+        self.create_token_key().await?;
         let view = self.client.view();
         let Summary { is_enabled, version, token_key, .. } = Summary::of(&view)?;
         if !is_enabled {
@@ -126,6 +121,15 @@ impl Api {
         self.passwords.check(&request.name, request.password, stored).await?;
         let token = self.tokens.sign(&request.name, version, &token_key, now());
         Ok(proto::AuthenticateResponse { header: Some(self.header(revision)), token })
+    }
+
+    /// Creates the key that signs tokens, if it is needed and missing.
+    async fn create_token_key(&self) -> Result<(), Status> {
+        let summary = self.client.accounts();
+        if summary.is_enabled && summary.token_key.bytes.is_empty() {
+            self.submit_auth(&Command::TokenKey(random_bytes::<32>()?[..].into())).await?;
+        }
+        Ok(())
     }
 
     async fn read_accounts(&self, method: &str, request: &Encoded) -> Result<Encoded, Status> {
@@ -142,11 +146,9 @@ impl Api {
                 let proto::AuthRoleGetRequest { role } = request.parse()?;
                 let stored =
                     accounts(Need::ToHave(&role))?.roles.remove(&role).ok_or(AuthError::RoleNotFound)?;
-                let shown =
-                    if role == ROOT { vec![Permission::new(Access::ReadWrite, "", "\0")] } else { stored };
                 Encoded::of(&proto::AuthRoleGetResponse {
                     header,
-                    perm: shown.iter().map(to_proto).collect(),
+                    perm: stored.iter().map(to_proto).collect(),
                 })
             }
             "UserList" => {
@@ -216,6 +218,9 @@ impl Api {
 
     async fn change_accounts(&self, change: Change) -> Result<ResponseHeader, Status> {
         let header = self.submit_auth(&Command::Change((*caller()).clone(), change)).await?;
+        // The first login may come when the quorum is lost. If this fails, that login tries again.
+        self.catch_up().await;
+        drop(self.create_token_key().await);
         match &self.shards {
             Some(shards) if !shards.copy_accounts_to_all().await => Err(not_copied()),
             _ => Ok(header),

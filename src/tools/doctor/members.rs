@@ -20,7 +20,7 @@ use crate::api::messages::{
     HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusRequest,
     StatusResponse,
 };
-use crate::client::{self, Endpoints, Unreachable, call, call_with_metadata};
+use crate::client::{self, Endpoints, NO_LEADER, Unreachable, call, call_with_metadata};
 use crate::host::address::Address;
 use crate::node::damage::REPLACE;
 use crate::node::monitor::digest::is_too_large_to_hash;
@@ -221,7 +221,7 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
     let channel = members.login.over(address, channel);
     // A server listens, but it uses another protocol or rejects this client.
     let refused = |status: Status| {
-        if is_denied(&status) || status.code() == Code::ResourceExhausted {
+        if is_denied(&status) || status.code() == Code::ResourceExhausted || status.message() == NO_LEADER {
             return Unreachable::Denied(status);
         }
         Unreachable::Closed { may_need_certificate: members.credentials.may_need_certificate() }
@@ -437,6 +437,14 @@ fn no_answers(answers: &Answers) -> Finding {
     let mut causes = answers.values().filter_map(|answer| answer.as_ref().err());
     let (problem, remedy) = if causes.clone().any(is_expired) {
         (Problem::ExpiredCertificate, RENEW)
+    } else if causes
+        .clone()
+        .any(|cause| matches!(cause, Unreachable::Denied(status) if status.message() == NO_LEADER))
+    {
+        (
+            Problem::LostQuorum,
+            "The login needs a leader. Start the missing members, or examine the data directories",
+        )
     } else if causes.clone().any(|cause| matches!(cause, Unreachable::Denied(_))) {
         (Problem::NoAccess, "Authentication is on. Pass --user and the password of a user with the role root")
     } else if causes.all(|cause| matches!(cause, Unreachable::Connect(_) | Unreachable::Timeout)) {
