@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use std::{env, thread};
 
 /// How long a test waits for one condition. Only a failing test waits this long.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// How many lines of each output a failing test prints.
 const TAIL_LINES: usize = 30;
 
 /// Polls until `attempt` succeeds. At the deadline, the test fails with the last error.
 #[track_caller]
-pub(super) fn eventually<T>(goal: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+pub(crate) fn eventually<T>(goal: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let started = Instant::now();
     loop {
         match attempt() {
@@ -31,7 +31,7 @@ pub(super) fn eventually<T>(goal: &str, mut attempt: impl FnMut() -> Result<T, S
 /// A command that runs in `directory` and inherits only `PATH`, so no proxy or cluster setting reaches it.
 ///
 /// The kernel kills the process when the thread that started it ends, even if the test itself is killed.
-pub(super) fn command(program: impl AsRef<OsStr>, directory: &Path) -> Command {
+pub(crate) fn command(program: impl AsRef<OsStr>, directory: &Path) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL"]).arg(program).current_dir(directory).stdin(Stdio::null());
     command.env_clear().env("PATH", env::var_os("PATH").unwrap_or_default());
@@ -39,14 +39,14 @@ pub(super) fn command(program: impl AsRef<OsStr>, directory: &Path) -> Command {
 }
 
 /// Runs a command to its end. Returns its output, or its output and errors if it fails.
-pub(super) fn run(command: &mut Command) -> Result<String, String> {
+pub(crate) fn run(command: &mut Command) -> Result<String, String> {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     if output.status.success() { Ok(stdout.into_owned()) } else { Err(format!("{stdout}{stderr}")) }
 }
 
 /// A background process. Dropping it kills it, and prints the end of its output if the test is failing.
-pub(super) struct Process {
+pub(crate) struct Process {
     name: String,
     child: Child,
     stdout: PathBuf,
@@ -55,7 +55,7 @@ pub(super) struct Process {
 
 impl Process {
     /// Starts a [`command`]. Its output goes to files in its working directory.
-    pub(super) fn start(name: &str, command: &mut Command) -> Process {
+    pub(crate) fn start(name: &str, command: &mut Command) -> Process {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let number = STARTED.fetch_add(1, Ordering::Relaxed);
         let directory = command.get_current_dir().expect("the command has a directory");
@@ -67,18 +67,18 @@ impl Process {
     }
 
     /// The complete lines of standard output so far.
-    pub(super) fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         lines(&self.stdout)
     }
 
     /// The complete lines of standard error so far.
-    pub(super) fn errors(&self) -> String {
+    pub(crate) fn errors(&self) -> String {
         lines(&self.stderr).join("\n")
     }
 
     /// Waits for at least `count` lines of standard output, and returns all lines.
     #[track_caller]
-    pub(super) fn wait_for_lines(&mut self, count: usize) -> Vec<String> {
+    pub(crate) fn wait_for_lines(&mut self, count: usize) -> Vec<String> {
         eventually(&format!("{count} lines from {}", self.name), || {
             let (status, lines) = (self.status(), self.lines());
             if lines.len() >= count {
@@ -90,26 +90,26 @@ impl Process {
     }
 
     /// The exit status, if the process has ended.
-    pub(super) fn status(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("the process is a child")
     }
 
     #[track_caller]
-    pub(super) fn assert_running(&mut self) {
+    pub(crate) fn assert_running(&mut self) {
         assert_eq!(self.status(), None, "{} exited", self.name);
     }
 
     #[track_caller]
-    pub(super) fn wait(&mut self) -> ExitStatus {
+    pub(crate) fn wait(&mut self) -> ExitStatus {
         eventually(&format!("the exit of {}", self.name), || self.status().ok_or("still running".to_owned()))
     }
 
     /// Does what Ctrl-C does.
-    pub(super) fn interrupt(&self) {
+    pub(crate) fn interrupt(&self) {
         run(Command::new("kill").args(["-INT", &self.child.id().to_string()])).expect("the process exists");
     }
 
-    pub(super) fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
     }

@@ -1,4 +1,4 @@
-//! The benchmarks of watchers, listing and leases run against etcd and dkv at small sizes.
+//! The benchmarks of watchers, listing, leases and authentication run at small sizes.
 
 use std::fs;
 use std::process::Command;
@@ -40,4 +40,16 @@ fn each_workload_is_measured_on_both_systems() {
     let row = table.lines().find_map(|line| line.strip_prefix("MiB with watchers"));
     let cells: Vec<f64> = row.unwrap_or_default().split_whitespace().flat_map(str::parse).collect();
     assert!(cells.len() == 3 && cells.iter().all(|cell| *cell > 0.0), "{table}");
+}
+
+#[test]
+fn each_load_is_measured_with_and_without_authentication() {
+    let report: Value =
+        serde_json::from_str(&bench("auth --rounds 1 --seconds 1 --json")).expect("it is JSON");
+    for row in [0, 1, 2].map(|load| &report["loads"][load]) {
+        let [on, off, ratio, cpu] =
+            [&row["on"]["per_second"], &row["off"]["per_second"], &row["ratio"], &row["on"]["cpu_micros"]]
+                .map(|figure| figure.as_f64().unwrap_or_else(|| panic!("{report}")));
+        assert!((ratio - on / off).abs() < 1e-9 && cpu > 0.0, "{report}");
+    }
 }

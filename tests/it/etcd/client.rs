@@ -61,7 +61,7 @@ pub(super) struct Client {
 impl Client {
     /// Starts a server with a new store.
     pub(super) async fn start(system: System, etcd: Version) -> Client {
-        let server = if system == System::Etcd { Server::etcd() } else { Server::dkv(&[]) };
+        let server = if system == System::Etcd { Server::etcd(&[]) } else { Server::dkv(&[]) };
         let watches = Watches::open(&server.channel).await.expect("the server accepts watchers");
         let revisions = Revisions { compacted: -1, current: 1 };
         Client { system, server, etcd, revisions, compactions: BTreeSet::new(), watches, events: 0 }

@@ -18,8 +18,10 @@
 //! - Steps that meet a known bug of etcd. `Client::skips` lists them.
 
 mod answers;
+mod auth;
 mod benchmarks;
 mod client;
+mod gateway;
 mod requests;
 pub(crate) mod servers;
 mod sharded;

@@ -50,7 +50,7 @@ pub(crate) fn wait_for_line(words: &str, matches: impl Fn(&str) -> bool, output:
 }
 
 impl Server {
-    pub(super) fn etcd() -> Server {
+    pub(super) fn etcd(flags: &[&str]) -> Server {
         let (clients, peers) = (free_port(), free_port());
         let directory = new_directory("etcd");
         let [clients_url, peers_url] = [clients, peers].map(|port| format!("http://127.0.0.1:{port}"));
@@ -63,7 +63,7 @@ impl Server {
             &clients_url,
         ]);
         etcd.args(["--listen-peer-urls", &peers_url, "--initial-advertise-peer-urls", &peers_url]);
-        etcd.args(["--logger", "zap", "--log-outputs", "stderr"]);
+        etcd.args(["--logger", "zap", "--log-outputs", "stderr"]).args(flags);
         let mut program =
             etcd.stderr(Stdio::piped()).spawn().unwrap_or_else(|error| panic!("{etcd:?}: {error}"));
         wait_for("serving client traffic", program.stderr.take().expect("it is piped"));
@@ -104,7 +104,7 @@ impl Drop for Server {
     }
 }
 
-async fn prepare(channel: Channel, path: &str) -> Result<(Grpc<Channel>, PathAndQuery), Status> {
+pub(super) async fn prepare(channel: Channel, path: &str) -> Result<(Grpc<Channel>, PathAndQuery), Status> {
     let mut client = Grpc::new(channel).max_decoding_message_size(usize::MAX);
     client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     Ok((client, PathAndQuery::try_from(path).expect("it is a path")))
