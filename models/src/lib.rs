@@ -8,6 +8,7 @@
 //! | [`bug_search`] | searches for every injected bug |
 //! | [`explorer`] | stateright's Explorer, and traces as text |
 //! | [`suite`] | runs configurations and auxiliary models in parallel |
+//! | [`auth`] | the model of permissions and their revocation |
 //! | [`geo`] | the model of the replication between clusters |
 //! | [`shard`] | the model of transactions across groups, and of moves of slots |
 //! | [`engine`] | the model of the disk engines |
@@ -83,6 +84,7 @@
 //! have.
 
 pub mod actors;
+pub mod auth;
 pub mod bug_search;
 pub mod bugs;
 pub mod checker;

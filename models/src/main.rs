@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use dkv_models::auth::bugs::AuthBug;
 use dkv_models::bugs::Bug;
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::engine::bugs::EngineBug;
@@ -183,6 +184,11 @@ enum Command {
     /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
     /// interrupted.
     Geo(cli::scenarios::Arguments<GeoBug>),
+    /// Checks the model of authorization: nothing is written or delivered after its permission was revoked.
+    ///
+    /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
+    /// interrupted.
+    Auth(cli::scenarios::Arguments<AuthBug>),
     /// Lists the configurations.
     List {
         /// List the injected bugs instead.
@@ -228,6 +234,7 @@ fn main() -> ExitCode {
         Command::Host(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Machine(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Engine(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
+        Command::Auth(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Geo(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Shard(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
         Command::Bugs { bugs, json, save, threads, sharding } => {

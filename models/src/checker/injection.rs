@@ -39,7 +39,28 @@ macro_rules! bugs {
         }
     };
 }
-pub(crate) use bugs;
+
+/// Defines `with_bug` and `is`, through which rules of zero size learn which bug a thread is checking.
+macro_rules! active_bug {
+    ($type:ident) => {
+        thread_local! {
+            static ACTIVE: std::cell::Cell<Option<$type>> = const { std::cell::Cell::new(None) };
+        }
+
+        /// Runs `body` with this bug active in this thread.
+        pub(super) fn with_bug<T>(bug: Option<$type>, body: impl FnOnce() -> T) -> T {
+            let outer = ACTIVE.replace(bug);
+            let result = body();
+            ACTIVE.set(outer);
+            result
+        }
+
+        fn is(bug: $type) -> bool {
+            ACTIVE.get() == Some(bug)
+        }
+    };
+}
+pub(crate) use {active_bug, bugs};
 
 /// How a bug was found.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,10 +1,8 @@
 //! Injected bugs of the replication between clusters. Each replaces one of the [`Rules`].
 
-use std::cell::Cell;
-
 use dkv::geo::{Rules, Shipped, Version};
 
-use crate::checker::injection::bugs;
+use crate::checker::injection::{active_bug, bugs};
 
 bugs! {
     /// A bug of the replication between clusters.
@@ -47,21 +45,7 @@ bugs! {
         in "geo-relink", breaks healed_regions_converge;
 }
 
-thread_local! {
-    static ACTIVE: Cell<Option<GeoBug>> = const { Cell::new(None) };
-}
-
-/// Runs `body` with this bug active in this thread.
-pub(super) fn with_bug<T>(bug: Option<GeoBug>, body: impl FnOnce() -> T) -> T {
-    let outer = ACTIVE.replace(bug);
-    let result = body();
-    ACTIVE.set(outer);
-    result
-}
-
-fn is(bug: GeoBug) -> bool {
-    ACTIVE.get() == Some(bug)
-}
+active_bug!(GeoBug);
 
 /// The rules that ship, except for the active bug and batches of one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -124,6 +108,10 @@ impl Rules for Injected {
 
     fn restore_changes_origin() -> bool {
         !is(GeoBug::RestoreKeepsOrigin) && Shipped::restore_changes_origin()
+    }
+
+    fn replaced_bytes_per_merge() -> usize {
+        Shipped::replaced_bytes_per_merge()
     }
 
     fn keys_per_step() -> usize {

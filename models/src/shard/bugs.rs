@@ -1,12 +1,10 @@
 //! Injected bugs of sharding. Each replaces one of the [`Rules`], or a rule of the state machine's snapshots.
 
-use std::cell::Cell;
-
 use dkv::machine::{self, Table};
 use dkv::raft::Index;
 use dkv::shard::{Rules, Shipped, is_lock_row};
 
-use crate::checker::injection::bugs;
+use crate::checker::injection::{active_bug, bugs};
 
 bugs! {
     /// A bug of sharding.
@@ -79,21 +77,7 @@ bugs! {
         in "commit-faults", breaks fair_run_ends_clean;
 }
 
-thread_local! {
-    static ACTIVE: Cell<Option<ShardBug>> = const { Cell::new(None) };
-}
-
-/// Runs `body` with this bug active in this thread.
-pub(super) fn with_bug<T>(bug: Option<ShardBug>, body: impl FnOnce() -> T) -> T {
-    let outer = ACTIVE.replace(bug);
-    let result = body();
-    ACTIVE.set(outer);
-    result
-}
-
-fn is(bug: ShardBug) -> bool {
-    ACTIVE.get() == Some(bug)
-}
+active_bug!(ShardBug);
 
 /// The rules that ship, except for the active bug and two lower limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -23,6 +23,7 @@ const LAYERS: &[&str] = &[
     "engine",
     "shard",
     "geo",
+    "auth",
     "suite",
     "explorer",
     "bug_search",

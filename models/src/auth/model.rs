@@ -1,0 +1,232 @@
+//! The states, actions and properties of the model.
+
+use dkv::auth::{self, Access, Caller, Need, ROOT, Summary, WatchGuard, permits};
+use dkv::codec::to_bytes;
+use dkv::kv::{KeyRange, Put, View};
+use dkv::machine::watch::{Body, Create, Watchers};
+use dkv::machine::{Command, Machine, OpOutcome, Outcome, ReferenceEngine, Snapshot};
+use dkv::raft::{Entry, EntryId, Payload, Term};
+use dkv::sim::links::raise;
+use stateright::{Model, Property};
+
+use super::bugs::{AuthBug, Injected, with_bug};
+use super::requests::{Admin, LEASE, Request, Rights, USER, setup};
+use super::{Budget, Scenario};
+use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::machine::invariants;
+
+const IN_MEMORY: &str = "an engine in memory does not fail";
+const KEYS: [&str; 2] = ["a", "b"];
+
+#[derive(Clone, Debug, PartialEq, Hash)]
+pub(super) struct State {
+    machine: Machine<ReferenceEngine, Injected>,
+    watchers: Watchers,
+    guard: WatchGuard<Injected>,
+    token: Caller,
+    rights: Rights,
+    /// A request that was allowed when it was sent.
+    pending: Option<Request>,
+    budget: Budget,
+    /// The witness that the last action has shown.
+    shown: Option<&'static str>,
+    violation: Option<(&'static str, String)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Change(Admin),
+    RootWrites(&'static str),
+    Send(Request),
+    Apply,
+    Watch {
+        is_open_ended: bool,
+    },
+    /// The watchers see the latest state.
+    Deliver,
+    LoadSnapshot,
+}
+
+impl State {
+    fn apply(&mut self, command: Vec<u8>) -> Outcome {
+        let id = EntryId::new(Term(1), self.machine.applied().index.next());
+        let entry = Entry { id, payload: Payload::Command(command.into()) };
+        let response = auth::apply_entry::<Injected, _, _>(&mut self.machine, &entry).expect(IN_MEMORY);
+        response.expect("a command has a response").outcome
+    }
+
+    fn require(&mut self, access: Access, key: &[u8]) {
+        if !self.rights.allow(access, key) {
+            let property =
+                if access == Access::Read { "only_permitted_reads" } else { "only_permitted_writes" };
+            self.violation =
+                Some((property, format!("{access:?} of {} under {:?}", key.escape_ascii(), self.rights)));
+        }
+    }
+
+    fn apply_request(&mut self, request: Request) {
+        let records =
+            |state: &State| KEYS.map(|key| state.machine.engine().get(key.as_bytes()).expect(IN_MEMORY));
+        let (before, outcome) = (records(self), self.apply(self.token.wrap(&to_bytes(&request.command()))));
+        self.shown = Some("revocation_overtakes_write");
+        for ((key, before), after) in KEYS.into_iter().zip(before).zip(records(self)) {
+            if before != after {
+                self.shown = Some("user_writes");
+                self.require(Access::Write, key.as_bytes());
+                // A further key on a lease keeps the owner of `b` from revoking it.
+                if after.is_some_and(|after| after.record.lease == LEASE) {
+                    self.require(Access::Write, b"b");
+                }
+            }
+        }
+        let Outcome::Txn(txn) = outcome else { return };
+        for outcome in txn.outcomes {
+            let returned = match outcome {
+                OpOutcome::Range(range) => range.kvs,
+                OpOutcome::Put(put) => Vec::from_iter(put.prev_kv),
+                _ => Vec::new(),
+            };
+            returned.iter().for_each(|kv| self.require(Access::Read, &kv.key));
+        }
+    }
+
+    fn deliver(&mut self) {
+        let mut messages = Vec::new();
+        self.guard.advance(&mut self.watchers, self.machine.engine(), &mut messages).expect(IN_MEMORY);
+        for message in messages {
+            if let Body::Events { events, .. } = message.body {
+                self.shown = Some("event_is_delivered");
+                events.iter().for_each(|event| self.require(Access::Read, &event.key));
+            } else if let Body::Denied(_) = message.body {
+                self.shown = Some("watcher_is_ended");
+            }
+        }
+    }
+
+    /// Returns `None` if the action is not enabled.
+    fn perform(&mut self, action: Action) -> Option<()> {
+        let spend = |count: &mut u8| count.checked_sub(1).map(|left| *count = left);
+        let root = Caller::Certificate(ROOT.to_owned());
+        match action {
+            Action::Change(admin) => {
+                spend(&mut self.budget.changes)?;
+                self.apply(auth::Command::Change(root, admin.change()).to_entry());
+                self.rights.follow(admin);
+            }
+            Action::RootWrites(key) => {
+                spend(&mut self.budget.root_writes)?;
+                self.apply(root.wrap(&to_bytes(&Command::Put(Put::new(key, ROOT)))));
+            }
+            Action::Send(request) => {
+                spend(&mut self.budget.requests)?;
+                let command = to_bytes(&request.command());
+                permits::<Injected>(self.machine.engine(), &self.token, Need::Entry(&command)).ok()?;
+                self.pending = Some(request);
+            }
+            Action::Apply => {
+                let request = self.pending.take()?;
+                self.apply_request(request);
+            }
+            Action::Watch { is_open_ended } => {
+                spend(&mut self.budget.watches)?;
+                let keys = if is_open_ended { KeyRange::From("a".into()) } else { KeyRange::One("a".into()) };
+                let view = self.machine.engine();
+                self.guard
+                    .create(&mut self.watchers, (0, Create::new(keys)), view, &mut Vec::new())
+                    .expect(IN_MEMORY);
+                self.deliver();
+            }
+            Action::Deliver => (self.watchers.count() > 0).then(|| self.deliver())?,
+            Action::LoadSnapshot => {
+                let snapshot = Snapshot::from_bytes(&self.machine.snapshot().expect(IN_MEMORY));
+                self.machine.restore(snapshot.expect("a snapshot decodes")).expect(IN_MEMORY);
+            }
+        }
+        Some(())
+    }
+}
+
+pub(super) struct AuthModel {
+    scenario: &'static Scenario,
+    bug: Option<AuthBug>,
+    counters: Counters,
+}
+
+impl AuthModel {
+    pub(super) fn new(scenario: &'static Scenario, bug: Option<AuthBug>) -> AuthModel {
+        AuthModel { scenario, bug, counters: Counters::default() }
+    }
+}
+
+/// A `sometimes` property for each name that [`State::shown`] can have.
+macro_rules! shown {
+    ($($name:literal)*) => { vec![$(Property::sometimes($name, |_, state: &State| state.shown == Some($name))),*] };
+}
+
+impl Model for AuthModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        let (machine, watchers, guard, token) = Default::default();
+        let (rights, budget) = (Rights::INITIAL, self.scenario.budget);
+        let mut state = State {
+            machine,
+            watchers,
+            guard,
+            token,
+            rights,
+            pending: None,
+            budget,
+            shown: None,
+            violation: None,
+        };
+        state.apply(raise().to_vec());
+        state.apply(to_bytes(&Command::Grant { id: LEASE, ttl_seconds: 60 }));
+        state.apply(to_bytes(&Command::Put(Put::new("a", ROOT))));
+        state.apply(to_bytes(&Command::Put(Put { lease: LEASE, ..Put::new("b", ROOT) })));
+        for change in setup() {
+            state.apply(auth::Command::Change(Caller::Anonymous, change).to_entry());
+        }
+        let issued = Summary::of(state.machine.engine()).expect(IN_MEMORY).version;
+        state.token = Caller::Token { user: USER.to_owned(), issued };
+        state.watchers.open(0, 1 << 20);
+        state.guard.open(0, state.token.clone());
+        vec![state]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if self.counters.expand() && state.violation.is_none() {
+            actions.extend(Admin::ALL.map(Action::Change));
+            actions.extend(KEYS.map(Action::RootWrites));
+            actions.extend(Request::ALL.map(Action::Send));
+            actions.extend([false, true].map(|is_open_ended| Action::Watch { is_open_ended }));
+            actions.extend([Action::Apply, Action::Deliver, Action::LoadSnapshot]);
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let mut next = State { shown: None, ..state.clone() };
+        with_bug(self.bug, || next.perform(action))?;
+        self.counters.count(usize::from(next.budget != state.budget));
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<AuthModel>> {
+        let all = shown!("user_writes" "revocation_overtakes_write" "event_is_delivered" "watcher_is_ended");
+        let invariants = invariants!(only_permitted_writes only_permitted_reads);
+        invariants.into_iter().chain(witnesses(all, self.scenario.witnesses)).collect()
+    }
+}
+
+impl Explored for AuthModel {
+    const KINDS: &'static [&'static str] = &["free", "budgeted"];
+
+    fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    fn wrong(&self, state: &State) -> Option<String> {
+        state.violation.as_ref().map(|(_, detail)| detail.clone())
+    }
+}

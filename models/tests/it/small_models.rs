@@ -1,0 +1,44 @@
+//! The models of linked clusters and of authorization find every injected bug, and RESULTS.md has their pinned counts. CI
+//! exhausts the scenarios with `cargo model geo` and `cargo model auth`.
+
+macro_rules! tests {
+    ($module:ident, $bug:ident) => {
+        mod $module {
+            use dkv_models::search::progress::Watch;
+            use dkv_models::$module::SCENARIOS;
+            use dkv_models::$module::bugs::$bug;
+
+            #[test]
+            fn every_bug_is_found() {
+                for bug in $bug::ALL {
+                    assert!(bug.find(&Watch::default()).is_some(), "{}", bug.name());
+                }
+            }
+
+            #[test]
+            fn every_rule_is_replaced() {
+                let rules = include_str!(concat!("../../../src/", stringify!($module), "/rules.rs"));
+                let injected = include_str!(concat!("../../src/", stringify!($module), "/bugs.rs"));
+                let signatures = rules.lines().filter(|line| line.starts_with("    fn "));
+                let names = signatures.filter_map(|signature| signature.split_inclusive('(').next());
+                let (replaced, missing): (Vec<_>, Vec<_>) = names.partition(|name| injected.contains(name));
+                assert!(!replaced.is_empty() && missing.is_empty(), "no bug replaces {missing:?}");
+            }
+
+            #[test]
+            fn the_results_have_every_scenario_and_bug() {
+                let results = include_str!("../../RESULTS.md").replace(',', "");
+                let counts = SCENARIOS
+                    .iter()
+                    .map(|it| format!("| `{}` | {} | {} |", it.name, it.pinned.0, it.pinned.1));
+                let bugs = $bug::ALL.iter().map(|bug| format!("| `{}` | `{}` |", bug.name(), bug.scenario()));
+                for row in counts.chain(bugs) {
+                    assert!(results.contains(&row), "models/RESULTS.md has no row {row}");
+                }
+            }
+        }
+    };
+}
+
+tests!(auth, AuthBug);
+tests!(geo, GeoBug);

@@ -1,0 +1,195 @@
+//! Authentication on real members: what a comparison with one etcd does not show.
+
+use std::fs;
+
+use base64::prelude::*;
+use dkv::auth::{self, Accounts, Caller, Change};
+use dkv::codec::from_bytes;
+use dkv::kv::Put;
+use dkv::machine::{Machine, Op, Outcome, Txn};
+use dkv::raft::{Entry, EntryId, NodeId, Payload, Term};
+use dkv::shard::{self, Coordinator, Map, Next, Procedure, Reply, Request};
+use serde_json::{Value, json};
+
+use crate::leases::Cluster;
+use crate::release::program::{Member, eventually, http, initial_cluster};
+use crate::server::free_port;
+
+const PASSWORD: &str = "correct-horse";
+
+fn stream(member: &Member, token: &str, path: &str, body: &Value) -> impl Iterator<Item = Value> + use<> {
+    let header = if token.is_empty() { String::new() } else { format!("Authorization: {token}\r\n") };
+    let lines = http(member.port, &format!("POST /v3/{path}"), &header, &body.to_string()).body;
+    lines.map(|line| serde_json::from_str(&line).unwrap_or_else(|_| panic!("not JSON: {line}")))
+}
+
+/// The reply to a call, or the message of its error.
+fn call(member: &Member, token: &str, path: &str, body: &Value) -> Result<Value, String> {
+    let reply = stream(member, token, path, body).next().expect("there is a reply");
+    reply["message"].as_str().map(str::to_owned).map_or(Ok(reply), Err)
+}
+
+/// Makes a change as root. An attempt that timed out may have taken effect.
+fn change(member: &Member, token: &str, path: &str, body: Value) {
+    eventually(path, || match call(member, token, &format!("auth/{path}"), &body) {
+        Err(error)
+            if !["already exists", "not granted", "user name is empty"]
+                .iter()
+                .any(|done| error.contains(done)) =>
+        {
+            None
+        }
+        _ => Some(()),
+    });
+}
+
+fn login(member: &Member, name: &str) -> String {
+    let body = json!({ "name": name, "password": PASSWORD });
+    eventually("a login", || {
+        Some(call(member, "", "auth/authenticate", &body).ok()?["token"].as_str()?.to_owned())
+    })
+}
+
+fn key(key: &str) -> Value {
+    json!({ "key": BASE64_STANDARD.encode(key) })
+}
+
+/// Adds root, and the user `app` with the keys that begin with `a`. Returns their tokens.
+fn enable(member: &Member) -> [String; 2] {
+    for name in ["root", "app"] {
+        change(member, "", "user/add", json!({ "name": name, "password": PASSWORD }));
+        change(member, "", "role/add", json!({ "name": name }));
+        change(member, "", "user/grant", json!({ "user": name, "role": name }));
+    }
+    let perm = json!({ "permType": "READWRITE", "key": "YQ==", "range_end": "Yg==" });
+    change(member, "", "role/grant", json!({ "name": "app", "perm": perm }));
+    change(member, "", "enable", json!({}));
+    ["root", "app"].map(|name| login(member, name))
+}
+
+/// Expects this error. A member that is not ready may give another one first.
+#[track_caller]
+fn denies(member: &Member, token: &str, path: &str, body: &Value, error: &str) {
+    let outcome = eventually(error, || {
+        Some(call(member, token, path, body))
+            .filter(|it| it.as_ref().err().is_none_or(|found| found.contains(error)))
+    });
+    assert!(outcome.is_err(), "{path} {body}: {outcome:?}");
+}
+
+/// Checks reads and writes of keys that fall into different groups.
+fn enforces_the_role(member: &Member, app: &str) {
+    for (number, path) in (4..16).flat_map(|number| [(number, "kv/put"), (number, "kv/range")]) {
+        eventually(path, || call(member, app, path, &key(&format!("a{number}"))).ok());
+        denies(member, app, path, &key(&format!("b{number}")), "permission denied");
+    }
+    denies(member, "", "kv/put", &key("a0"), "user name is empty");
+    let mut puts = Vec::from_iter((4..16).map(|number| json!({ "request_put": key(&format!("a{number}")) })));
+    eventually("a transaction", || call(member, app, "kv/txn", &json!({ "success": puts })).ok());
+    puts.push(json!({ "request_put": key("b") }));
+    denies(member, app, "kv/txn", &json!({ "failure": puts }), "permission denied");
+    denies(member, app, "kv/range", &json!({ "key": "YQ==", "range_end": "AA==" }), "permission denied");
+}
+
+fn a_revocation_ends_a_watch(cluster: &Cluster, [root, app]: &[String; 2]) {
+    let mut watch = stream(cluster.member(2), app, "watch", &json!({ "create_request": key("a-watched") }));
+    let created = watch.next().expect("it is created");
+    assert_eq!([&created["result"]["created"], &created["result"]["canceled"]], [&json!(true), &Value::Null]);
+    change(cluster.member(0), root, "user/revoke", json!({ "name": "app", "role": "app" }));
+    eventually("a put", || call(cluster.member(0), root, "kv/put", &key("a-watched")).ok());
+    let last = watch.next().expect("it is cancelled");
+    assert!(last["result"]["cancel_reason"].to_string().contains("permission denied"), "{last}");
+    denies(cluster.member(1), app, "kv/put", &key("a0"), "permission denied");
+}
+
+/// Restores `backup` as a cluster of one member, which must have the accounts and accept no old token.
+fn a_restore_keeps_the_accounts(cluster: &Cluster, flags: &str, old_token: &str) {
+    let peers = initial_cluster(&[("r", free_port())]);
+    cluster.dkv.succeed(&format!(
+        "snapshot restore backup --name r --data-dir r --initial-cluster-token r {peers} {flags}"
+    ));
+    let restored = cluster.dkv.serve("r", &peers, &[]);
+    enforces_the_role(&restored, &login(&restored, "app"));
+    denies(&restored, old_token, "kv/range", &key("a0"), "invalid auth token");
+}
+
+#[test]
+fn every_member_enforces_the_accounts() {
+    let mut cluster = Cluster::start("authentication", 3, "--log-level debug");
+    let tokens = enable(cluster.member(0));
+    let [root, app] = &tokens;
+    enforces_the_role(cluster.member(1), app);
+    for line in [
+        "config get",
+        "config set open-join on",
+        "snapshot save stolen",
+        "member remove c",
+        "compact 2",
+        "geo status",
+    ] {
+        let error = cluster.error(&format!("{line} --user app:{PASSWORD}"));
+        assert!(error.contains("permission denied"), "{line}: {error}");
+    }
+    cluster.text(0, &format!("snapshot save backup --user root:{PASSWORD}"));
+    a_revocation_ends_a_watch(&cluster, &tokens);
+    change(cluster.member(0), root, "user/changepw", json!({ "name": "app", "password": PASSWORD }));
+    denies(cluster.member(1), app, "kv/put", &key("a0"), "invalid auth token");
+
+    let pages = ["metrics", "status"]
+        .map(|page| String::from_iter(http(cluster.member(0).port, &format!("GET /{page}"), "", "").body));
+    cluster.members.truncate(1);
+    cluster.text(0, &format!("snapshot save without-quorum --user root:{PASSWORD}"));
+    cluster.members.clear();
+    let log = fs::read_to_string(cluster.dkv.path("a.log")).expect("it has a log");
+    let dump = String::from_utf8(cluster.dkv.succeed("wal dump a")).expect("it is text");
+    assert!(log.contains("Authenticate") || log.contains("authenticate"));
+    assert!(dump.contains("AddUser"));
+    for text in pages.iter().chain([&log, &dump]) {
+        assert_eq!([PASSWORD, "argon2", root, app].into_iter().find(|secret| text.contains(secret)), None);
+    }
+    a_restore_keeps_the_accounts(&cluster, "", root);
+}
+
+#[test]
+fn every_group_enforces_the_accounts() {
+    let mut cluster = Cluster::start("sharded-authentication", 3, "--shards 2");
+    let tokens = enable(cluster.member(0));
+    cluster.text(0, &format!("shard add --user root:{PASSWORD}"));
+    enforces_the_role(cluster.member(1), &tokens[1]);
+    cluster.text(0, &format!("snapshot save backup --user root:{PASSWORD}"));
+    a_revocation_ends_a_watch(&cluster, &tokens);
+    cluster.members.clear();
+    a_restore_keeps_the_accounts(&cluster, "--shards 2", &tokens[0]);
+}
+
+fn apply(machine: &mut Machine, command: Vec<u8>) -> Option<Reply> {
+    let id = EntryId::new(Term(1), machine.applied().index.next());
+    let entry = Entry { id, payload: Payload::Command(command.into()) };
+    match auth::apply_entry::<auth::Shipped, _, _>(machine, &entry).expect("it applies")?.outcome {
+        Outcome::Shard(reply) => from_bytes(&reply).ok(),
+        _ => None,
+    }
+}
+
+#[test]
+fn a_group_confirms_new_accounts_only_after_its_earlier_transactions() {
+    let map = Map::new(2, &[NodeId(1)]).expect("the map is valid");
+    let then = (4..16).map(|key| Op::Put(Put::new(key.to_string().as_str(), "1"))).collect();
+    let mut coordinator: Coordinator =
+        Coordinator::new(Txn { compares: Vec::new(), then, otherwise: Vec::new() }, 1);
+    let Next::Round(calls) = coordinator.step(&map, Vec::new()).next else { panic!("it has a first round") };
+    let (home, Request::Propose(prepare @ shard::Command::Prepare { txn, .. })) = &calls[0] else {
+        panic!("{calls:?}")
+    };
+
+    let mut group = Machine::default();
+    apply(&mut group, shard::Command::Found(map.initial_slots(*home)).to_entry());
+    let mut meta = group.clone();
+    apply(&mut meta, auth::Command::Change(Caller::Anonymous, Change::AddRole("app".to_owned())).to_entry());
+    let copy = auth::Command::Copy(Accounts::of(meta.engine()).expect("it is in memory")).to_entry();
+    apply(&mut group, prepare.to_entry());
+    assert_eq!(apply(&mut group, copy.clone()), Some(Reply::Conflict));
+    apply(&mut group, shard::Command::Abort(*txn).to_entry());
+    apply(&mut group, prepare.to_entry());
+    assert_eq!(apply(&mut group, copy), Some(Reply::Done));
+}
