@@ -89,6 +89,7 @@ fn negotiate(
 ) -> Option<&'static str> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::from_pem_file(dkv.path(SELF_SIGNED)));
+    #[expect(deprecated, reason = "it selects ring, as the server does")]
     let config = ClientConfig::builder_with_protocol_versions(&[version]).with_root_certificates(roots);
     let host = "localhost".try_into().expect("it is a name");
     let mut client =
