@@ -215,7 +215,7 @@ async fn a_member_applies_what_another_accepted_under_raised_limits() {
     let (scratch, [a, unused, b]) = (Scratch::new("raised-limits"), [(); 3].map(|()| free_address()));
     let cluster = format!("--initial-cluster=a={a},a={unused},b={b}");
     let raised =
-        format!("--name=a --listen-peer-urls={unused},{a} --max-request-bytes=10485760 --max-txn-ops=16384");
+        format!("--name=a --listen-peer-urls={unused},{a} --max-request-bytes=10485760 --max-txn-ops=500");
     let members = [(format!("{unused},{a}"), &*raised), (b, "--name=b")].map(|(peers, flags)| {
         let clients = free_address();
         start(serve(&scratch.0, &clients, &peers).arg(&cluster).args(flags.split(' ')), &clients)
@@ -225,23 +225,23 @@ async fn a_member_applies_what_another_accepted_under_raised_limits() {
     let connect = |member: &Serve| Endpoint::from_shared(format!("http://{}", member.clients));
     let [a, b] = members.each_ref().map(|member| connect(member).expect("the URL is valid").connect_lazy());
     let wide = |count| txn((0..count).map(|at| Request::Put(put(&format!("k{at}"), 1))));
-    for (channel, ops, bytes) in [(&a, 16_385, 10 << 20), (&b, 129, 3 << 19)] {
+    for (channel, ops, bytes) in [(&a, 501, 10 << 20), (&b, 129, 3 << 19)] {
         assert_refused(
             ask(channel, "KV/Txn", &wide(ops)).await,
             Code::InvalidArgument,
             "too many operations",
         );
         assert_refused(
-            ask(channel, "KV/Put", &put("large", bytes)).await,
+            ask(channel, "KV/Put", &put("large/key", bytes)).await,
             Code::InvalidArgument,
             "too large",
         );
     }
-    let bytes = (10 << 20) - 20;
-    ask(&a, "KV/Txn", &wide(16_384)).await.expect("it is within the limit");
-    ask(&a, "KV/Put", &put("large", bytes)).await.expect("it is within the limit");
+    let bytes = (10 << 20) - 32;
+    ask(&a, "KV/Txn", &wide(500)).await.expect("it is within the limit");
+    ask(&a, "KV/Put", &put("large/key", bytes)).await.expect("it is within the limit");
     assert!(ask(&b, "KV/Range", &prefix("large")).await.expect("replies may be large") > bytes);
-    assert_eq!(answer(&members[1], "get k --prefix").lines().count(), 2 * 16_384);
+    assert_eq!(answer(&members[1], "get k --prefix").lines().count(), 2 * 500);
 }
 
 #[test]
