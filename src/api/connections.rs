@@ -218,7 +218,8 @@ async fn open(
         return Ok(Opened { stream, service: Service::Nothing, uses_tls: false, name: None });
     }
     let (stream, certificate) = credentials.accept_on(ends, stream).await?;
-    Ok(Opened { stream, service, uses_tls: true, name: certificate.as_ref().and_then(ClientName::of) })
+    let name = certificate.as_ref().filter(|_| credentials.names_users).and_then(ClientName::of);
+    Ok(Opened { stream, service, uses_tls: true, name })
 }
 
 fn only_grpc() -> http::Response<Body> {

@@ -199,8 +199,9 @@ impl Api {
         match uri.path() {
             // Pages of others can have a browser send anything else here.
             _ if !is_grpc(&request) => Box::pin(self.page(&request)).await,
-            method if !self.client.integrity().is_serving()
-                && let Some(error) = Box::pin(self.corruption_error(method)).await =>
+            method
+                if !self.client.integrity().is_serving()
+                    && let Some(error) = Box::pin(self.corruption_error(method)).await =>
             {
                 grpc::drain(request.into_body()).await;
                 error.into_http()

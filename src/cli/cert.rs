@@ -11,8 +11,11 @@ use crate::tools::certificates::{AUTHORITY, CLIENTS, DAYS, Holder, file, make, o
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
     /// Each member's name, with the host names and IP addresses for its certificate
-    #[arg(required = true, value_name = "NAME=HOST,…")]
+    #[arg(required_unless_present = "user", value_name = "NAME=HOST,…")]
     members: Vec<String>,
+    /// Also issue a client certificate that names this user; may be repeated
+    #[arg(long, value_name = "NAME")]
+    user: Vec<String>,
     /// Directory for the certificates and keys; a CA is created there if it has none
     #[arg(long, value_name = "DIRECTORY", default_value = "certs")]
     directory: PathBuf,
@@ -27,7 +30,7 @@ enum ArgumentError {
     #[error("{0:?} is not NAME=HOST,…")]
     Syntax(String),
     #[error(
-        "invalid member name {0:?}: it is used as a file name, so it must not be empty, start with a \
+        "invalid name {0:?}: it is used as a file name, so it must not be empty, start with a \
              dot, contain a slash, or be {AUTHORITY} or {CLIENTS}"
     )]
     InvalidName(String),
@@ -37,12 +40,17 @@ enum ArgumentError {
     HostWithPort(String),
 }
 
-fn holder(text: &str) -> Result<Holder, ArgumentError> {
-    let (name, hosts) = text.split_once('=').ok_or_else(|| ArgumentError::Syntax(text.to_owned()))?;
+fn check_name(name: &str) -> Result<(), ArgumentError> {
     let is_file = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
     if !is_file || name == AUTHORITY || name == CLIENTS {
         return Err(ArgumentError::InvalidName(name.to_owned()));
     }
+    Ok(())
+}
+
+fn holder(text: &str) -> Result<Holder, ArgumentError> {
+    let (name, hosts) = text.split_once('=').ok_or_else(|| ArgumentError::Syntax(text.to_owned()))?;
+    check_name(name)?;
     let hosts: Vec<_> = hosts.split(',').map(str::to_owned).collect();
     if hosts.iter().any(String::is_empty) {
         return Err(ArgumentError::EmptyHost(text.to_owned()));
@@ -55,7 +63,8 @@ fn holder(text: &str) -> Result<Holder, ArgumentError> {
 
 /// Makes what is asked for, and says how to use it.
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    let members: Result<Vec<_>, _> = arguments.members.iter().map(|text| holder(text)).collect();
+    let users = arguments.user.iter().map(|name| check_name(name).map(|()| (name.clone(), Vec::new())));
+    let members: Result<Vec<_>, _> = arguments.members.iter().map(|text| holder(text)).chain(users).collect();
     let members = match members {
         Ok(members) => members,
         Err(error) => return fail(USAGE, &error),
@@ -71,13 +80,23 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         return fail(FAILED, &error);
     }
     let (directory, first) = (&arguments.directory, &members[0].0);
-    let text = format!(
-        "Keep {} off the members' machines: it can issue certificates that the cluster trusts.\nEach \
+    let mut text = if arguments.members.is_empty() {
+        String::new()
+    } else {
+        format!(
+            "Keep {} off the members' machines: it can issue certificates that the cluster trusts.\nEach \
          member needs {AUTHORITY}.crt and its own certificate and key:\n\n  \
          dkv serve --name {first} … {}\n\nClients connect with:\n\n  dkv status --endpoints … {}\n",
-        file(directory, AUTHORITY, "key").display(),
-        settings(directory, first).join(" "),
-        of_clients(directory),
-    );
+            file(directory, AUTHORITY, "key").display(),
+            settings(directory, first).join(" "),
+            of_clients(directory),
+        )
+    };
+    for name in &arguments.user {
+        let [certificate, key] = ["crt", "key"].map(|kind| file(directory, name, kind).display().to_string());
+        text += &format!(
+            "With --client-cert-auth, the user {name} connects with --cert {certificate} --key {key}\n"
+        );
+    }
     print(&text).map_or_else(|ended| ended, |()| ExitCode::SUCCESS)
 }

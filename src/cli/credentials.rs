@@ -26,7 +26,7 @@ pub(super) struct MemberTls {
     /// CA for client certificates; setting it makes them mandatory
     #[arg(long, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
-    /// Require client certificates; --trusted-ca-file implies this
+    /// Let a client certificate name its user; needs --trusted-ca-file
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     client_cert_auth: bool,
     /// Certificate for the peer port, in PEM; enables TLS between members
@@ -283,6 +283,7 @@ impl MemberTls {
             revocation_list: self.client_crl_file.clone(),
             client_pair: outgoing.map(|pair| (pair.certificate, pair.key)),
             trusts_any_server: false,
+            names_users: client_cert_auth,
         };
         let files = files("", cert_file, key_file, trusted_ca_file, client_cert_auth)?;
         Ok(files.map(|files| Credentials::load_with(files, policy, CLIENT_PROTOCOLS)).transpose()?)
@@ -316,6 +317,7 @@ impl MemberTls {
             },
             revocation_list: self.peer_crl_file.clone(),
             client_pair: outgoing.map(|pair| (pair.certificate, pair.key)),
+            names_users: false,
             trusts_any_server: self.peer_auto_tls,
         };
         let files =

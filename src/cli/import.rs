@@ -62,6 +62,11 @@ pub(super) fn run(arguments: Arguments) -> ExitCode {
             &"an https:// address in --from needs --from-cacert, the CA of the source's certificates",
         );
     }
+    if login.has_user() && !arguments.target.login.has_user() {
+        let warning =
+            b"dkv: warning: users and roles are not copied: turn authentication on at the target too\n";
+        drop(io::Write::write_all(&mut io::stderr(), warning));
+    }
     let credentials = ClientTls::of(arguments.from_cacert, arguments.from_cert, arguments.from_key);
     let source = &Endpoints { endpoints: arguments.from, credentials, login };
     let (should_finish, has_copied, last) =

@@ -49,6 +49,7 @@ enum Command {
     /// Save a backup of one member's store; the file appears only once it is complete
     Save(Save),
     /// Check a backup or an etcd snapshot, and print its revision, key count, hash, history and leases
+    #[command(alias = "status")]
     Verify(Verify),
     /// Create a data directory for a new cluster from a backup or an etcd snapshot; run it once for each member
     Restore(Restore),
@@ -96,6 +97,9 @@ struct Restore {
     /// Names and peer addresses of all members of the new cluster [default: only this member]
     #[arg(long, value_name = "NAME=ADDRESS,…", value_delimiter = ',')]
     initial_cluster: Vec<String>,
+    /// Accepted as in etcd; --initial-cluster has this member's address
+    #[arg(long = "initial-advertise-peer-urls", value_name = "URL,…", hide = true)]
+    _peer_urls: Option<String>,
     /// Token of the new cluster; must differ from the token of the backed-up cluster
     #[arg(long, value_name = "TOKEN")]
     initial_cluster_token: String,
@@ -363,8 +367,9 @@ fn beginning_with(identity: Identity, file: &SnapshotFile, store: &Summary, shar
 }
 
 fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
-    let Restore { input, name, initial_cluster, initial_cluster_token: token, data_dir, shards, bump } =
-        arguments;
+    let Restore {
+        input, name, initial_cluster, initial_cluster_token: token, data_dir, shards, bump, ..
+    } = arguments;
     let alone = initial_cluster::alone(name, None);
     let initial_cluster = if initial_cluster.is_empty() { &alone } else { initial_cluster };
     let speak_tls = initial_cluster.iter().any(|member| member.contains("=https://"));

@@ -63,6 +63,10 @@ struct Account {
 }
 
 impl Login {
+    pub(crate) fn has_user(&self) -> bool {
+        self.0.is_some()
+    }
+
     pub(crate) fn new(name: &str, password: &str) -> Login {
         let (name, password) = (name.to_owned(), password.to_owned());
         Login(Some(Arc::new(Account { name, password, sessions: Mutex::default() })))

@@ -51,7 +51,9 @@ where
     I: Message + Clone + 'static,
     O: Message + Default + 'static,
 {
-    call_with_metadata::<I, O>(connection.into(), method, request.into_request()).await.map(Response::into_inner)
+    call_with_metadata::<I, O>(connection.into(), method, request.into_request())
+        .await
+        .map(Response::into_inner)
 }
 
 /// Makes one unary call, and returns the response with its metadata.

@@ -91,6 +91,8 @@ pub(crate) struct Configs {
 /// the previous contents stay in use.
 pub struct Credentials {
     certificate: PathBuf,
+    /// See [`Policy::names_users`].
+    pub(crate) names_users: bool,
     turns: Turns,
     /// The last valid content of the files, and when a reload last ended or was reported as stuck.
     loaded: Arc<Mutex<(Configs, Instant)>>,
@@ -135,6 +137,7 @@ impl Credentials {
         let loaded = Arc::new(Mutex::new((policy.read(&files, protocols)?, Instant::now())));
         let (certificate, shared, (stop, stopped)) =
             (files.certificate.clone(), Arc::clone(&loaded), mpsc::channel());
+        let names_users = policy.names_users;
         let reload = move || {
             while stopped.recv_timeout(poll) == Err(RecvTimeoutError::Timeout) {
                 let current = policy.revocation_stamp();
@@ -156,7 +159,7 @@ impl Credentials {
             .name("certificates".to_owned())
             .spawn(reload)
             .map_err(CredentialsError::Thread)?;
-        Ok(Credentials { certificate, turns: Turns::default(), loaded, _stop: stop })
+        Ok(Credentials { certificate, names_users, turns: Turns::default(), loaded, _stop: stop })
     }
 
     /// The last valid content of the files.

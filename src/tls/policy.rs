@@ -23,6 +23,8 @@ pub(crate) struct Policy {
     pub(crate) client_pair: Option<(PathBuf, PathBuf)>,
     /// Whether outgoing connections accept every certificate.
     pub(crate) trusts_any_server: bool,
+    /// Whether a client's certificate names its user, so that it needs no password.
+    pub(crate) names_users: bool,
 }
 
 fn invalid_pair(certificate: &Path, key: &Path) -> impl Fn(rustls::Error) -> CredentialsError {

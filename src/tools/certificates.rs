@@ -48,7 +48,7 @@ pub(crate) enum Error {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// A member's name and its hosts.
+/// A member's name and its hosts, or a user's name and no hosts.
 pub(crate) type Holder = (String, Vec<String>);
 
 pub(crate) fn file(directory: &Path, name: &str, kind: &str) -> PathBuf {
@@ -100,7 +100,9 @@ pub(crate) fn make(directory: &Path, members: &[Holder], days: u32) -> Result<()
     let mut issued = Vec::from_iter(new);
     for (name, hosts) in members {
         // A member is both a server and a client of the other members.
-        issued.push(issue(&issuer, name, hosts, &[ServerAuth, ClientAuth], days)?);
+        let usages: &[ExtendedKeyUsagePurpose] =
+            if hosts.is_empty() { &[ClientAuth] } else { &[ServerAuth, ClientAuth] };
+        issued.push(issue(&issuer, name, hosts, usages, days)?);
     }
     if !exists(directory, CLIENTS) {
         issued.push(issue(&issuer, CLIENTS, &[], &[ClientAuth], days)?);

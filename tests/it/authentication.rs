@@ -132,7 +132,8 @@ fn every_member_enforces_the_accounts() {
     }
     cluster.text(0, &format!("snapshot save backup --user root:{PASSWORD}"));
     a_revocation_ends_a_watch(&cluster, &tokens);
-    change(cluster.member(0), root, "user/changepw", json!({ "name": "app", "password": PASSWORD }));
+    change(cluster.member(0), root, "user/changepw", json!({ "name": "app" }));
+    denies(cluster.member(0), "", "auth/authenticate", &json!({ "name": "app" }), "authentication failed");
     denies(cluster.member(1), app, "kv/put", &key("a0"), "invalid auth token");
 
     let pages = ["metrics", "status"]

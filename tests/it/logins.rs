@@ -118,7 +118,7 @@ fn commands_log_in_and_renew_their_tokens() {
     let mut watch = Process::start("watch", &mut shell.dkv(&format!("watch /app/a --rev 1 {app}")));
     watch.wait_for_lines(3);
 
-    shell.shows(&format!("status {app}"), &at);
+    shell.fails(&format!("status {app}"), "permission denied");
     shell.shows(&format!("member list {app}"), "one");
     for line in ["snapshot save backup", "config set dead-after 1h", "geo status", "compact 1"] {
         shell.fails(&format!("{line} {app}"), "permission denied");
@@ -263,4 +263,20 @@ fn a_certificate_names_the_user_of_a_client_and_of_a_link() {
     shell.shows(&format!("get /app/a --endpoints {at_us}"), "value");
     as_root("user revoke-role client root");
     shell.shows(&format!("geo status --endpoints {at_us}"), "permission denied");
+}
+
+#[test]
+fn a_certificate_replaces_the_password_only_with_client_cert_auth() {
+    let Some(shell) = Shell::new("user-certificates") else { return };
+    shell.shows("cert member=127.0.0.1 --directory certs", "");
+    shell.shows("cert --user root --directory certs", "certs/root.crt");
+    let flags = "--cert-file certs/member.crt --key-file certs/member.key --trusted-ca-file certs/ca.crt";
+    let [(_on, on), (_off, off)] = ["true", "false"].map(|value| {
+        let (member, address) = shell.serve(value, &format!("{flags} --client-cert-auth={value}"));
+        let at = format!("{address} --cacert certs/ca.crt --cert certs/root.crt --key certs/root.key");
+        shell.enable(&at);
+        (member, format!("get ready --endpoints {at}"))
+    });
+    shell.shows(&on, "yes");
+    shell.fails(&off, "user name is empty");
 }

@@ -214,8 +214,7 @@ fn certificates_are_made_once() {
         let mode = fs::metadata(directory.join(key)).expect("it is there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{key}");
     }
-    for (member, why) in [("a", "is not NAME=HOST"), ("../a=b", "invalid member name"), ("c=", "empty host")]
-    {
+    for (member, why) in [("a", "is not NAME=HOST"), ("../a=b", "invalid name"), ("c=", "empty host")] {
         let output = cert(&[member]).output().expect("the program is there");
         assert_eq!(output.status.code(), Some(2), "{member}");
         assert!(String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");

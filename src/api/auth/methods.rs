@@ -22,9 +22,7 @@ impl Audience {
             | ("/etcdserverpb.Cluster", "MemberList")
             | ("/dkv.Shards", "List")
             | ("/etcdserverpb.Maintenance", "Alarm") => Audience::Users,
-            ("/grpc.health.v1.Health", _)
-            | ("/etcdserverpb.Auth", "Authenticate")
-            | ("/etcdserverpb.Maintenance", "Status") => Audience::Anyone,
+            ("/grpc.health.v1.Health", _) | ("/etcdserverpb.Auth", "Authenticate") => Audience::Anyone,
             ("/etcdserverpb.Auth" | "/etcdserverpb.Maintenance" | "/dkv.Diagnostics", _)
             | ("/dkv.Geo", "Status" | "Pull") => Audience::Root,
             _ => Audience::CurrentRoot,

@@ -183,7 +183,13 @@ impl Api {
             "UserChangePassword" => {
                 let proto::AuthUserChangePasswordRequest { name, password, hashed_password } =
                     request.parse()?;
-                Change::SetPassword { name, password: self.new_password(password, &hashed_password).await? }
+                // As in etcd, an empty password locks the user out: no password matches an empty hash.
+                let password = if password.is_empty() && hashed_password.is_empty() {
+                    Secret::default()
+                } else {
+                    self.new_password(password, &hashed_password).await?
+                };
+                Change::SetPassword { name, password }
             }
             "UserGrantRole" => {
                 let proto::AuthUserGrantRoleRequest { user, role } = request.parse()?;

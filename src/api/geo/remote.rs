@@ -98,7 +98,8 @@ impl LinkTls {
 
     fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, RemoteError> {
         let read = |path: &PathBuf| {
-            tls::read_pem(path).map_err(|error| RemoteError::Credentials(format!("{}: {error}", path.display())))
+            tls::read_pem(path)
+                .map_err(|error| RemoteError::Credentials(format!("{}: {error}", path.display())))
         };
         // tonic would accept a file without certificates, and then trust no server.
         tls::certificates(&self.authorities).map_err(|error| RemoteError::Credentials(error.to_string()))?;

@@ -58,7 +58,10 @@ impl fmt::Display for Side {
 pub(crate) enum Error {
     #[error("{0}: {1}")]
     Client(Side, #[source] ClientError),
-    #[error("--from and --endpoints have the same cluster id: name two different clusters")]
+    #[error(
+        "--from and --endpoints have the same cluster id: if they are two clusters, create the target with \
+         another --initial-cluster-token"
+    )]
     SameCluster,
     #[error("{0} is sharded, so it has no single order of revisions: use `dkv snapshot restore`")]
     Sharded(Side),

@@ -148,14 +148,18 @@ impl Calls {
                 let perm = Some(Permission { perm_type: self.0.below(3) as i32, key, range_end });
                 Call::new("Auth/RoleGrantPermission", AuthRoleGrantPermissionRequest { name: role, perm })
             }
-            25..42 => Call::new(
+            25..35 => Call::new(
                 "Auth/RoleRevokePermission",
                 AuthRoleRevokePermissionRequest { role, key, range_end },
             ),
-            42..55 => grant_role(&name, &role),
-            55..61 => Call::new("Auth/UserRevokeRole", AuthUserRevokeRoleRequest { name, role }),
-            61..71 => add_role(&role),
-            71..73 => Call::new("Auth/RoleDelete", AuthRoleDeleteRequest { role }),
+            // Users would otherwise have the role root most of the time.
+            35..40 => {
+                Call::new("Auth/UserRevokeRole", AuthUserRevokeRoleRequest { name, role: "root".into() })
+            }
+            40..55 => grant_role(&name, &role),
+            55..60 => Call::new("Auth/UserRevokeRole", AuthUserRevokeRoleRequest { name, role }),
+            60..70 => add_role(&role),
+            70..73 => Call::new("Auth/RoleDelete", AuthRoleDeleteRequest { role }),
             73..79 => Call::new("Auth/RoleGet", AuthRoleGetRequest { role }),
             79..84 => Call::new("Auth/UserGet", AuthUserGetRequest { name }),
             84..88 => add_user(&name, name == NO_PASSWORD),

@@ -137,6 +137,9 @@ impl Pair {
             "Auth/Authenticate" if request.to::<AuthenticateRequest>().name == NO_PASSWORD => {
                 Some("skipped: etcd's error reveals that a user has no password, and dkv's does not")
             }
+            "Auth/UserGet" if caller == ANONYMOUS && request.to::<AuthUserGetRequest>().name.is_empty() => {
+                Some("skipped: etcd looks up the empty name for an anonymous caller, and dkv denies that")
+            }
             "Auth/RoleGrantPermission" => {
                 let AuthRoleGrantPermissionRequest { name: role, perm } = request.to();
                 let Permission { key, range_end, .. } = perm?;
