@@ -4,7 +4,7 @@
 : "${seed:?}"
 
 export CI=true CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
-# Without debug info, clippy and rustdoc share build scripts and procedural macros with the test build.
+# Build scripts and procedural macros compile faster without debug info.
 export CARGO_PROFILE_DEV_DEBUG=0
 export MIMALLOC_ALLOW_LARGE_OS_PAGES=1
 
