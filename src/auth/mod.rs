@@ -1,6 +1,6 @@
 //! Users, roles and key-range permissions as in etcd, without I/O.
 //!
-//! The accounts are rows of the store, and there is no cache. One function, [`permits`], decides every request. For a
+//! The accounts are rows of the store, and there is no cache. One function, [`permits()`], decides every request. For a
 //! write it runs when the entry is applied. For a read or a watch it runs on the view that answers. The shell checks
 //! passwords, tokens and certificates, and reduces them to a [`Caller`].
 //!

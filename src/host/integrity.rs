@@ -1,6 +1,6 @@
 //! The decisions of the corruption checks: when a member compares its keys with its peers', and what follows.
 //!
-//! A member judges only itself, and only a majority of the voters can find it corrupt. A peer that is down, lags, has
+//! A member checks only itself, and only a majority of the voters can find it corrupt. A peer that is down, lags, has
 //! compacted the revision or runs an older release gives no evidence. So such a peer can delay a verdict, but cannot
 //! cause an alarm.
 
@@ -70,7 +70,7 @@ pub(crate) enum Verdict {
     Unknown,
 }
 
-/// Judges a member with the hash `own`. `evidence` has at most one item from each other voter.
+/// Checks a member with the hash `own`. `evidence` has at most one item from each other voter.
 pub(crate) fn verdict(own: u64, is_voter: bool, voters: usize, evidence: &[Evidence]) -> Verdict {
     let count = |wanted: Evidence| evidence.iter().filter(|found| **found == wanted).count();
     let agreeing = count(Evidence::Hash(own));

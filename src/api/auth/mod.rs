@@ -1,4 +1,4 @@
-//! Finds out who makes a call, and asks [`auth::permits`](crate::auth::permits) on that caller's behalf.
+//! Finds out who makes a call, and asks [`permits()`] on that caller's behalf.
 //!
 //! The caller is a task-local value for the whole call. A task without one is anonymous.
 //!
