@@ -10,12 +10,10 @@ use crate::tools::certificates::{AUTHORITY, CLIENTS, DAYS, Holder, file, make, o
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// Each member's name, with the host names and IP addresses for its certificate
-    #[arg(required_unless_present = "user", value_name = "NAME=HOST,…")]
+    /// Each member's name, with the host names and IP addresses for its certificate; or user:NAME for a
+    /// client certificate that names a user
+    #[arg(required = true, value_name = "NAME=HOST,…")]
     members: Vec<String>,
-    /// Also issue a client certificate that names this user; may be repeated
-    #[arg(long, value_name = "NAME")]
-    user: Vec<String>,
     /// Directory for the certificates and keys; a CA is created there if it has none
     #[arg(long, value_name = "DIRECTORY", default_value = "certs")]
     directory: PathBuf,
@@ -27,7 +25,7 @@ pub(super) struct Arguments {
 /// Why a `NAME=HOST,…` argument is invalid.
 #[derive(Debug, thiserror::Error)]
 enum ArgumentError {
-    #[error("{0:?} is not NAME=HOST,…")]
+    #[error("{0:?} is not NAME=HOST,… or user:NAME")]
     Syntax(String),
     #[error(
         "invalid name {0:?}: it is used as a file name, so it must not be empty, start with a \
@@ -49,6 +47,9 @@ fn check_name(name: &str) -> Result<(), ArgumentError> {
 }
 
 fn holder(text: &str) -> Result<Holder, ArgumentError> {
+    if let Some(user) = text.strip_prefix("user:").filter(|user| !user.contains('=')) {
+        return check_name(user).map(|()| (user.to_owned(), Vec::new()));
+    }
     let (name, hosts) = text.split_once('=').ok_or_else(|| ArgumentError::Syntax(text.to_owned()))?;
     check_name(name)?;
     let hosts: Vec<_> = hosts.split(',').map(str::to_owned).collect();
@@ -63,8 +64,7 @@ fn holder(text: &str) -> Result<Holder, ArgumentError> {
 
 /// Makes what is asked for, and says how to use it.
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    let users = arguments.user.iter().map(|name| check_name(name).map(|()| (name.clone(), Vec::new())));
-    let members: Result<Vec<_>, _> = arguments.members.iter().map(|text| holder(text)).chain(users).collect();
+    let members: Result<Vec<_>, _> = arguments.members.iter().map(|text| holder(text)).collect();
     let members = match members {
         Ok(members) => members,
         Err(error) => return fail(USAGE, &error),
@@ -79,10 +79,9 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     if let Err(error) = make(&arguments.directory, &members, arguments.days) {
         return fail(FAILED, &error);
     }
-    let (directory, first) = (&arguments.directory, &members[0].0);
-    let mut text = if arguments.members.is_empty() {
-        String::new()
-    } else {
+    let (users, members): (Vec<_>, Vec<_>) = members.iter().partition(|(_, hosts)| hosts.is_empty());
+    let directory = &arguments.directory;
+    let mut text = members.first().map_or(String::new(), |(first, _)| {
         format!(
             "Keep {} off the members' machines: it can issue certificates that the cluster trusts.\nEach \
          member needs {AUTHORITY}.crt and its own certificate and key:\n\n  \
@@ -91,8 +90,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             settings(directory, first).join(" "),
             of_clients(directory),
         )
-    };
-    for name in &arguments.user {
+    });
+    for (name, _) in users {
         let [certificate, key] = ["crt", "key"].map(|kind| file(directory, name, kind).display().to_string());
         text += &format!(
             "With --client-cert-auth, the user {name} connects with --cert {certificate} --key {key}\n"

@@ -269,7 +269,7 @@ fn a_certificate_names_the_user_of_a_client_and_of_a_link() {
 fn a_certificate_replaces_the_password_only_with_client_cert_auth() {
     let Some(shell) = Shell::new("user-certificates") else { return };
     shell.shows("cert member=127.0.0.1 --directory certs", "");
-    shell.shows("cert --user root --directory certs", "certs/root.crt");
+    shell.shows("cert user:root --directory certs", "certs/root.crt");
     let flags = "--cert-file certs/member.crt --key-file certs/member.key --trusted-ca-file certs/ca.crt";
     let [(_on, on), (_off, off)] = ["true", "false"].map(|value| {
         let (member, address) = shell.serve(value, &format!("{flags} --client-cert-auth={value}"));

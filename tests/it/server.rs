@@ -239,8 +239,8 @@ fn etcdctl_works_as_it_is() {
     let refused = up.etcdctl(&["get", "b", "--rev=99"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("required revision is a future revision"));
     says(&["lease", "list"], "found 0 leases\n");
-    let users = up.etcdctl(&["user", "list"]);
-    assert!(String::from_utf8_lossy(&users.stderr).contains("does not implement"), "{users:?}");
+    says(&["role", "add", "app"], "Role app created\n");
+    says(&["role", "list"], "app\n");
 
     let mut txn = Command::new("etcdctl");
     txn.env("ETCDCTL_API", "3").args(["--endpoints", &up.endpoints[2], "txn"]);
