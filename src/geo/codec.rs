@@ -46,12 +46,12 @@ wire_fields! {
     Gap<>, 24, { after, before };
     Version<>, 17, { stamp, value };
     Change<>, 21, { key, version };
-    Cursor<>, 17, { origin, sequence, copying };
-    Pull<>, 45, { source, target, target_origin, prefix, cursor };
-    Batch<>, 92, { pull, next, copied_from, changes, is_complete, clock, frontier, gaps, acknowledged };
+    Cursor<>, 25, { origin, sequence, head, copying };
+    Pull<>, 53, { source, target, target_origin, prefix, cursor };
+    Batch<>, 108, { pull, next, copied_from, changes, is_complete, clock, frontier, gaps, acknowledged };
     Conflict<>, 37, { key, winner, loser, is_overwritten };
     Peer<>, 16, { name, id, urls };
-    Link<>, 65, { peer, cursor, acknowledged, merged, conflicts, overwritten, state_merges };
+    Link<>, 73, { peer, cursor, acknowledged, merged, conflicts, overwritten, state_merges };
     Space<>, 82, {
         prefix, phase, first_origin, origin, clock, frontier, term, gaps, is_rolled_back, sequence, swept, collected,
         tombstones, links

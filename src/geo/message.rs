@@ -18,6 +18,8 @@ pub struct Cursor {
     pub origin: u64,
     /// The last merged change of the feed.
     pub sequence: u64,
+    /// The end of the feed in the view that the last batch came from.
+    pub head: u64,
     /// The next key, during a merge of whole states. The feed is read afterwards.
     pub copying: Option<Key>,
 }
@@ -177,7 +179,7 @@ pub enum Refusal {
     Busy,
     /// The pull is meant for a cluster with another id.
     OtherCluster,
-    /// The view has not reached the cursor.
+    /// The view is older than that of the last batch.
     Behind,
     /// The batch does not start at the stored cursor.
     Stale,

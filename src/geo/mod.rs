@@ -20,7 +20,7 @@
 //!   It refuses a command for which [`State::leased_prefix`] finds a prefix.
 //! * To link, it proposes [`Command::Identify`] on both clusters, and then [`Command::Link`] with the other's id.
 //! * The leader sends [`State::pull`] to each linked cluster. The source answers with [`read_batch`], and may go on from
-//!   [`Batch::next_pull`] without waiting. Any view of the source will do.
+//!   [`Batch::next_pull`] without waiting. Any member of the source may answer.
 //! * The leader proposes [`Command::Merge`] for each batch that [has news](State::has_news) and
 //!   [is not too far ahead](Batch::is_too_far_ahead). If its own pull then differs from the batch's next, it pulls anew.
 //! * From time to time the leader proposes [`Command::Tidy`] if that [is due](State::is_tidy_due), and at once after a

@@ -3,6 +3,7 @@
 use core::fmt::Debug;
 use core::hash::Hash;
 
+use super::message::Cursor;
 use super::stamp::Version;
 
 /// The rules of the replication between clusters. Implementations have zero size.
@@ -35,6 +36,12 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
     /// Where the cursor stands after a batch that ends before the feed does.
     fn cursor_after(last_in_batch: u64, _last_in_feed: u64) -> u64 {
         last_in_batch
+    }
+
+    /// How far a view's feed must reach to continue from a cursor. An older view may list a key before the cursor that
+    /// the last batch did not have, because it had moved to the end.
+    fn least_head(cursor: &Cursor) -> u64 {
+        cursor.head
     }
 
     /// Whether a merge of whole states includes tombstones.

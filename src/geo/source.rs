@@ -15,7 +15,7 @@ const BATCH_BYTES: usize = 512 << 10;
 /// Answers a pull from a view. A cursor that the feed cannot continue starts a merge of whole states.
 pub fn read_batch<R: Rules>(view: &impl Tables, pull: &Pull) -> Result<Result<Batch, Refusal>, EngineError> {
     let state = State::of(view)?;
-    let (space, mut batch) = match empty_batch(&state, pull) {
+    let (space, mut batch) = match empty_batch::<R>(&state, pull) {
         Ok(found) => found,
         Err(refusal) => return Ok(Err(refusal)),
     };
@@ -27,22 +27,23 @@ pub fn read_batch<R: Rules>(view: &impl Tables, pull: &Pull) -> Result<Result<Ba
 }
 
 /// A batch whose `next` is the cursor to read from.
-fn empty_batch<'a>(state: &'a State, pull: &Pull) -> Result<(&'a Space, Batch), Refusal> {
+fn empty_batch<'a, R: Rules>(state: &'a State, pull: &Pull) -> Result<(&'a Space, Batch), Refusal> {
     if state.id != pull.source {
         return Err(Refusal::OtherCluster);
     }
     let space = state.space(&pull.prefix).ok_or(Refusal::NotLinked)?;
     let reverse = &space.link(pull.target).ok_or(Refusal::NotLinked)?.cursor;
+    let head = space.sequence;
     let next = if space.phase != Phase::Active {
         return Err(Refusal::Busy);
     } else if space.is_rolled_back {
         return Err(Refusal::RolledBack);
     } else if pull.cursor.origin != space.origin || pull.cursor.sequence < space.collected {
-        Cursor { origin: space.origin, sequence: space.sequence, copying: Some(space.prefix.clone()) }
-    } else if pull.cursor.sequence > space.sequence {
+        Cursor { origin: space.origin, sequence: head, head, copying: Some(space.prefix.clone()) }
+    } else if head < R::least_head(&pull.cursor) {
         return Err(Refusal::Behind);
     } else {
-        pull.cursor.clone()
+        Cursor { head, ..pull.cursor.clone() }
     };
     let follows_target = reverse.origin == pull.target_origin && reverse.copying.is_none();
     let batch = Batch {

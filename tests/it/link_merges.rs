@@ -190,3 +190,9 @@ fn a_merge_replaces_a_bounded_amount_of_values() {
     let left = [(); 2].map(|()| regions.work(0, 1).then(|| regions.all[1].values().len()));
     assert_eq!(left, [Some(1), Some(0)]);
 }
+
+/// In this seed a member that lagged ended a feed which another member had begun, and a key was skipped.
+#[test]
+fn an_older_view_does_not_continue_a_feed() {
+    assert_eq!(Run::new(20_261_227_000_324, false).run().violations, Vec::new());
+}

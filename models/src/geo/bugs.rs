@@ -1,6 +1,6 @@
 //! Injected bugs of the replication between clusters. Each replaces one of the [`Rules`].
 
-use dkv::geo::{Rules, Shipped, Version};
+use dkv::geo::{Cursor, Rules, Shipped, Version};
 
 use crate::checker::injection::{active_bug, bugs};
 
@@ -25,6 +25,9 @@ bugs! {
     CursorUnchecked "cursor-unchecked"
         "A batch is merged although the one before it was lost."
         in "geo-batches", breaks no_write_lost | no_outranked_value;
+    OlderViewContinues "older-view-continues"
+        "A member that lags continues the feed after a batch from a later view."
+        in "geo-lagging-member", breaks no_outranked_value;
     MergedWritesRestamped "merged-writes-restamped"
         "A merged write gets a new stamp, and travels on as a new write."
         in "geo-conflict", breaks only_clients_write;
@@ -84,6 +87,10 @@ impl Rules for Injected {
         } else {
             Shipped::cursor_after(last_in_batch, last_in_feed)
         }
+    }
+
+    fn least_head(cursor: &Cursor) -> u64 {
+        if is(GeoBug::OlderViewContinues) { cursor.sequence } else { Shipped::least_head(cursor) }
     }
 
     fn copies_tombstones() -> bool {

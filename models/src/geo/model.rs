@@ -22,6 +22,7 @@ const SETTLE_STEPS_MAX: usize = 200;
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(super) struct State {
     regions: [Hashed<Region>; REGIONS],
+    lagging: Option<Hashed<Region>>,
     backup: Option<Hashed<Region>>,
     writes: Hashed<Writes>,
     /// How many steps of the script are done.
@@ -51,6 +52,8 @@ pub(super) enum Action {
     },
     /// A copy of a batch in the network arrives.
     Deliver(usize),
+    /// This region merges a batch from the member that lags.
+    MergeLagging(usize),
     Tidy(usize),
 }
 
@@ -79,7 +82,14 @@ impl GeoModel {
     }
 
     fn news(&self, state: &State, from: usize, to: usize) -> Option<Hashed<Batch>> {
-        let (source, target) = (&state.regions[from], &state.regions[to]);
+        self.news_of(&state.regions[from], &state.regions[to])
+    }
+
+    fn lagging_news(&self, state: &State, to: usize) -> Option<Hashed<Batch>> {
+        with_bug(self.bug, || self.news_of(state.lagging.as_ref()?, &state.regions[to]))
+    }
+
+    fn news_of(&self, source: &Hashed<Region>, target: &Hashed<Region>) -> Option<Hashed<Batch>> {
         self.news.of(&(source, target), || target.news::<Injected>(source).map(Hashed::from))
     }
 
@@ -133,6 +143,7 @@ impl GeoModel {
                 self.execute(state, a, &unlink(b))?;
                 self.execute(state, b, &unlink(a))?;
             }
+            Step::Lag(at) => state.lagging = Some(state.regions[at].clone()),
             Step::Backup(at) => state.backup = Some(state.regions[at].restored().into()),
             Step::Restore(at) => {
                 state.regions[at] = state.backup.take().expect("the script has made a backup")
@@ -166,6 +177,7 @@ impl GeoModel {
                 return Ok(());
             }
             Action::Merge { from, to } => (to, news(from, to)),
+            Action::MergeLagging(to) => (to, self.lagging_news(state, to).expect("the action is enabled")),
             Action::Deliver(place) => state.delayed[place].clone(),
         };
         self.execute(state, to, &Command::Merge(Batch::clone(&batch)))
@@ -189,7 +201,15 @@ impl Model for GeoModel {
 
     fn init_states(&self) -> Vec<State> {
         let (regions, writes) = (std::array::from_fn(|_| Region::raised().into()), Writes::new().into());
-        let state = State { regions, backup: None, writes, done: 0, delayed: Vec::new(), violation: None };
+        let state = State {
+            regions,
+            lagging: None,
+            backup: None,
+            writes,
+            done: 0,
+            delayed: Vec::new(),
+            violation: None,
+        };
         vec![self.after(state, |state| {
             self.scenario.setup.iter().try_for_each(|step| self.take_step(state, *step, 0))
         })]
@@ -212,6 +232,9 @@ impl Model for GeoModel {
                 actions.extend([false, true].map(|skips_one| Action::Send { from, to, skips_one }));
             }
         }
+        actions.extend(
+            (0..REGIONS).filter(|to| self.lagging_news(state, *to).is_some()).map(Action::MergeLagging),
+        );
         actions.extend((0..state.delayed.len()).map(Action::Deliver));
     }
 

@@ -1,6 +1,6 @@
 //! The scenarios of the model, and their pinned counts.
 
-use self::Step::{Backup, Delete, Link, Put, Restore, Settle, Unlink};
+use self::Step::{Backup, Delete, Lag, Link, Put, Restore, Settle, Unlink};
 
 /// What a client or an operator does. The numbers are regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,6 +10,8 @@ pub(super) enum Step {
     /// Links two regions in both directions.
     Link(usize, usize),
     Unlink(usize, usize),
+    /// One member of a region stops applying entries, and still answers pulls.
+    Lag(usize),
     Backup(usize),
     /// Replaces a region by the backup.
     Restore(usize),
@@ -71,7 +73,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "geo-batches",
-        pinned: (141_702, 525_055),
+        pinned: (149_455, 550_102),
         setup: &[Link(0, 1), Link(1, 2), Settle],
         script: &[Put(0, "/a"), Put(0, "/b"), Delete(1, "/a")],
         clocks: &[10],
@@ -80,8 +82,16 @@ pub const SCENARIOS: &[Scenario] = &[
         ..BASE
     },
     Scenario {
+        name: "geo-lagging-member",
+        pinned: (8_922, 23_127),
+        setup: &[Link(0, 1), Link(1, 2), Put(0, "/a"), Settle],
+        script: &[Delete(0, "/a"), Put(0, "/b"), Lag(0), Put(0, "/a")],
+        clocks: &[10],
+        ..BASE
+    },
+    Scenario {
         name: "geo-first-link",
-        pinned: (105_638, 328_499),
+        pinned: (153_317, 475_877),
         setup: &[Put(0, "/a"), Put(0, "/b"), Put(1, "/b"), Link(0, 1), Link(1, 2)],
         script: &[Delete(0, "/b")],
         clocks: &[10],
@@ -89,7 +99,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "geo-restore",
-        pinned: (18_661, 52_708),
+        pinned: (21_373, 61_164),
         setup: &[Link(0, 1), Link(1, 2), Put(0, "/a"), Settle, Backup(0)],
         script: &[Delete(0, "/a"), Restore(0), Put(0, "/b"), Link(0, 1)],
         is_strict: false,
@@ -97,7 +107,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "geo-lost-region",
-        pinned: (3_290, 8_343),
+        pinned: (3_729, 9_657),
         setup: &[Link(0, 1), Link(1, 2), Settle, Put(0, "/a"), Backup(0), Put(0, "/b")],
         script: &[Unlink(0, 1), Delete(1, "/a"), Restore(0), Link(0, 1)],
         clocks: &[10],
