@@ -126,7 +126,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "geo-three-writers",
         is_deep: true,
-        pinned: (1_872_661, 6_252_677),
+        pinned: (2_552_682, 8_542_247),
         script: &[Put(0, "/a"), Put(1, "/a"), Put(2, "/b")],
         ..BASE
     },
