@@ -34,7 +34,8 @@ fn as_etcd(directory: &Path) -> Command {
         symlink(env!("CARGO_BIN_EXE_dkv"), &link).expect("the directory is writable");
     }
     let mut command = Command::new(link);
-    command.current_dir(directory);
+    // Cargo passes a `DKV_*` variable of the build script to tests, and a member logs unknown ones.
+    command.current_dir(directory).env_clear();
     command
 }
 
