@@ -7,6 +7,7 @@ use core::task::{Context, Poll, Waker};
 use super::Closed;
 use super::rules::{Rules, Strict};
 use super::sync::Shared;
+use super::wakeups::Wakeup;
 
 struct State<T> {
     outcome: Option<Result<T, Closed>>,
@@ -40,6 +41,15 @@ impl<T, R: Rules> Responder<T, R> {
     /// Answers. If nobody waits any more, the answer is dropped.
     pub fn answer(mut self, answer: T) {
         self.settle(Ok(answer));
+    }
+
+    /// As [`answer`](Responder::answer), but leaves the wake-up to the caller.
+    pub fn answer_quietly(mut self, answer: T) -> Wakeup {
+        let settle = |state: &mut State<T>| {
+            state.outcome = Some(Ok(answer));
+            state.sleeper.take()
+        };
+        Wakeup(self.shared.take().and_then(|shared| shared.with(settle)))
     }
 
     /// Whether the [`Pending`] is dropped, so that no answer is needed.

@@ -7,12 +7,14 @@
 //! | the member's durable log position, for its peers | [`watch()`] of a version alone (a watermark) |
 //! | a view of the store with its applied index | [`watch()`] of a value |
 //! | the outcome of a request | [`answer()`] |
+//! | client connections to the worker threads | [`pool()`] |
 //!
 //! Every wait is a future, so it works on any executor. A thread waits with [`block_on`].
 //!
 //! **Batching.** A consumer takes all waiting values at once, and only the first of them wakes it. One sync
 //! serves all writes that arrived during the previous sync ([`commit_in_groups`]). Reads share a ReadIndex
-//! ([`Rounds`]).
+//! ([`Rounds`]). A producer can defer its [`Wakeups`] to the end of a batch, and a [`Relay`] wakes many tasks of
+//! one thread with one system call.
 //!
 //! **Overload.** A full queue returns the value at once, so the server can refuse the request.
 //!
@@ -43,7 +45,8 @@
 //! ```
 //!
 //! Each operation is a short critical section under one lock. It takes constant time, except that a watch
-//! keeps its waiters in a sorted map. Under a lock, the only foreign code that runs is `Clone` and `Ord`.
+//! keeps its waiters in a sorted map and a pool compares all its workers.
+//! Under a lock, the only foreign code that runs is `Clone` and `Ord`.
 //! There are no atomics. `cargo test -p dkv-proofs interleavings` explores the interleavings.
 //!
 //! # Other shared state
@@ -65,20 +68,24 @@
 
 mod answer;
 mod commit;
+mod pool;
 mod queue;
 mod rounds;
 mod rules;
 mod sync;
 mod thread;
+mod wakeups;
 mod watch;
 
 pub use answer::{Pending, Responder, answer, answer_under};
 pub use commit::commit_in_groups;
+pub use pool::{Assignment, Inbox, Pool, pool};
 pub use queue::{Receiver, Refused, Sender, queue, queue_under};
 pub use rounds::Rounds;
 pub use rules::{Rules, Strict};
 pub use sync::Shared;
 pub use thread::block_on;
+pub use wakeups::{Relay, Wakeup, Wakeups, relay};
 pub use watch::{Publisher, View, Watch, watch, watch_under};
 
 /// The other end is gone: what was waited for does not come.

@@ -9,6 +9,7 @@ use core::task::{Context, Poll, Waker};
 use super::Closed;
 use super::rules::{Rules, Strict};
 use super::sync::Shared;
+use super::wakeups::Wakeup;
 
 struct State<T> {
     /// The oldest first.
@@ -17,11 +18,24 @@ struct State<T> {
     senders: usize,
     /// There is a consumer.
     open: bool,
-    /// The consumer's waker, while he sleeps.
+    /// The consumer's waker, while it sleeps.
     sleeper: Option<Waker>,
 }
 
-/// The producers' end. When the last one is dropped, the consumer is told after he has taken the rest.
+impl<T> State<T> {
+    fn add<R: Rules>(&mut self, value: T) -> Result<(), Refused<T>> {
+        if !self.open {
+            return Err(Refused::Closed(value));
+        }
+        if !R::has_room(self.waiting.len(), self.capacity) {
+            return Err(Refused::Full(value));
+        }
+        self.waiting.push(value);
+        Ok(())
+    }
+}
+
+/// The producers' end. When the last one is dropped, the consumer is told after it has taken the rest.
 pub struct Sender<T, R: Rules = Strict> {
     shared: Arc<Shared<State<T>, R>>,
 }
@@ -57,23 +71,22 @@ pub fn queue_under<T, R: Rules>(capacity: usize) -> (Sender<T, R>, Receiver<T, R
 }
 
 impl<T, R: Rules> Sender<T, R> {
-    /// Adds a value without waiting, and wakes the consumer if he sleeps: once for all that he then finds.
+    /// Adds a value without waiting, and wakes the consumer if it sleeps: once for the whole batch.
     ///
     /// # Errors
     ///
     /// The value, if it was not taken; it has no effect then.
     pub fn push(&self, value: T) -> Result<(), Refused<T>> {
-        let add = |state: &mut State<T>| {
-            if !state.open {
-                return Err(Refused::Closed(value));
-            }
-            if !R::has_room(state.waiting.len(), state.capacity) {
-                return Err(Refused::Full(value));
-            }
-            state.waiting.push(value);
-            Ok(())
-        };
-        R::change(&self.shared, add, |state| state.sleeper.take())
+        R::change(&self.shared, |state| state.add::<R>(value), |state| state.sleeper.take())
+    }
+
+    /// As [`push`](Sender::push), but leaves the wake-up to the caller. A consumer that is awake may take the value earlier.
+    ///
+    /// # Errors
+    ///
+    /// The value, if it was not taken.
+    pub fn push_quietly(&self, value: T) -> Result<Wakeup, Refused<T>> {
+        self.shared.with(|state| state.add::<R>(value).map(|()| Wakeup(R::defer(&mut state.sleeper))))
     }
 
     /// Whether the consumer is gone: for a producer who has nothing to push now.
@@ -117,9 +130,11 @@ impl<T, R: Rules> Receiver<T, R> {
                 return Some(Err(Closed));
             }
             mem::swap(&mut state.waiting, batch);
-            (!batch.is_empty()).then_some(Ok(()))
+            // A quiet push leaves the waker in place. It is dropped outside of the section.
+            (!batch.is_empty()).then(|| Ok(state.sleeper.take()))
         };
         R::find_or_sleep(&self.shared, find, |state| R::leave_waker(&mut state.sleeper, context.waker()))
+            .map_ok(drop)
     }
 
     /// Whether the last producer is gone, so that nothing comes but what may still wait: for a consumer who is busy.

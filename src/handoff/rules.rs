@@ -46,6 +46,21 @@ pub trait Rules: Send + Sync + Sized + 'static {
         sleeper.replace(waker.clone())
     }
 
+    /// Returns the waker for a deferred wake-up. The sleeper stays registered, so that a slow producer does not delay
+    /// the values of other producers.
+    fn defer(sleeper: &mut Option<Waker>) -> Option<Waker> {
+        sleeper.clone()
+    }
+
+    /// Chooses a worker and counts its new job. Both are one section, or concurrent jobs would go to the same worker.
+    fn assign(loads: &Shared<Vec<usize>, Self>, choose: impl FnOnce(&[usize]) -> usize) -> usize {
+        loads.with(|loads| {
+            let worker = choose(loads);
+            loads[worker] += 1;
+            worker
+        })
+    }
+
     /// Whether a queue in which `waiting` values wait takes one more.
     fn has_room(waiting: usize, capacity: usize) -> bool {
         waiting < capacity
