@@ -25,7 +25,10 @@ use tonic::body::Body;
 
 use super::authority::Legal;
 use super::budget::Share;
-use super::{Api, Listener, errors, is_grpc};
+use super::cork::Corked;
+use super::sockets::Socket;
+use super::workers::{Job, Workers};
+use super::{Api, Listener, RequestLimits, errors, is_grpc};
 use crate::tls::refusals::{self, Ends};
 use crate::tls::{self, ClientName, Credentials, Stream};
 
@@ -84,13 +87,19 @@ pub(super) struct Limits {
     metrics: Limit,
 }
 
+/// Raises the open-file limit as far as the system allows, and returns it.
+pub(super) fn raise_descriptor_limit() -> u64 {
+    let (current, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
+    if setrlimit(Resource::RLIMIT_NOFILE, most, most).is_ok() { most } else { current }
+}
+
 impl Limits {
-    /// Raises the open-file limit as far as the system allows, and divides it.
-    pub(super) fn of_process() -> Limits {
-        let (current, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
-        let raised = setrlimit(Resource::RLIMIT_NOFILE, most, most).is_ok();
-        let descriptors = if raised { most } else { current };
+    /// Divides the open-file limit.
+    pub(super) fn of_process(workers: Option<&Workers>) -> Limits {
+        let descriptors = raise_descriptor_limit();
         let reserved = RESERVED_DESCRIPTORS.min(descriptors.div_ceil(2));
+        // An eighth of the reserve is for the workers. The rest of their descriptors is taken from the clients.
+        let descriptors = descriptors - workers.map_or(0, Workers::descriptors).saturating_sub(reserved / 8);
         let remedy = if descriptors - reserved < CONNECTIONS_MAX {
             "Raise the open-file limit (ulimit -n), or look for a client that leaks connections"
         } else {
@@ -146,18 +155,10 @@ struct Opened {
 /// Serves connections until the API [closes](Api::close) or the task is dropped.
 pub async fn serve(listener: TcpListener, port: Port, api: Arc<Api>) {
     let service = if port.is_for_watching { Service::Watching } else { Service::All };
-    serve_on(Listener::Tcp(listener), port.credentials, service, api).await;
+    serve_on(Listener::Tcp(listener), port.credentials, service, api, None).await;
 }
 
-/// As [`serve`], for any kind of socket and service.
-pub(crate) async fn serve_on(
-    listener: Listener,
-    credentials: Option<Arc<Credentials>>,
-    service: Service,
-    api: Arc<Api>,
-) {
-    api.start_links();
-    let limits = api.intake.limits;
+pub(super) fn http_server(limits: RequestLimits) -> auto::Builder<TokioExecutor> {
     let pings = !limits.keepalive_interval.is_zero() && !limits.keepalive_timeout.is_zero();
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
@@ -167,6 +168,7 @@ pub(crate) async fn serve_on(
         .max_buf_size(HTTP1_BYTES_MAX);
     server
         .http2()
+        .auto_date_header(false)
         .timer(TokioTimer::new())
         .keep_alive_interval(pings.then_some(limits.keepalive_interval))
         .keep_alive_timeout(limits.keepalive_timeout)
@@ -174,7 +176,24 @@ pub(crate) async fn serve_on(
         .max_pending_accept_reset_streams(EARLY_CANCELLATIONS_MAX)
         .initial_stream_window_size(REQUEST_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    let server = Arc::new(server);
+    server
+}
+
+/// As [`serve`], for any kind of socket and service. With `workers`, this task only accepts.
+pub(crate) async fn serve_on(
+    listener: Listener,
+    credentials: Option<Arc<Credentials>>,
+    service: Service,
+    api: Arc<Api>,
+    workers: Option<Arc<Workers>>,
+) {
+    let spawn = |job: Job| match &workers {
+        Some(workers) => workers.spawn(job),
+        None => drop(tokio::spawn(job)),
+    };
+    let linked = Arc::clone(&api);
+    spawn(Box::pin(async move { linked.start_links() }));
+    let server = Arc::new(http_server(api.intake.limits));
     let limit =
         if service == Service::Watching { &api.connections.metrics } else { &api.connections.clients };
     let mut closing = api.closing.subscribe();
@@ -183,7 +202,7 @@ pub(crate) async fn serve_on(
             accepted = listener.accept() => accepted,
             _ = closing.wait_for(|closes| *closes) => return,
         };
-        let Ok((stream, ends)) = accepted else {
+        let Ok((socket, ends)) = accepted else {
             // The system is out of something, which others may give back meanwhile.
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
@@ -191,23 +210,24 @@ pub(crate) async fn serve_on(
         // A client that is turned away asks another member.
         let Some(permit) = limit.admit(ends) else { continue };
         let (server, api, credentials) = (Arc::clone(&server), Arc::clone(&api), credentials.clone());
-        tokio::spawn(async move {
-            let opening = open(stream, ends, credentials.as_deref(), service);
+        spawn(Box::pin(async move {
+            let opening = open(socket, ends, credentials.as_deref(), service);
             if let Ok(Ok(opened)) = timeout(BEGINNING_TIMEOUT, opening).await {
                 talk(&server, opened, &api).await;
             }
             drop(permit);
-        });
+        }));
     }
 }
 
 /// Performs the TLS handshake, if the port has credentials.
 async fn open(
-    stream: Stream,
+    socket: Socket,
     ends: Option<Ends>,
     credentials: Option<&Credentials>,
     service: Service,
 ) -> io::Result<Opened> {
+    let stream = socket.register()?;
     let Some(credentials) = credentials else {
         return Ok(Opened { stream, service, uses_tls: false, name: None });
     };
@@ -255,14 +275,16 @@ async fn talk(server: &auto::Builder<TokioExecutor>, opened: Opened, api: &Arc<A
             })
         }
     });
-    let mut connection = pin!(server.serve_connection(TokioIo::new(Legal::new(stream)), answer));
+    let stream = Corked::new(stream);
+    let mut connection = pin!(server.serve_connection(TokioIo::new(Legal::new(stream.clone())), answer));
     let mut closing = api.closing.subscribe();
     tokio::select! {
-        _ended = connection.as_mut() => return,
+        () = stream.drive(connection.as_mut()) => return,
         _ = closing.wait_for(|closes| *closes) => {}
     }
     // What is under way is answered, and the client is told to ask somebody else from now on.
     connection.as_mut().graceful_shutdown();
-    while timeout(STREAM_END_TIMEOUT, connection.as_mut()).await.is_err() && !share.has_only_ended_streams() {
-    }
+    while timeout(STREAM_END_TIMEOUT, stream.drive(connection.as_mut())).await.is_err()
+        && !share.has_only_ended_streams()
+    {}
 }

@@ -7,6 +7,8 @@
 //! | modules | job |
 //! |---|---|
 //! | `sockets`, `connections`, `authority` | accept connections; repair the headers of old clients |
+//! | `workers`, `cork` | the threads that serve connections; one write for many replies |
+//! | `floor` | the same stack without a store, for benchmarks |
 //! | `grpc`, `call`, [`messages`], [`proto`], `errors` | decode requests, enforce deadlines, map errors |
 //! | `stream` | run long-lived calls |
 //! | `watch`, `locks` | deliver events to watchers; serve locks and elections |
@@ -29,11 +31,13 @@ mod budget;
 mod call;
 mod cluster;
 mod connections;
+mod cork;
 mod corruption;
 mod deletes;
 pub(crate) mod diagnostics;
 mod errors;
 mod estimate;
+pub(crate) mod floor;
 mod gateway;
 pub(crate) mod geo;
 mod grpc;
@@ -65,6 +69,7 @@ mod txn_level_1;
 mod visits;
 mod walk;
 mod watch;
+mod workers;
 mod writes;
 
 use std::pin::Pin;
@@ -87,6 +92,7 @@ use self::page::events::Viewers;
 pub use self::reads::LEAST_REVISION;
 pub(crate) use self::request_limits::RequestLimits;
 pub(crate) use self::sockets::Listener;
+pub(crate) use self::workers::Workers;
 use crate::kv::{Revision, View};
 use crate::node::client::Client;
 use crate::node::links::Links;
@@ -141,7 +147,7 @@ impl Api {
             cluster,
             intake,
             http_access: gateway::Access::default(),
-            connections: Limits::of_process(),
+            connections: Limits::of_process(None),
             closing,
             unsettled: tokio::sync::watch::Sender::new(()),
             reporter,
@@ -175,6 +181,11 @@ impl Api {
     /// Lets it ask other members for their status at their peer ports.
     pub(crate) fn with_links(self, links: Links) -> Api {
         Api { links: Some(links), ..self }
+    }
+
+    /// Leaves file descriptors for these workers.
+    pub(crate) fn for_workers(self, workers: &Workers) -> Api {
+        Api { connections: Limits::of_process(Some(workers)), ..self }
     }
 
     async fn answer(self: &Arc<Api>, request: Request<Incoming>) -> Response<Body> {

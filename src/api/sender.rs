@@ -1,13 +1,13 @@
 //! Sends replies as fast as the client reads them, within the connection's [share](super::budget) of memory.
 
-use std::future::ready;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::channel::{self, Channel};
-use http_body_util::{BodyExt, Full};
+use hyper::body::Frame;
 use prost::bytes::Bytes;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
@@ -26,6 +26,7 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const CONTENDED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const OK: HeaderValue = HeaderValue::from_static("0");
 
 /// The body for the framed reply to a unary call.
 pub(super) fn body(mut reply: Reply, share: Arc<Share>, call: Call) -> Body {
@@ -35,8 +36,7 @@ pub(super) fn body(mut reply: Reply, share: Arc<Share>, call: Call) -> Body {
         Some(Ok(whole)) if reply.remaining() == 0 => {
             call.count_sent(whole.len());
             call.end(tonic::Code::Ok);
-            let trailers = HeaderMap::from_iter([(STATUS, HeaderValue::from_static("0"))]);
-            Body::new(Full::new(whole).with_trailers(ready(Some(Ok(trailers)))))
+            whole_body(whole)
         }
         first => {
             let (mut sender, body) = Sender::new(share, call, reply.reservation.take());
@@ -52,6 +52,34 @@ pub(super) fn body(mut reply: Reply, share: Arc<Share>, call: Call) -> Body {
             });
             body
         }
+    }
+}
+
+/// A body of one framed message and the status `OK`.
+pub(super) fn whole_body(message: Bytes) -> Body {
+    Body::new(Whole { message: Some(message), has_ended: false })
+}
+
+/// It states no size, so the response gets no `content-length` header.
+struct Whole {
+    message: Option<Bytes>,
+    has_ended: bool,
+}
+
+impl hyper::body::Body for Whole {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = match self.message.take() {
+            Some(message) => Frame::data(message),
+            None if std::mem::replace(&mut self.has_ended, true) => return Poll::Ready(None),
+            None => Frame::trailers(HeaderMap::from_iter([(STATUS, OK)])),
+        };
+        Poll::Ready(Some(Ok(frame)))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::tls::Stream;
 use crate::tls::refusals::Ends;
@@ -12,26 +12,34 @@ pub(crate) enum Listener {
     Unix(UnixListener),
 }
 
-impl Listener {
-    /// Moves the listener to the current runtime.
-    pub(crate) fn reregister(self) -> io::Result<Listener> {
-        match self {
-            Listener::Tcp(listener) => TcpListener::from_std(listener.into_std()?).map(Listener::Tcp),
-            Listener::Unix(listener) => UnixListener::from_std(listener.into_std()?).map(Listener::Unix),
-        }
-    }
+/// An accepted connection that belongs to no runtime yet.
+pub(super) enum Socket {
+    Tcp(std::net::TcpStream),
+    Unix(std::os::unix::net::UnixStream),
+}
 
+impl Socket {
+    /// Registers the connection with the current runtime.
+    pub(super) fn register(self) -> io::Result<Stream> {
+        Ok(match self {
+            Socket::Tcp(stream) => Box::new(TcpStream::from_std(stream)?),
+            Socket::Unix(stream) => Box::new(UnixStream::from_std(stream)?),
+        })
+    }
+}
+
+impl Listener {
     /// Waits for a connection. Only a TCP connection has addresses for the log.
-    pub(super) async fn accept(&self) -> io::Result<(Stream, Option<Ends>)> {
+    pub(super) async fn accept(&self) -> io::Result<(Socket, Option<Ends>)> {
         match self {
             Listener::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
                 // If the connection is broken, its first read fails.
                 drop(stream.set_nodelay(true));
                 let ends = Ends::of(&stream);
-                Ok((Box::new(stream), ends))
+                Ok((Socket::Tcp(stream.into_std()?), ends))
             }
-            Listener::Unix(listener) => Ok((Box::new(listener.accept().await?.0), None)),
+            Listener::Unix(listener) => Ok((Socket::Unix(listener.accept().await?.0.into_std()?), None)),
         }
     }
 }

@@ -1,17 +1,21 @@
-//! The flags of `dkv serve` for requests: their limits, tokens and the JSON gateway.
+//! The flags of `dkv serve` for requests: their threads, limits, tokens and the JSON gateway.
 
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use clap::ArgAction::Set;
 use clap::builder::{BoolishValueParser, RangedU64ValueParser};
 
-use crate::api::{Api, RequestLimits};
+use crate::api::{Api, RequestLimits, Workers};
 use crate::kv::check::TXN_OPS_CEILING;
 
 const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
 
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct ApiFlags {
+    /// Number of threads that serve clients; at most 256 [default: one per core]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=i64::from(Workers::MAX)))]
+    threads: Option<u16>,
     /// Size of the largest request; at most 10485760
     #[arg(long, value_name = "BYTES", default_value_t = DEFAULT.request_bytes, value_parser = up_to(RequestLimits::REQUEST_BYTES_CEILING))]
     max_request_bytes: usize,
@@ -51,6 +55,10 @@ fn keepalive(text: &str) -> Result<Duration, &'static str> {
 }
 
 impl ApiFlags {
+    pub(super) fn threads(&self) -> Option<NonZeroU16> {
+        self.threads.and_then(NonZeroU16::new)
+    }
+
     fn calls(&self) -> u32 {
         match self.max_concurrent_streams {
             0 => RequestLimits::CALLS_CEILING,

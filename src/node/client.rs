@@ -8,12 +8,14 @@ use tokio::time::{sleep, timeout};
 
 use super::group::donations::Donations;
 use super::group::driver::Call;
+use super::group::waiters::Waiter;
 use super::membership::admission::Refusals;
 use super::membership::liveness::SharedVerdicts;
 use super::monitor::metrics::Metrics;
 use super::monitor::quota::Filling;
 use super::monitor::stalls::Stall;
 use super::monitor::status::Status;
+use super::runtime::wake_soon;
 use super::storage::engine::{Monitor, Options, SharedEngine};
 use crate::auth::{self, Caller};
 use crate::codec::to_bytes;
@@ -315,10 +317,13 @@ impl Client {
 
     fn enqueue(&self, request: Request) -> impl Future<Output = Outcome> + use<> {
         let (responder, outcome) = answer();
-        let queued = self.calls.push(Call::Request(request, responder)).map_err(|refused| match refused {
-            Refused::Full(_) => Failure::Refused(Refusal::Busy),
-            Refused::Closed(_) => Failure::Refused(Refusal::NotLeader { hint: None }),
-        });
+        let queued =
+            self.calls.push_quietly(Call::Request(request, Waiter::new(responder))).map(wake_soon).map_err(
+                |refused| match refused {
+                    Refused::Full(_) => Failure::Refused(Refusal::Busy),
+                    Refused::Closed(_) => Failure::Refused(Refusal::NotLeader { hint: None }),
+                },
+            );
         async move {
             queued?;
             outcome.await.unwrap_or(Err(Failure::Unknown))

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`server`], [`client`] | start and stop a server; send requests to it |
 //! | `group` | one Raft group: its event loop and worker threads |
+//! | `runtime` | the runtime of a thread, and the batching of its wake-ups |
 //! | `shards` | the replicas and the routed requests of a sharded cluster |
 //! | `storage` | the write-ahead log, the engines, snapshots and other files of a data directory |
 //! | [`transport`] | packets, RPCs and gossip between members |
@@ -31,6 +32,7 @@ mod group;
 pub mod membership;
 pub(crate) mod monitor;
 mod process;
+pub(crate) mod runtime;
 pub mod server;
 pub(crate) mod shards;
 pub(crate) mod storage;

@@ -15,11 +15,13 @@ pub use super::error::ServerError;
 pub use super::extras::{Extras, Keep};
 use super::group::driver::Driver;
 use super::group::pulse::{Pulse, Pulsing};
+use super::group::thread::ConsensusThread;
 use super::group::{self, Restored, random, recorder};
 use super::membership::admission::{self, AdmissionFiles, Command};
 use super::membership::{member_file, wait_for_removal};
 use super::monitor::{event_log, quota, stalls};
 use super::process::{Event, Process};
+use super::runtime::Home;
 use super::storage::bootstrap;
 use super::storage::disk::{Directory, Disk};
 use super::storage::guard::{CHECK_INTERVAL, Guard};
@@ -76,6 +78,8 @@ pub struct Server<R = Raft> {
     /// The handle for requests to this server.
     pub client: Client,
     group: Driver<R>,
+    /// Without it, the event loop runs in the task of [`run`](Server::run).
+    spawn: Option<Spawn<R>>,
     events: Receiver<Event>,
     admission: Sender<Command>,
     guard: Guard,
@@ -84,7 +88,14 @@ pub struct Server<R = Raft> {
     linger: Duration,
 }
 
+type Spawn<R> = fn(Driver<R>) -> io::Result<ConsensusThread>;
+
 impl Server {
+    /// Gives the event loop a thread of its own. Other rules need not be `Send`, so they cannot have one.
+    pub(crate) fn with_consensus_thread(self) -> Server {
+        Server { spawn: Some(ConsensusThread::spawn), ..self }
+    }
+
     /// Opens or creates the data directory, starts the worker threads, and asks the peers for admission. Call
     /// [`run`](Server::run) next to serve requests.
     ///
@@ -178,7 +189,16 @@ impl<R: Rules> Server<R> {
         (config.is_spare, config.is_sharded) = (extras.is_spare, extras.is_sharded);
         config.region.clone_from(&extras.region);
         let group = standby.start(config, &process);
-        Ok(Server { client, group, events, admission, guard, withdrawals, linger: settings.pace.election })
+        Ok(Server {
+            client,
+            group,
+            spawn: None,
+            events,
+            admission,
+            guard,
+            withdrawals,
+            linger: settings.pace.election,
+        })
     }
 
     /// Like [`try_run`](Server::try_run), but returns the error as a message, or `None` after a requested
@@ -200,11 +220,22 @@ impl<R: Rules> Server<R> {
         log: impl Fn(Level, &str),
         shutdown: impl Future<Output = ()>,
     ) -> Result<(), ServerError> {
-        let Server { client, group, mut events, admission, guard, withdrawals, linger } = self;
+        let Server { client, group, spawn, mut events, admission, guard, withdrawals, linger } = self;
+        let (mut thread, driver) = match spawn {
+            Some(spawn) => (Some(spawn(group)?), None),
+            None => (None, Some(group)),
+        };
+        let group = async {
+            if let Some(thread) = &mut thread {
+                thread.ended().await;
+            } else if let Some(driver) = driver {
+                driver.run(Home::current()).await;
+            }
+        };
         let ended = tokio::select! {
             () = shutdown => Ok(()),
             // The worker whose end the group noticed reports why.
-            () = group.run() => {
+            () = group => {
                 let error = timeout(SHUTDOWN_WAIT, handle_events(&mut events, &log, linger, &admission)).await;
                 Err(error.unwrap_or(ServerError::WorkerEnded))
             }
@@ -221,6 +252,9 @@ impl<R: Rules> Server<R> {
                 Err(ServerError::Removed)
             }
         };
+        if let Some(thread) = thread {
+            thread.stop().await;
+        }
         // The group has stopped, so nothing relies on what peers acknowledge after this.
         drop(timeout(SHUTDOWN_WAIT, admission::ask(&admission, Command::SavePositions)).await);
         if let Err(ServerError::Refused { .. }) = ended {

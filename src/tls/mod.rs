@@ -33,7 +33,7 @@ pub(crate) use self::files::{certificates, read_pem};
 pub(crate) use self::names::{AllowedNames, ClientName, names_host};
 pub(crate) use self::policy::Policy;
 use self::refusals::Ends;
-use self::turns::Turns;
+use self::turns::in_turns;
 
 /// How often the revocation list is examined for a change.
 const REVOCATION_POLL: Duration = Duration::from_secs(1);
@@ -93,7 +93,6 @@ pub struct Credentials {
     certificate: PathBuf,
     /// See [`Policy::names_users`].
     pub(crate) names_users: bool,
-    turns: Turns,
     /// The last valid content of the files, and when a reload last ended or was reported as stuck.
     loaded: Arc<Mutex<(Configs, Instant)>>,
     /// Dropping this ends the reloading thread.
@@ -159,7 +158,7 @@ impl Credentials {
             .name("certificates".to_owned())
             .spawn(reload)
             .map_err(CredentialsError::Thread)?;
-        Ok(Credentials { certificate, names_users, turns: Turns::default(), loaded, _stop: stop })
+        Ok(Credentials { certificate, names_users, loaded, _stop: stop })
     }
 
     /// The last valid content of the files.
@@ -190,7 +189,7 @@ impl Credentials {
         ends: Option<Ends>,
         stream: Stream,
     ) -> io::Result<(Stream, Option<CertificateDer<'static>>)> {
-        let accepted = self.turns.take(TlsAcceptor::from(self.configs().server).accept(stream)).await;
+        let accepted = in_turns(TlsAcceptor::from(self.configs().server).accept(stream)).await;
         let stream = accepted.inspect_err(|error| {
             // A connection that merely ends, such as a TCP probe, is not a refusal.
             if let Some(error) = error.get_ref().and_then(|error| error.downcast_ref()) {

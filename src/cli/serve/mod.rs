@@ -38,7 +38,8 @@ use crate::node::links::Links;
 use crate::node::notes::Note;
 use crate::node::quota;
 use crate::node::recorder;
-use crate::node::server::{Extras, Settings};
+use crate::node::runtime;
+use crate::node::server::{Extras, Server, Settings};
 use crate::node::wal::SEGMENT_BYTES;
 use crate::raft::Raft;
 use crate::replica::{Rules, SnapshotPolicy};
@@ -230,20 +231,24 @@ struct Plan {
 
 /// Runs a member until it is stopped, or until it must not go on.
 pub(super) fn run(program: Program, flags: &[OsString]) -> ExitCode {
-    serve_as::<Raft, _>(program, flags, |directory| directory)
+    serve_as::<Raft, _>(program, flags, |directory| directory, Server::with_consensus_thread)
 }
 
-/// Runs a member as `dkv serve` does with these arguments, but by rules of one's own, and with whatever `disk` puts in
-/// front of its directory: so that it can be seen what a mistake there leads to. Prints and complains as the command does,
-/// and returns its status.
+/// Runs a member as `dkv serve` does, and returns its exit status. Tests inject bugs through the rules `R`, and faults
+/// through `disk`. The event loop runs on the calling thread.
 pub fn serve_by<R: Rules, D>(arguments: Vec<OsString>, disk: impl FnOnce(Directory) -> D) -> ExitCode
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
-    serve_as::<R, D>(Program::Dkv, &arguments, disk)
+    serve_as::<R, D>(Program::Dkv, &arguments, disk, |server| server)
 }
 
-fn serve_as<R: Rules, D>(program: Program, flags: &[OsString], disk: impl FnOnce(Directory) -> D) -> ExitCode
+fn serve_as<R: Rules, D>(
+    program: Program,
+    flags: &[OsString],
+    disk: impl FnOnce(Directory) -> D,
+    place_consensus: fn(Server<R>) -> Server<R>,
+) -> ExitCode
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
@@ -264,14 +269,11 @@ where
     };
     ignored.iter().chain(&plan.warnings).for_each(|warning| tracing::warn!("{warning}"));
     let grace = (TRANSFER_ELECTIONS + 1) * plan.settings.pace.election;
-    // One thread serves peers and consensus. Once it serves, it must not block on any I/O.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let outcome = runtime.map_err(ServeError::Runtime).and_then(|runtime| {
-        let signals = Signals::install(plan.until_input_ends, grace, logger.clone());
-        let outcome = runtime.block_on(serve::<R, D>(plan, &signals.map_err(ServeError::Runtime)?, disk));
-        // A name lookup or a write to standard output may still be blocked.
-        runtime.shutdown_background();
-        outcome
+    // This thread serves the peers. Once it does, it must not block on any I/O.
+    let outcome = runtime::new().map_err(ServeError::Runtime).and_then(|runtime| {
+        let signals =
+            Signals::install(plan.until_input_ends, grace, logger.clone()).map_err(ServeError::Runtime)?;
+        runtime::run(runtime, serve::<R, D>(plan, &signals, disk, place_consensus))
     });
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::Level;
 
@@ -15,7 +15,7 @@ use super::join::{self, Joining};
 use super::ports::Ports;
 use super::urls::ClientUrl;
 use super::{Plan, force};
-use crate::api::{self, Api, Listener, Service};
+use crate::api::{self, Api, Listener, Service, Workers};
 use crate::cli::listen::listen_unix;
 use crate::cli::print;
 use crate::cli::recover::RecoverError;
@@ -36,7 +36,6 @@ use crate::node::tcp::PeerPort;
 use crate::node::transport::rpc::{Introduction, JoinError, introduce};
 use crate::replica::Rules;
 use crate::shard::read_map;
-use crate::tls::Credentials;
 use crate::tools::supervisor::Event;
 
 /// How many election timeouts a stopping leader spends on transferring leadership.
@@ -47,9 +46,6 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const READY_RETRY: Duration = Duration::from_millis(50);
 
-/// The stack of the thread that serves clients. Nested transactions need as much as a main thread has.
-const CLIENT_STACK_BYTES: usize = 8 << 20;
-
 /// How many connections for routed requests may wait to be served.
 const WAITING_CALLERS_MAX: usize = 128;
 
@@ -58,6 +54,8 @@ const WAITING_CALLERS_MAX: usize = 128;
 pub(super) enum ServeError {
     #[error(transparent)]
     Runtime(io::Error),
+    #[error("cannot start the worker threads: {0}")]
+    Workers(io::Error),
     #[error("cannot listen on {address}: {source}")]
     Listen { address: String, source: io::Error },
     #[error("{}: {source}", directory.display())]
@@ -170,36 +168,11 @@ async fn log_when_ready(client: Client) {
     tracing::info!("ready to serve client requests");
 }
 
-/// Serves clients on this thread, or on another if their reads may block on the disk. That thread ends with the result.
-fn serve_clients(
-    listeners: Vec<(Listener, Option<Arc<Credentials>>, Service)>,
-    api: &Arc<Api>,
-    is_on_disk: bool,
-) -> io::Result<Option<oneshot::Sender<()>>> {
-    if !is_on_disk {
-        for (listener, credentials, service) in listeners {
-            tokio::spawn(api::serve_on(listener, credentials, service, Arc::clone(api)));
-        }
-        return Ok(None);
-    }
-    forbid_reads_on_this_thread();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (handle, (running, stopped)) = (runtime.handle().clone(), oneshot::channel());
-    std::thread::Builder::new()
-        .name("clients".to_owned())
-        .stack_size(CLIENT_STACK_BYTES)
-        .spawn(move || runtime.block_on(stopped))?;
-    let _context = handle.enter();
-    for (listener, credentials, service) in listeners {
-        handle.spawn(api::serve_on(listener.reregister()?, credentials, service, Arc::clone(api)));
-    }
-    Ok(Some(running))
-}
-
 pub(super) async fn serve<R: Rules, D>(
     mut plan: Plan,
     signals: &Signals,
     disk: impl FnOnce(Directory) -> D,
+    place_consensus: fn(Server<R>) -> Server<R>,
 ) -> Result<(), ServeError>
 where
     D: Disk<File: Send> + Send + Sync + 'static,
@@ -208,6 +181,7 @@ where
     // the system does not offer this, the server is as correct.
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_thp_disable(true).ok();
+    let workers = Arc::new(Workers::start(plan.api.threads()).map_err(ServeError::Workers)?);
     let Plan { mut settings, peers, mut links, clients, until_input_ends, credentials, is_alone, .. } = plan;
     let configured: Vec<_> = peers.iter().filter_map(|address| address.parse().ok()).collect();
     let mut peer_listeners = Vec::new();
@@ -292,6 +266,7 @@ where
         (plan.corruption.checks(), server.client.clone(), settings.identity.cluster);
     Checker { checks, first, shards: shards.clone(), links: links.clone(), cluster }.start();
     let api = Api::new(server.client.clone(), settings.identity.cluster)
+        .for_workers(&workers)
         .with_credentials(credentials)
         .with_links(links)
         .with_link_tls(plan.link_tls)
@@ -302,8 +277,16 @@ where
         Some(interval) => api.with_progress_interval(interval),
         None => api,
     });
-    let _client_thread =
-        serve_clients(listeners, &api, plan.extras.engine.is_on_disk()).map_err(ServeError::Runtime)?;
+    forbid_reads_on_this_thread();
+    for (listener, credentials, service) in listeners {
+        tokio::spawn(api::serve_on(
+            listener,
+            credentials,
+            service,
+            Arc::clone(&api),
+            Some(Arc::clone(&workers)),
+        ));
+    }
     let clients = clients.iter().map(ClientUrl::short);
     let (clients, process) = (clients.collect::<Vec<_>>().join(","), std::process::id());
     signals.set_serving();
@@ -344,7 +327,7 @@ where
                 _ = stopped.changed() => {}
             }
         };
-        let outcome = server.try_run(log, shutdown).await;
+        let outcome = place_consensus(server).try_run(log, shutdown).await;
         stop.send_replace(true);
         outcome.map_err(ServeError::Stopped)
     };

@@ -12,7 +12,7 @@ use super::snapshot_worker::Job;
 use crate::auth;
 use crate::codec::kv::ApplyError;
 use crate::engine::{FlushId, is_checkpoint};
-use crate::handoff::{Publisher, Receiver, Sender, block_on};
+use crate::handoff::{Publisher, Receiver, Sender, Wakeups, block_on};
 use crate::host::metadata::Roster;
 use crate::host::{ApplyWork, Input, ReplicaInput};
 use crate::kv::{Engine, EngineError, Revision, View};
@@ -178,8 +178,9 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         // The replica must learn that entries are applied before it learns of a snapshot that holds them.
         let written =
             |last| Input::Report(ReplicaInput::SnapshotWritten { last, size_bytes: 0, checksum: 0 });
+        let mut wakeups = Wakeups::default();
         for report in machine.into_iter().chain(out.reports).chain(out.checkpoints.into_iter().map(written)) {
-            self.report.push(report).map_err(|_| None)?;
+            wakeups.add(self.report.push_quietly(report).map_err(|_| None)?);
         }
         out.snapshots.into_iter().for_each(|snapshot| drop(self.jobs.push(snapshot)));
         Ok(())

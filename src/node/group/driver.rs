@@ -3,8 +3,9 @@
 //! The loop never waits for a disk or a peer. The [log writer](super::log_writer), the [apply thread](super::apply) and
 //! the [snapshot worker](super::snapshot_worker) run on their own threads and report back through one queue. Each turn
 //! takes everything that waits: reports first, then packets, then due timers, then client requests as one batch.
+//! It then publishes its status, carries out the effects of the whole turn, and wakes each other thread at most once.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::mem::take;
 use std::pin::pin;
@@ -13,6 +14,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
 use super::Running;
@@ -21,12 +23,12 @@ use super::clock::Clock;
 use super::pulse::Pulse;
 use super::recorder::Recorder;
 use super::snapshot_worker::Job;
-use crate::handoff::{Publisher, Receiver, Responder, Sender, Watch, answer};
+use super::waiters::{Waiter, Waiters};
+use crate::handoff::{Publisher, Receiver, Responder, Sender, Wakeups, Watch, answer};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
 use crate::host::{
-    ApplyWork, CopyWork, Effect, Host, Input, Outcome, Output, Packet, Repair, Request, SnapshotWork, Thread,
-    Ticket,
+    ApplyWork, CopyWork, Effect, Host, Input, Output, Packet, Repair, Request, SnapshotWork, Thread, Ticket,
 };
 use crate::machine::Level;
 use crate::node::client::RaftStatus;
@@ -36,6 +38,7 @@ use crate::node::monitor::metrics::Metrics;
 use crate::node::monitor::stalls::Stall;
 use crate::node::monitor::status::Status;
 use crate::node::process::{Event, Process};
+use crate::node::runtime::Home;
 use crate::node::transport::ForwardedChange;
 use crate::node::transport::peers::{Lane, Peers};
 use crate::raft::{Bytes, Index, MemberChange, Message, NodeId, Refusal, RequestId, Write};
@@ -49,7 +52,7 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a [`Client`](crate::node::client::Client) sends to the loop.
 pub(crate) enum Call {
-    Request(Request, Responder<Outcome>),
+    Request(Request, Waiter),
     Status(Responder<Status>),
     /// Something that needs no answer.
     Input(Input),
@@ -93,8 +96,9 @@ pub(crate) struct Driver<R> {
     channels: Channels,
     recorder: Recorder,
     metrics: Arc<Metrics>,
-    responders: HashMap<Ticket, Responder<Outcome>>,
-    next_ticket: Ticket,
+    waiters: Waiters,
+    /// The thread of the transport.
+    transport: Home,
     /// Effects whose answers come from the transport or the admission thread.
     outstanding: JoinSet<Option<Input>>,
     /// When the oldest unanswered heartbeat went to each peer, for the round-trip metric.
@@ -129,8 +133,8 @@ impl<R: Rules> Driver<R> {
             channels,
             recorder,
             metrics,
-            responders: HashMap::new(),
-            next_ticket: 0,
+            waiters: Waiters::default(),
+            transport: Home::current(),
             outstanding: JoinSet::new(),
             heartbeats: BTreeMap::new(),
             swept_at: epoch,
@@ -149,7 +153,8 @@ impl<R: Rules> Driver<R> {
     }
 
     /// Runs until the worker threads are gone.
-    pub(crate) async fn run(mut self) {
+    pub(in crate::node) async fn run(mut self, transport: Home) {
+        self.transport = transport;
         let (mut calls, mut reports, mut packets) = (Vec::new(), Vec::new(), Vec::new());
         let mut levels = Vec::new();
         let mut timer = pin!(sleep_until(self.sample_at));
@@ -191,14 +196,16 @@ impl<R: Rules> Driver<R> {
             }
             self.submit(&mut calls);
             self.publish();
+            self.execute();
             self.recorder.flush();
+            // A busy loop never waits, but it must notice a shutdown.
+            consume_budget().await;
         }
     }
 
     fn step(&mut self, input: Input) {
         self.host.step_into(self.clock.now(), input, &mut self.output);
         self.recorder.record(&mut self.output);
-        self.execute();
     }
 
     fn follow_disk(&mut self) {
@@ -231,10 +238,9 @@ impl<R: Rules> Driver<R> {
             return;
         }
         self.swept_at = Instant::now();
-        let is_abandoned = |ticket: &Ticket| self.responders.get(ticket).is_none_or(Responder::is_abandoned);
-        let tickets: Vec<Ticket> = self.host.cancellable().filter(is_abandoned).collect();
+        let tickets: Vec<Ticket> =
+            self.host.cancellable().filter(|ticket| self.waiters.forget_if_abandoned(*ticket)).collect();
         if !tickets.is_empty() {
-            tickets.iter().for_each(|ticket| drop(self.responders.remove(ticket)));
             self.step(Input::Cancel(tickets));
         }
     }
@@ -256,20 +262,22 @@ impl<R: Rules> Driver<R> {
     }
 
     fn submit(&mut self, calls: &mut Vec<Call>) {
-        let mut requests = Vec::with_capacity(calls.len());
+        let (mut requests, mut readers) = (Vec::new(), Vec::new());
         for call in calls.drain(..) {
             match call {
-                Call::Request(Request::Propose(_), responder) if self.backlog.is_full() => {
-                    responder.answer(Err(Failure::Refused(Refusal::Busy)));
+                Call::Request(Request::Propose(_), waiter) if self.backlog.is_full() => {
+                    drop(waiter.answer(Err(Failure::Refused(Refusal::Busy))));
                 }
                 Call::Input(input) => self.step(input),
-                Call::Request(request, responder) => {
-                    self.next_ticket += 1;
-                    self.responders.insert(self.next_ticket, responder);
-                    requests.push((self.next_ticket, request));
+                Call::Request(Request::Read, waiter) => readers.push(waiter),
+                Call::Request(request, waiter) => {
+                    requests.push((self.waiters.add(waiter, Vec::new()), request))
                 }
                 Call::Status(responder) => responder.answer(Status::of(self.host.replica().node())),
             }
+        }
+        if let Some(reader) = readers.pop() {
+            requests.push((self.waiters.add(reader, readers), Request::Read));
         }
         if !requests.is_empty() {
             self.step(Input::Requests(requests));
@@ -278,14 +286,18 @@ impl<R: Rules> Driver<R> {
 
     /// Carries out the effects in order. A push fails only if its worker is gone, and then the server is stopping.
     fn execute(&mut self) {
-        let mut effects = take(&mut self.output.effects);
+        let (mut effects, mut wakeups) = (take(&mut self.output.effects), Wakeups::default());
+        // The peers are woken first, because their answers take the longest.
+        let mut sends = Wakeups::default();
+        // Whether the lease served the read whose reply comes next.
+        let mut by_lease = None;
         for effect in effects.drain(..) {
             let Channels { log, apply, snapshots, copy, peers, .. } = &mut self.channels;
             match effect {
-                Effect::Write(write) => drop(log.push(write)),
+                Effect::Write(write) => log.push_quietly(write).into_iter().for_each(|it| wakeups.add(it)),
                 Effect::Apply(work) => {
                     self.backlog.add(&work);
-                    drop(apply.push(work));
+                    apply.push_quietly(work).into_iter().for_each(|it| wakeups.add(it));
                 }
                 Effect::Copy(work) => drop(copy.push(work)),
                 Effect::Send(packet) => {
@@ -294,7 +306,7 @@ impl<R: Rules> Driver<R> {
                     {
                         self.heartbeats.entry(envelope.to).or_insert_with(Instant::now);
                     }
-                    peers.send(packet);
+                    peers.send(packet).into_iter().for_each(|it| sends.add(self.transport.share(it)));
                 }
                 Effect::Snapshot(work) => drop(snapshots.push(match work {
                     SnapshotWork::Send(envelope) => {
@@ -314,8 +326,11 @@ impl<R: Rules> Driver<R> {
                     self.channels.process.report(Event::Warning(line.to_owned()));
                 }
                 Effect::Reply(ticket, outcome) => {
-                    if let Some(responder) = self.responders.remove(&ticket) {
-                        responder.answer(outcome);
+                    let count = self.waiters.answer(ticket, outcome, &mut wakeups);
+                    match by_lease.take() {
+                        Some(true) => self.metrics.lease_reads.add(count),
+                        Some(false) => self.metrics.quorum_reads.add(count),
+                        None => {}
                     }
                 }
                 Effect::ForwardChange { request, leader, changes } => {
@@ -343,8 +358,7 @@ impl<R: Rules> Driver<R> {
                     );
                     self.channels.process.report(Event::Warning(line));
                 }
-                Effect::ReadServed { by_lease: true } => self.metrics.lease_reads.add(1),
-                Effect::ReadServed { by_lease: false } => self.metrics.quorum_reads.add(1),
+                Effect::ReadServed { by_lease: served } => by_lease = Some(served),
                 Effect::ReserveGeneration(generation) => {
                     let (responder, reserved) = answer();
                     drop(self.channels.admission.push(admission::Command::Reserve(generation, responder)));
@@ -353,6 +367,7 @@ impl<R: Rules> Driver<R> {
             }
         }
         self.output.effects = effects;
+        drop((sends, wakeups));
     }
 
     fn name(&self, id: NodeId) -> String {

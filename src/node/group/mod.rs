@@ -26,6 +26,8 @@ mod memory;
 pub(crate) mod pulse;
 pub mod recorder;
 mod snapshot_worker;
+pub(super) mod thread;
+pub(super) mod waiters;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -214,7 +214,8 @@ impl Holder {
                 () = self.launcher.stopped() => {}
             }
         };
-        let ended = server.try_run(|level, line| self.log(level, line), shutdown).await;
+        let ended =
+            server.with_consensus_thread().try_run(|level, line| self.log(level, line), shutdown).await;
         replicas().remove(&self.group);
         ended
     }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::handoff::{Receiver, Sender, queue};
+use crate::handoff::{Receiver, Sender, Wakeup, queue};
 use crate::host::Packet;
 use crate::raft::NodeId;
 use crate::replica::Forward;
@@ -51,7 +51,7 @@ impl Peers {
     }
 
     /// Queues a packet, or drops it.
-    pub(crate) fn send(&mut self, packet: Packet) {
+    pub(crate) fn send(&mut self, packet: Packet) -> Option<Wakeup> {
         let lane = match &packet {
             Packet::Forward { forward: Forward::Answer { outcome: Ok((_, response)), .. }, .. }
                 if response.size_bytes() > SMALL_BYTES_MAX =>
@@ -60,7 +60,7 @@ impl Peers {
             }
             _ => Lane::Packets,
         };
-        drop(self.queue(packet.to(), lane).push(packet));
+        self.queue(packet.to(), lane).push_quietly(packet).ok()
     }
 
     /// The queue to a peer.

@@ -23,6 +23,7 @@ use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::monitor::metrics::Metrics;
 use crate::node::monitor::report::Reporter;
+use crate::node::runtime::wake_soon;
 use crate::node::transport::addresses::Advertised;
 use crate::node::transport::handshake::{Hello, Verdict, check_level, common_version};
 use crate::node::transport::links::{Links, send};
@@ -247,7 +248,7 @@ impl Acceptor {
                 acknowledge(LogPosition::of_sender(envelope));
             }
             // An overloaded member drops packets.
-            drop(self.incoming.push(packet));
+            drop(self.incoming.push_quietly(packet).map(wake_soon));
         }
     }
 }
