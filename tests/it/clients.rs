@@ -84,16 +84,27 @@ fn one_command_compares_dkv_with_etcd() {
     }
     let data = env::temp_dir().join(format!("dkv-compare-{}", process::id()));
     let mut compare = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    let told = succeed(compare.args(["bench", "compare", "--seconds=1", "--json", "--data"]).arg(&data));
-    let told: Value = serde_json::from_str(&told).expect("it is JSON");
-    crate::release::assert_keys_remain("bench-compare", &told);
-    let loads = told["loads"].as_array().expect("there are some");
-    assert_eq!(loads.len(), 5);
+    let plot = data.join("plot.svg");
+    compare.args(["bench", "compare", "--seconds=1", "--rounds=1", "--keys=600", "--rate=100", "--json"]);
+    compare.args(["--load=sget,put-tls,kubernetes,put-rate", "--svg"]).arg(&plot).arg("--data").arg(&data);
+    let report: Value = serde_json::from_str(&succeed(&mut compare)).expect("it is JSON");
+    crate::release::assert_keys_remain("bench-compare", &report);
+    let loads = report["loads"].as_array().expect("there are some");
+    assert_eq!(loads.len(), 4);
+    let drawing = fs::read_to_string(&plot).expect("the plot exists");
     for load in loads {
-        for system in ["dkv", "etcd"] {
-            assert!(load[system]["answered"].as_u64() > Some(0), "{load}");
+        let figure = |system: &str, name: &str| load[system][name].as_f64().expect("it is a number");
+        for name in ["answered", "cpu_micros", "peak_mib"] {
+            assert!(figure("dkv", name) > 0.0 && figure("etcd", name) > 0.0, "{load}");
         }
+        for (name, above, below) in [("per_second", "dkv", "etcd"), ("cpu_micros", "etcd", "dkv")] {
+            let advantage = load["advantage"][name]["median"].as_f64().expect("it is a number");
+            assert!((advantage - figure(above, name) / figure(below, name)).abs() < 1e-6, "{load}");
+        }
+        assert_eq!(load["cpu_over_floor"]["median"].as_f64() > Some(0.0), load["name"] == "sget", "{load}");
+        assert!(drawing.contains(load["load"].as_str().expect("it is text")), "{drawing}");
     }
+    fs::remove_file(plot).expect("the plot exists");
     // Nothing is left behind, or this fails.
     fs::remove_dir(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
 }

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use crate::cli::engine_flags::size;
 use crate::cli::print;
-use crate::tools::bench::Error;
-use crate::tools::bench::engine::{self, Axis, Experiment, Figure, rounded, svg};
+use crate::tools::bench::engine::{self, Axis, Experiment, Figure, rounded};
+use crate::tools::bench::{Error, svg};
 use crate::tools::json;
 
 #[derive(clap::Args, Debug)]

@@ -1,7 +1,9 @@
 //! `dkv bench`: measures the throughput and latency of a dkv or etcd cluster.
 
 mod auth;
+mod compare;
 mod engine;
+mod floor;
 mod large;
 mod regions;
 mod shards;
@@ -17,7 +19,6 @@ use super::{FAILED, fail, print};
 use crate::client::Endpoints;
 use crate::node::EngineKind;
 use crate::tools::bench::catch_up::{self, CatchUp};
-use crate::tools::bench::compare::{self, Comparison, Row};
 use crate::tools::bench::failover::{self, Failover};
 use crate::tools::bench::keys::{self, List};
 use crate::tools::bench::leases::{self, Leases};
@@ -50,7 +51,10 @@ enum Command {
     /// Measure a mix of 10% puts and 90% linearizable reads
     Mixed(LoadArguments),
     /// Start three etcd members and three dkv members on this machine, and run the same loads against both
-    Compare(CompareArguments),
+    Compare(compare::Arguments),
+    /// Answer reads without consensus and disk, until standard input ends
+    #[command(hide = true)]
+    Floor(floor::Arguments),
     /// Compare local etcd and dkv clusters: events per second for many watchers of one prefix
     FanOut(FanOutArguments),
     /// Compare local etcd and dkv clusters: the memory of a member with many watchers of distinct keys
@@ -125,31 +129,6 @@ impl LocalArguments {
     fn setup(&self) -> Setup<'_> {
         Setup { data: self.data.as_deref(), engine: self.engine }
     }
-}
-
-#[derive(clap::Args, Debug)]
-struct CompareArguments {
-    /// Engines to compare with etcd, each in its own cluster: memory, redb or fjall
-    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = engine_flags::engine)]
-    engine: Vec<EngineKind>,
-    /// Run only the loads of puts
-    #[arg(long)]
-    puts_only: bool,
-    /// Duration of each load
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    seconds: u64,
-    /// Size of each value, in bytes
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
-    value_bytes: u32,
-    /// Number of distinct keys
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
-    keys: u64,
-    /// Directory for temporary data, on a disk that honours fsync [default: dkv in the user's data directory]
-    #[arg(long, value_name = "DIRECTORY")]
-    data: Option<PathBuf>,
-    /// Print one JSON object
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -255,7 +234,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             Command::Sget(arguments) => run_load(Operation::SerializableGet, arguments).await,
             Command::Txn(arguments) => run_load(Operation::Txn, arguments).await,
             Command::Mixed(arguments) => run_load(Operation::Mixed, arguments).await,
-            Command::Compare(arguments) => print_unless_interrupted(run_compare(arguments)).await,
+            Command::Compare(arguments) => compare::run(arguments).await,
+            Command::Floor(arguments) => Ok(floor::run(arguments).await),
             Command::FanOut(arguments) => print_unless_interrupted(run_fan_out(arguments)).await,
             Command::Watchers(arguments) => print_unless_interrupted(run_watchers(arguments)).await,
             Command::List(arguments) => print_unless_interrupted(run_list(arguments)).await,
@@ -311,29 +291,6 @@ async fn run_load(operation: Operation, arguments: &LoadArguments) -> Result<Exi
     }
     measurement.check()?;
     Ok(ExitCode::SUCCESS)
-}
-
-async fn run_compare(arguments: &CompareArguments) -> Result<String, Error> {
-    let CompareArguments { ref engine, puts_only, seconds, value_bytes, keys, ref data, json } = *arguments;
-    let (data, duration) = (data.as_deref(), Duration::from_secs(seconds));
-    let settings =
-        compare::Settings { data, engines: engine, is_puts_only: puts_only, duration, value_bytes, keys };
-    let comparison = compare::run(&settings).await?;
-    if json {
-        return Ok(json::line(&comparison));
-    }
-    let Comparison { etcd_version, sync_ms, loads } = comparison;
-    let mut text = format!("{:<38}{:^27}{:^27}\n{:<32}engine", "", "dkv", format!("etcd {etcd_version}"), "");
-    text += &format!("{:>9}{:>9}{:>9}", "/s", "p50 ms", "p99 ms").repeat(2);
-    text += "  dkv/etcd\n";
-    let columns = |of: &Measurement| format!("{:>9.0}{:>9.2}{:>9.2}", of.per_second, of.p50_ms, of.p99_ms);
-    for Row { load, engine, dkv, etcd, ratio, .. } in &loads {
-        text += &format!("{load:<32}{engine:<6}{}{}{ratio:>10.2}\n", columns(dkv), columns(etcd));
-    }
-    Ok(format!(
-        "{text}\n{MEMBERS} members each on this machine, {seconds} s for each load, values of {value_bytes} bytes; \
-         median fsync {sync_ms:.2} ms\n"
-    ))
 }
 
 async fn run_transports(

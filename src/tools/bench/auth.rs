@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, System, wait_for_history};
 use super::load::{Clients, Load, Operation};
+use super::rounds::{Spread, order};
 use super::{Error, Setup, request};
 use crate::api::proto::{
     AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
@@ -52,11 +53,7 @@ pub(crate) struct Figures {
 
 impl Figures {
     fn median(rounds: &[Figures]) -> Figures {
-        let median = |of: fn(&Figures) -> f64| {
-            let mut values = Vec::from_iter(rounds.iter().map(of));
-            values.sort_by(f64::total_cmp);
-            values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])
-        };
+        let median = |of: fn(&Figures) -> f64| Spread::of(rounds.iter().map(of)).median;
         Figures { per_second: median(|round| round.per_second), cpu_micros: median(|round| round.cpu_micros) }
     }
 }
@@ -102,8 +99,7 @@ pub(crate) async fn run(setup: Setup<'_>, rounds: u16, duration: Duration) -> Re
     let (data, mut results) = (data_directory(setup.data)?, LOADS.map(|_| [Vec::new(), Vec::new()]));
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
-        // The order alternates, so that a drift of the machine's speed favours neither.
-        for is_on in [round % 2 == 0, round % 2 == 1] {
+        for is_on in order(round, 2).map(|position| position == 1) {
             let mut cluster = Cluster::start(System::Dkv(setup.engine), &data, FIRST_PORT)?;
             cluster.wait_for_leader().await?;
             wait_for_history(&cluster.connect(0).await?).await?;

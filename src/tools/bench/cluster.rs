@@ -13,7 +13,7 @@ use super::usage::Usage;
 use super::{Error, request};
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::api::proto::{LeaseLeasesRequest, LeaseLeasesResponse};
-use crate::client::{Endpoints, submit};
+use crate::client::{ClientTls, Endpoints, submit};
 use crate::node::EngineKind;
 use crate::tools::certificates;
 use crate::tools::supervisor::ports::{self, MemberPorts};
@@ -25,22 +25,35 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two status requests.
 const POLL: Duration = Duration::from_millis(20);
 
+/// The subdirectory for the certificates of a cluster.
+const CERTIFICATES: &str = "certs";
+
 /// The size of a cluster, unless it is sharded.
 pub(crate) const MEMBERS: u16 = 3;
 
 /// The server that is measured.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum System {
     Etcd,
     Dkv(EngineKind),
-    Sharded { engine: EngineKind, members: u16, groups: u16 },
-    PeerTls { engine: EngineKind, transport: &'static str },
+    /// dkv's server stack without consensus and disk. It answers only reads.
+    Floor,
+    Sharded {
+        engine: EngineKind,
+        members: u16,
+        groups: u16,
+    },
+    PeerTls {
+        engine: EngineKind,
+        transport: &'static str,
+    },
 }
 
 impl fmt::Display for System {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             System::Etcd => f.write_str("etcd"),
+            System::Floor => f.write_str("floor"),
             System::Dkv(EngineKind::Memory) => f.write_str("dkv"),
             System::Dkv(engine) => write!(f, "dkv on {engine}"),
             System::Sharded { groups, .. } => write!(f, "dkv with {groups} groups"),
@@ -55,9 +68,16 @@ impl System {
         member: &MemberPorts,
         initial_cluster: &str,
         directory: &Path,
+        is_tls: bool,
     ) -> Result<Process, Error> {
-        let client_url = &format!("http://{}", member.client_address());
-        let peer_url = &format!("http://{}", member.peer_address());
+        let certs = directory.join(CERTIFICATES);
+        if is_tls || matches!(self, System::PeerTls { .. }) {
+            let holder = (member.name.clone(), vec!["127.0.0.1".to_owned()]);
+            certificates::make(&certs, &[holder], certificates::DAYS)?;
+        }
+        let scheme = if is_tls { "https" } else { "http" };
+        let client_url = &format!("{scheme}://{}", member.client_address());
+        let peer_url = &format!("{scheme}://{}", member.peer_address());
         let data_dir = &directory.join(&member.name);
         let flags = MemberFlags { name: &member.name, client_url, initial_cluster, data_dir };
         let mut process = match self {
@@ -67,17 +87,12 @@ impl System {
                 if let System::Sharded { groups, .. } = self {
                     dkv.command().args(["--shards", &groups.to_string()]);
                 } else if let System::PeerTls { transport, .. } = self {
-                    let certs = directory.join("certs");
-                    certificates::make(
-                        &certs,
-                        &[(member.name.clone(), vec!["127.0.0.1".to_owned()])],
-                        certificates::DAYS,
-                    )?;
                     dkv.command().args(certificates::peer_settings(&certs, &member.name));
                     dkv.command().args(["--peer-transport", transport]);
                 }
                 dkv
             }
+            System::Floor => Process::floor(&supervisor::current_exe()?, &member.name, member.client),
             System::Etcd => {
                 let mut etcd = Process::etcd(&flags);
                 etcd.command().args(["--advertise-client-urls", client_url, "--listen-peer-urls", peer_url]);
@@ -85,6 +100,9 @@ impl System {
                 etcd
             }
         };
+        if is_tls {
+            process.command().args(certificates::settings(&certs, &member.name));
+        }
         process.command().stderr(Stdio::null());
         Ok(process)
     }
@@ -96,24 +114,39 @@ pub(super) struct Cluster {
     members: Vec<Process>,
     addresses: Vec<String>,
     directory: PathBuf,
+    /// Whether clients and peers use mutual TLS.
+    is_tls: bool,
 }
 
 impl Cluster {
     /// Starts the members on free ports from `first_port` on, with their data below `data`.
     pub(super) fn start(system: System, data: &Path, first_port: u16) -> Result<Cluster, Error> {
+        Cluster::start_with(system, data, first_port, false, &[])
+    }
+
+    /// Like [`Cluster::start`], with further `flags` for each member.
+    pub(super) fn start_with(
+        system: System,
+        data: &Path,
+        first_port: u16,
+        is_tls: bool,
+        flags: &[String],
+    ) -> Result<Cluster, Error> {
+        let flags = Vec::from_iter(flags.iter().map(String::as_str));
         let directory = data.join(format!("bench-{}-{first_port}", std::process::id()));
         let size = if let System::Sharded { members, .. } = system { members } else { MEMBERS };
         let ports = ports::assign(size, &[], first_port)?;
         let mut cluster = Cluster::empty(system, directory);
+        cluster.is_tls = is_tls;
         for member in &ports {
-            cluster.add(member, &ports, &[])?;
+            cluster.add(member, &ports, &flags)?;
         }
         Ok(cluster)
     }
 
     /// A cluster whose members will have their data below `directory`.
     pub(super) fn empty(system: System, directory: PathBuf) -> Cluster {
-        Cluster { system, members: Vec::new(), addresses: Vec::new(), directory }
+        Cluster { system, members: Vec::new(), addresses: Vec::new(), directory, is_tls: false }
     }
 
     /// Starts a member with further `flags`. `peers` is its initial cluster.
@@ -123,10 +156,15 @@ impl Cluster {
         peers: &[MemberPorts],
         flags: &[&str],
     ) -> Result<(), Error> {
-        let scheme = if matches!(self.system, System::PeerTls { .. }) { "https" } else { "http" };
+        let scheme =
+            if self.is_tls || matches!(self.system, System::PeerTls { .. }) { "https" } else { "http" };
         let peers = peers.iter().map(|peer| format!("{}={scheme}://{}", peer.name, peer.peer_address()));
-        let mut process =
-            self.system.process(member, &peers.collect::<Vec<_>>().join(","), &self.directory)?;
+        let mut process = self.system.process(
+            member,
+            &peers.collect::<Vec<_>>().join(","),
+            &self.directory,
+            self.is_tls,
+        )?;
         process.command().args(flags);
         process.start()?;
         self.members.push(process);
@@ -135,7 +173,12 @@ impl Cluster {
     }
 
     pub(super) fn endpoints(&self) -> Endpoints {
-        Endpoints::plain(self.addresses.clone())
+        let mut endpoints = Endpoints::plain(self.addresses.clone());
+        if self.is_tls {
+            endpoints.credentials =
+                ClientTls::new(certificates::client_files(&self.directory.join(CERTIFICATES)));
+        }
+        endpoints
     }
 
     /// Opens a new connection to a member.
@@ -164,7 +207,7 @@ impl Cluster {
     }
 
     pub(super) async fn status(&self, member: usize) -> Result<StatusResponse, Error> {
-        let endpoint = Endpoints::plain(vec![self.addresses[member].clone()]);
+        let endpoint = self.endpoints().only(&self.addresses[member]);
         Ok(submit(&endpoint, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?)
     }
 
@@ -188,6 +231,21 @@ impl Cluster {
             sleep(POLL).await;
         }
         Err(Error::NoLeader { system: self.system, timeout: ELECTION_TIMEOUT })
+    }
+
+    /// Waits until every member accepts connections.
+    pub(super) async fn wait_for_ports(&mut self) -> Result<(), Error> {
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        for member in 0..self.members.len() {
+            while let Err(error) = self.connect(member).await {
+                self.check_running()?;
+                if Instant::now() > deadline {
+                    return Err(error);
+                }
+                sleep(POLL).await;
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a member has exited on its own.
@@ -221,6 +279,10 @@ impl Cluster {
 
     /// Kills the members and waits for them, so that none writes while the data is removed.
     pub(super) async fn stop(mut self) {
+        self.kill_all().await;
+    }
+
+    pub(super) async fn kill_all(&mut self) {
         for member in &mut self.members {
             member.kill().await;
         }
@@ -230,7 +292,11 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.members.clear();
-        fs::remove_dir_all(&self.directory).ok();
+        // A member that was just killed may still create a file.
+        if fs::remove_dir_all(&self.directory).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
+            std::thread::sleep(10 * POLL);
+            fs::remove_dir_all(&self.directory).ok();
+        }
     }
 }
 

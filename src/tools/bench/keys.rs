@@ -3,13 +3,16 @@
 use prost::Message;
 use serde::Serialize;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+use tonic::transport::Channel;
 
 use super::cluster::{Cluster, MEMBERS};
+use super::load::Requester;
 use super::side_by_side::{self, SideBySide};
-use super::{Error, Setup, dataset, join, request};
+use super::{Error, SILENCE_MAX, Setup, dataset, join, request};
 use crate::api::messages::{PutRequest, RangeRequest, Request, RequestOp, ResponseHeader, TxnRequest};
-use crate::client::prefix_end;
+use crate::client::{Connection, call};
 
 /// The prefix of all keys.
 pub(super) const PREFIX: &[u8] = b"bench/";
@@ -74,12 +77,69 @@ pub(super) async fn put(
     join(writers).await
 }
 
+/// Puts the first `keys` keys in large transactions.
+pub(super) async fn fill(cluster: &Cluster, keys: u32, value_bytes: u32) -> Result<(), Error> {
+    put(cluster, keys, (TXN_BYTES / value_bytes.max(1)).clamp(1, TXN_PUTS), value_bytes).await
+}
+
+/// The current revision, from a linearizable read.
+pub(super) async fn revision(channel: &Channel) -> Result<i64, Error> {
+    let get = RangeRequest { key: key(0), ..RangeRequest::default() };
+    let page: Page = request(channel, "/etcdserverpb.KV/Range", get).await?;
+    Ok(page.header.unwrap_or_default().revision)
+}
+
 /// The keys to list.
 #[derive(Clone, Copy)]
 pub(crate) struct List {
     pub(crate) keys: u32,
     pub(crate) page_keys: u32,
     pub(crate) value_bytes: u32,
+}
+
+/// Lists the keys again and again, one page per request. Checks each page's size and count.
+pub(super) struct Pager {
+    channel: Connection,
+    list: List,
+    /// The first key of the next page.
+    first: u32,
+    /// The revision of the current list, or 0 if its first page will choose the latest.
+    revision: i64,
+}
+
+impl Pager {
+    pub(super) fn new(channel: Connection, list: List, revision: i64) -> Pager {
+        Pager { channel, list, first: 0, revision }
+    }
+
+    pub(super) fn is_in_list(&self) -> bool {
+        self.first > 0
+    }
+}
+
+impl Requester for Pager {
+    async fn request(&mut self) -> Result<(), Status> {
+        let Pager { list: List { keys, page_keys, .. }, first, revision, .. } = *self;
+        let (key, range_end, limit) = (key(first), key(keys), page_keys.into());
+        let range = RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() };
+        let page: Page = call(self.channel.clone(), "/etcdserverpb.KV/Range", range).await?;
+        let remaining = u64::from(keys - first);
+        for (what, expected, actual) in [
+            ("remaining keys", remaining, page.count),
+            ("keys in a page", remaining.min(page_keys.into()), page.kvs.len() as u64),
+        ] {
+            if actual != expected {
+                return Err(Error::Count { what, expected, actual }.into());
+            }
+        }
+        self.first += page_keys;
+        if self.first >= keys {
+            (self.first, self.revision) = (0, 0);
+        } else if revision == 0 {
+            self.revision = page.header.unwrap_or_default().revision;
+        }
+        Ok(())
+    }
 }
 
 #[derive(Serialize)]
@@ -89,34 +149,21 @@ pub(crate) struct Listing {
     pub(crate) keys_per_second: f64,
 }
 
-/// Fills the store, and lists it at a revision that later puts have made a past one. Checks each page's size and count.
+/// Fills the store, and lists it at a revision that later puts have made a past one.
 pub(crate) async fn list(setup: Setup<'_>, load: List) -> Result<SideBySide<Listing>, Error> {
     let List { keys, page_keys, value_bytes } = load;
     side_by_side::run(setup, async |cluster| {
-        put(cluster, keys, (TXN_BYTES / value_bytes.max(1)).clamp(1, TXN_PUTS), value_bytes).await?;
+        fill(cluster, keys, value_bytes).await?;
         let channel = cluster.connect(0).await?;
-        let read = async |range| request::<_, Page>(&channel, "/etcdserverpb.KV/Range", range).await;
-        let filled = read(RangeRequest { key: key(0), ..RangeRequest::default() }).await?;
-        let revision = filled.header.unwrap_or_default().revision;
+        let mut pager = Pager::new(channel.clone().into(), load, revision(&channel).await?);
         put(cluster, keys.min(CHANGED_KEYS), 1, value_bytes).await?;
 
-        let start = Instant::now();
-        for first in (0..keys).step_by(page_keys as usize) {
-            let (key, range_end, limit) = (key(first), prefix_end(PREFIX), page_keys.into());
-            let page =
-                read(RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() }).await?;
-            let remaining = u64::from(keys - first);
-            for (what, expected, actual) in [
-                ("remaining keys", remaining, page.count),
-                ("keys in a page", remaining.min(page_keys.into()), page.kvs.len() as u64),
-            ] {
-                if actual != expected {
-                    return Err(Error::Count { what, expected, actual });
-                }
-            }
+        let (start, pages) = (Instant::now(), keys.div_ceil(page_keys));
+        for _ in 0..pages {
+            timeout(SILENCE_MAX, pager.request()).await.map_err(|_| Error::Silence)??;
         }
         let seconds = start.elapsed().as_secs_f64();
-        Ok(Listing { pages: keys.div_ceil(page_keys), seconds, keys_per_second: f64::from(keys) / seconds })
+        Ok(Listing { pages, seconds, keys_per_second: f64::from(keys) / seconds })
     })
     .await
 }

@@ -13,10 +13,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use super::Error;
+use super::keys::Skipped;
+use super::rounds::Spread;
+use super::{Error, SILENCE_MAX, dataset};
 use crate::api::messages::{
-    Compare, CompareResult, CompareTarget, PutRequest, PutResponse, RangeRequest, RangeResponse, Request,
-    RequestOp, TargetUnion, TxnRequest, TxnResponse,
+    Compare, CompareResult, CompareTarget, PutRequest, RangeRequest, Request, RequestOp, TargetUnion,
+    TxnRequest,
 };
 use crate::client::{Connection, Endpoints, TIMEOUT, call};
 use crate::cluster::random::Random;
@@ -58,7 +60,7 @@ pub(crate) struct Load {
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Measurement {
     pub(crate) seconds: f64,
-    answered: usize,
+    pub(super) answered: usize,
     failed: usize,
     pub(crate) per_second: f64,
     pub(crate) p50_ms: f64,
@@ -92,6 +94,22 @@ impl Measurement {
             p999_ms: percentile_ms(999),
             max_ms: percentile_ms(1000),
             a_failure: failures.into_iter().next(),
+        }
+    }
+
+    /// The median of each figure over rounds without failures.
+    pub(super) fn median(rounds: &[&Measurement]) -> Measurement {
+        let median = |of: fn(&Measurement) -> f64| Spread::of(rounds.iter().copied().map(of)).median;
+        Measurement {
+            answered: median(|round| round.answered as f64) as usize,
+            seconds: median(|round| round.seconds),
+            per_second: median(|round| round.per_second),
+            p50_ms: median(|round| round.p50_ms),
+            p99_ms: median(|round| round.p99_ms),
+            p999_ms: median(|round| round.p999_ms),
+            max_ms: median(|round| round.max_ms),
+            failed: 0,
+            a_failure: None,
         }
     }
 
@@ -129,66 +147,82 @@ struct Shared {
     completed: AtomicU64,
 }
 
-struct Client {
+/// One client of a closed loop.
+pub(super) trait Requester: Send + 'static {
+    /// Sends the next request, and waits until it is complete.
+    fn request(&mut self) -> impl Future<Output = Result<(), Status>> + Send;
+}
+
+/// Sends the requests of a [`Load`] for random keys.
+pub(super) struct Client {
     channel: Connection,
     load: Load,
-    value: Vec<u8>,
     random: Random,
 }
 
 impl Client {
+    pub(super) fn new(channel: Connection, load: Load, seed: u64) -> Client {
+        Client { channel, load, random: Random::new(seed) }
+    }
+}
+
+impl Requester for Client {
     async fn request(&mut self) -> Result<(), Status> {
-        let Load { operation, keys, .. } = self.load;
-        let (key, channel) =
-            (format!("bench/{:012}", self.random.below(keys)).into_bytes(), self.channel.clone());
+        let Load { operation, keys, value_bytes, .. } = self.load;
+        let (key, channel) = (dataset::key(self.random.below(keys)), self.channel.clone());
         let is_put =
             operation == Operation::Put || operation == Operation::Mixed && self.random.below(10) == 0;
-        let put = PutRequest { key: key.clone(), value: self.value.clone(), ..PutRequest::default() };
+        let put = |key| PutRequest { key, value: vec![b'v'; value_bytes as usize], ..PutRequest::default() };
         if is_put {
-            call::<_, PutResponse>(channel, "/etcdserverpb.KV/Put", put).await.map(drop)
+            call::<_, Skipped>(channel, "/etcdserverpb.KV/Put", put(key)).await.map(drop)
         } else if operation == Operation::TwoGroups {
-            let tagged = |tag: &[u8]| PutRequest { key: [tag, &key].concat(), ..put.clone() };
+            let tagged = |tag: &[u8]| put([tag, &key].concat());
             let success =
                 DISTANT_TAGS.map(|tag| RequestOp { request: Some(Request::Put(tagged(tag))) }).into();
             let txn = TxnRequest { success, ..TxnRequest::default() };
-            call::<_, TxnResponse>(channel, "/etcdserverpb.KV/Txn", txn).await.map(drop)
+            call::<_, Skipped>(channel, "/etcdserverpb.KV/Txn", txn).await.map(drop)
         } else if operation == Operation::Txn {
             let exists = Compare {
                 result: CompareResult::Greater.into(),
                 target: CompareTarget::Version.into(),
-                key,
+                key: key.clone(),
                 target_union: Some(TargetUnion::Version(0)),
                 range_end: Vec::new(),
             };
-            let put = vec![RequestOp { request: Some(Request::Put(put)) }];
+            let put = vec![RequestOp { request: Some(Request::Put(put(key))) }];
             let txn = TxnRequest { compare: vec![exists], success: put.clone(), failure: put };
-            call::<_, TxnResponse>(channel, "/etcdserverpb.KV/Txn", txn).await.map(drop)
+            call::<_, Skipped>(channel, "/etcdserverpb.KV/Txn", txn).await.map(drop)
         } else {
             let serializable = operation == Operation::SerializableGet;
             let get = RangeRequest { key, serializable, ..RangeRequest::default() };
-            call::<_, RangeResponse>(channel, "/etcdserverpb.KV/Range", get).await.map(drop)
+            call::<_, Skipped>(channel, "/etcdserverpb.KV/Range", get).await.map(drop)
         }
     }
+}
 
-    async fn run(mut self, shared: Arc<Shared>) -> Samples {
-        let mut samples = Samples::default();
-        while !shared.stop.load(Ordering::Relaxed) {
-            let sent = Instant::now();
-            let result = self.request().await;
-            if sent < shared.begin {
-                continue;
-            }
-            match result {
-                Ok(()) => samples.push(sent.elapsed()),
-                Err(status) => {
-                    samples.failures.push(status);
-                    sleep(FAILURE_PAUSE).await;
-                }
-            }
-            shared.completed.fetch_add(1, Ordering::Relaxed);
+async fn repeat(mut client: impl Requester, shared: Arc<Shared>) -> Samples {
+    let mut samples = Samples::default();
+    while !shared.stop.load(Ordering::Relaxed) {
+        let sent = Instant::now();
+        let result = client.request().await;
+        if sent < shared.begin {
+            continue;
         }
-        samples
+        match result {
+            Ok(()) => samples.push(sent.elapsed()),
+            Err(status) => {
+                samples.failures.push(status);
+                sleep(FAILURE_PAUSE).await;
+            }
+        }
+        shared.completed.fetch_add(1, Ordering::Relaxed);
     }
+    samples
+}
+
+/// The number of connections that `clients` share.
+pub(super) fn connections(clients: usize, members: usize) -> usize {
+    clients.div_ceil(CLIENTS_PER_CONNECTION).max(members.min(clients))
 }
 
 /// Clients that send requests until they are stopped.
@@ -201,9 +235,8 @@ impl Clients {
     /// Connects the clients and starts them. Skips unreachable members with a warning.
     pub(super) async fn start(load: Load, members: &Endpoints, warm_up: Duration) -> Result<Clients, Error> {
         let (clients, addresses) = (usize::from(load.clients), &members.endpoints);
-        let connections = clients.div_ceil(CLIENTS_PER_CONNECTION).max(addresses.len().min(clients));
         let (mut channels, mut unreachable) = (Vec::new(), BTreeSet::new());
-        for address in addresses.iter().cycle().take(connections) {
+        for address in addresses.iter().cycle().take(connections(clients, addresses.len())) {
             let endpoint = members.endpoint(address)?;
             match endpoint.tcp_nodelay(true).connect().await {
                 Ok(channel) => channels.push(members.login.over(address, channel)),
@@ -222,15 +255,28 @@ impl Clients {
                 .await
                 .map_err(|_| Error::Timeout { what: "the login", timeout: TIMEOUT })??;
         }
+        let channels = (0..).zip(channels.iter().cycle().take(clients));
+        Ok(Clients::spawn(channels.map(|(seed, channel)| Client::new(channel.clone(), load, seed)), warm_up))
+    }
+
+    fn spawn(clients: impl Iterator<Item = impl Requester>, warm_up: Duration) -> Clients {
         let begin = Instant::now() + warm_up;
         let shared = Arc::new(Shared { begin, stop: AtomicBool::new(false), completed: AtomicU64::new(0) });
-        let mut tasks = JoinSet::new();
-        for (seed, channel) in (0..).zip(channels.iter().cycle().take(clients)) {
-            let value = vec![b'v'; load.value_bytes as usize];
-            let client = Client { channel: channel.clone(), load, value, random: Random::new(seed) };
-            tasks.spawn(client.run(Arc::clone(&shared)));
-        }
-        Ok(Clients { shared, tasks })
+        let tasks = clients.map(|client| repeat(client, Arc::clone(&shared))).collect();
+        Clients { shared, tasks }
+    }
+
+    /// Runs `count` clients for `duration`, without a warm-up. The measured time ends with the last response.
+    pub(super) async fn run<R: Requester>(
+        count: u16,
+        duration: Duration,
+        client: impl FnMut() -> R,
+    ) -> Result<Measurement, Error> {
+        let clients = Clients::spawn(std::iter::repeat_with(client).take(count.into()), Duration::ZERO);
+        let begin = clients.shared.begin;
+        sleep(duration).await;
+        let samples = timeout(SILENCE_MAX, clients.drain()).await.map_err(|_| Error::Silence)?;
+        Ok(Measurement::new(begin.elapsed().as_secs_f64(), samples))
     }
 
     /// The number of requests that have completed since the warm-up.
@@ -240,13 +286,17 @@ impl Clients {
 
     pub(super) async fn stop(self) -> Measurement {
         let seconds = self.shared.begin.elapsed().as_secs_f64();
+        Measurement::new(seconds, self.drain().await)
+    }
+
+    async fn drain(self) -> Samples {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut all = Samples::default();
         for samples in self.tasks.join_all().await {
             all.latencies.extend(samples.latencies);
             all.failures.extend(samples.failures);
         }
-        Measurement::new(seconds, all)
+        all
     }
 }
 

@@ -19,9 +19,12 @@ pub(crate) mod leases;
 pub(crate) mod load;
 mod progress;
 pub(crate) mod regions;
+pub(crate) mod rounds;
 mod scratch;
 pub(crate) mod shards;
 pub(crate) mod side_by_side;
+mod steady;
+pub(crate) mod svg;
 pub(crate) mod transports;
 mod usage;
 pub(crate) mod watch;
@@ -83,7 +86,7 @@ pub(crate) enum Error {
     #[error(transparent)]
     Requests(#[from] Failures),
     #[error("{system}, {load}: {source}")]
-    Comparison { system: System, load: &'static str, source: Failures },
+    Comparison { system: System, load: String, source: Box<Error> },
     #[error("cannot measure fsync in {}: {source}", path.display())]
     Sync { path: PathBuf, source: io::Error },
     #[error("{system} member {name} exited ({status})")]
@@ -129,6 +132,15 @@ pub(crate) enum Error {
     Signals(#[source] io::Error),
     #[error("interrupted")]
     Interrupted,
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Status {
+        match error {
+            Error::Status(status) => status,
+            error => Status::unknown(error.to_string()),
+        }
+    }
 }
 
 /// Catches SIGINT and SIGTERM from now on. The future waits for either.

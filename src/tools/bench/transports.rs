@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::cluster::{Cluster, System, wait_for_history};
 use super::load::{Load, Operation, measure};
+use super::rounds::Spread;
 use super::{Error, Setup};
 use crate::tools::up::data_directory;
 
@@ -42,9 +43,6 @@ pub(crate) async fn run(setup: Setup<'_>, duration: Duration) -> Result<Transpor
             rates.push(measurement.per_second);
         }
     }
-    let [quic_per_second, tcp_per_second] = rates.map(|mut rates| {
-        rates.sort_by(f64::total_cmp);
-        rates[ROUNDS / 2]
-    });
+    let [quic_per_second, tcp_per_second] = rates.map(|rates| Spread::of(rates).median);
     Ok(Transports { quic_per_second, tcp_per_second, ratio: quic_per_second / tcp_per_second })
 }

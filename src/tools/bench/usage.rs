@@ -3,39 +3,62 @@
 use std::time::Duration;
 use std::{fs, io};
 
-/// The unit of the times in `/proc/PID/stat`, which Linux keeps constant.
-const TICK: Duration = Duration::from_millis(10);
+pub(super) const MIB: f64 = (1 << 20) as f64;
 
 /// What a process uses.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     pub(super) resident_bytes: u64,
     /// The most that was ever resident.
     pub(super) peak_bytes: u64,
     /// User and system time of all threads since the start.
     pub(super) cpu: Duration,
+    /// The consensus thread's part of `cpu`, if there is such a thread and the kernel keeps scheduler statistics.
+    pub(super) consensus_cpu: Option<Duration>,
+    /// The bytes written to files, or 0 if the kernel does not count them.
+    pub(super) written_bytes: u64,
 }
 
 impl Usage {
     pub(super) fn of(process: u32) -> io::Result<Usage> {
         let read = |name| fs::read_to_string(format!("/proc/{process}/{name}"));
-        Usage::parse(&read("status")?, &read("stat")?).ok_or_else(|| io::ErrorKind::InvalidData.into())
-    }
-
-    fn parse(status: &str, stat: &str) -> Option<Usage> {
-        let bytes = |name| {
-            let kib = status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?;
-            Some(kib.parse::<u64>().ok()? << 10)
-        };
-        // The second field is the program's name, which may contain anything. The times are fields 14 and 15.
-        let mut times =
-            stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(|field| field.parse::<u32>().ok());
-        Some(Usage {
+        let status = read("status")?;
+        let bytes = |label| number(&status, label).map(|kib| kib << 10).ok_or(io::ErrorKind::InvalidData);
+        Ok(Usage {
             resident_bytes: bytes("VmRSS:")?,
             peak_bytes: bytes("VmHWM:")?,
-            cpu: TICK * times.next()?? + TICK * times.next()??,
+            cpu: cpu(process)?,
+            consensus_cpu: thread_cpu(process, "consensus"),
+            written_bytes: read("io").ok().and_then(|io| number(&io, "write_bytes:")).unwrap_or(0),
         })
     }
+}
+
+/// The CPU time of the threads with this name.
+fn thread_cpu(process: u32, name: &str) -> Option<Duration> {
+    let nanos = |thread: fs::DirEntry| {
+        let read = |file| fs::read_to_string(thread.path().join(file)).ok();
+        if read("comm")?.trim_end() == name { number(&read("schedstat")?, "") } else { None }
+    };
+    let threads = fs::read_dir(format!("/proc/{process}/task")).ok()?.flatten();
+    threads.filter_map(nanos).map(Duration::from_nanos).reduce(|sum, time| sum + time)
+}
+
+/// The number after `label` in the first line that starts with it.
+fn number(text: &str, label: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(label))?.split_whitespace().next()?.parse().ok()
+}
+
+/// Reads the CPU clock of the process. `/proc/PID/stat` has the same time, but in steps of 10 ms.
+#[cfg(target_os = "linux")]
+fn cpu(process: u32) -> io::Result<Duration> {
+    let process = nix::unistd::Pid::from_raw(process.cast_signed());
+    Ok(nix::time::clock_getcpuclockid(process)?.now()?.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn cpu(_: u32) -> io::Result<Duration> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 #[cfg(test)]
@@ -43,11 +66,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_spaces_does_not_shift_the_fields() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194304 90 0 3 0 120 30 5 6 20 0 1 0";
-        let expected =
-            Usage { resident_bytes: 2 << 20, peak_bytes: 9 << 10, cpu: Duration::from_millis(1500) };
-        assert_eq!(Usage::parse("VmHWM:\t 9 kB\nVmRSS:\t    2048 kB\n", stat), Some(expected));
-        assert_eq!(Usage::parse("", stat), None);
+    fn a_label_starts_its_line() {
+        assert_eq!(number("VmHWM:\t 9 kB\nVmRSS:\t    2048 kB\n", "VmRSS:"), Some(2048));
+        assert_eq!(number("cancelled_write_bytes: 7\n", "write_bytes:"), None);
+        assert_eq!(number("1500 20 3\n", ""), Some(1500));
     }
 }

@@ -1,25 +1,29 @@
 //! Measures watchers: the rate at which many of them receive the same events, and the memory that idle ones take.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 use serde::Serialize;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::Streaming;
 use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 
 use super::cluster::{Cluster, MEMBERS};
 use super::keys::{self, PREFIX, Skipped};
 use super::side_by_side::{self, SideBySide};
+use super::usage::MIB;
 use super::{Error, Setup, bidi_stream, join, next};
 use crate::api::proto::watch_request::RequestUnion;
 use crate::api::proto::{WatchCreateRequest, WatchRequest};
 use crate::client::prefix_range;
 
-const MIB: f64 = (1 << 20) as f64;
-
 /// A `WatchResponse` whose events are only counted.
 #[derive(Message)]
 struct Response {
+    #[prost(int64, tag = "2")]
+    watch_id: i64,
     #[prost(bool, tag = "3")]
     created: bool,
     #[prost(bool, tag = "4")]
@@ -37,13 +41,12 @@ struct Stream {
 }
 
 impl Stream {
-    /// Creates one watcher for each range, and waits until they exist.
-    async fn open(channel: Channel, ranges: Vec<(Vec<u8>, Vec<u8>)>) -> Result<Stream, Error> {
-        let watchers = ranges.len() as u32;
-        let requests = ranges.into_iter().map(|(key, range_end)| {
-            let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-            WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
-        });
+    /// Creates the watchers, and waits until they exist.
+    async fn open(channel: Channel, creates: Vec<WatchCreateRequest>) -> Result<Stream, Error> {
+        let watchers = creates.len() as u32;
+        let requests = creates
+            .into_iter()
+            .map(|create| WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
         let responses =
             bidi_stream(channel, "/etcdserverpb.Watch/Watch", tokio_stream::iter(requests)).await?;
         let mut stream = Stream { watchers, responses };
@@ -63,6 +66,22 @@ impl Stream {
         }
     }
 
+    /// Publishes the number of events that every watcher of the stream has received, until the stream fails.
+    async fn count(mut self, received: watch::Sender<Result<i64, Status>>) {
+        let (mut counts, mut published) = (BTreeMap::new(), 0);
+        let error = loop {
+            match self.next().await {
+                Ok(response) => *counts.entry(response.watch_id).or_insert(0) += response.events.len() as i64,
+                Err(error) => break error,
+            }
+            if counts.len() == self.watchers as usize && counts.values().all(|count| *count > published) {
+                published = counts.values().copied().min().unwrap_or(published);
+                received.send_modify(|received| *received = Ok(published));
+            }
+        };
+        received.send_modify(|received| *received = Err(error.into()));
+    }
+
     /// Waits for `expected` events.
     async fn receive(&mut self, expected: u64) -> Result<(), Error> {
         let mut actual = 0;
@@ -78,16 +97,59 @@ async fn open_streams(
     cluster: &Cluster,
     members: u16,
     (watchers, streams): (u32, u16),
-    range_of: impl Fn(u32) -> (Vec<u8>, Vec<u8>),
+    create: impl Fn(u32) -> WatchCreateRequest,
 ) -> Result<Vec<Stream>, Error> {
     let mut opened = Vec::new();
     for first in 0..watchers.min(streams.into()) {
         let channel = cluster.connect(first as usize % usize::from(members)).await?;
         opened.push(
-            Stream::open(channel, (first..watchers).step_by(streams.into()).map(&range_of).collect()).await?,
+            Stream::open(channel, (first..watchers).step_by(streams.into()).map(&create).collect()).await?,
         );
     }
     Ok(opened)
+}
+
+fn watcher((key, range_end): (Vec<u8>, Vec<u8>)) -> WatchCreateRequest {
+    WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() }
+}
+
+/// Watchers of all keys, which receive in the background until they are dropped. Each revision must have one event.
+#[derive(Default)]
+pub(super) struct Watchers {
+    /// The revision before the first event.
+    base: i64,
+    received: Vec<watch::Receiver<Result<i64, Status>>>,
+    tasks: JoinSet<()>,
+}
+
+impl Watchers {
+    /// Spreads the watchers over all members. `counts` has the numbers of watchers and of streams.
+    pub(super) async fn start(
+        cluster: &Cluster,
+        counts: (u32, u16),
+        prev_kv: bool,
+    ) -> Result<Watchers, Error> {
+        let base = keys::revision(&cluster.connect(0).await?).await?;
+        let create =
+            |_| WatchCreateRequest { start_revision: base + 1, prev_kv, ..watcher(prefix_range(PREFIX)) };
+        let mut watchers = Watchers { base, ..Watchers::default() };
+        for stream in open_streams(cluster, MEMBERS, counts, create).await? {
+            let (sender, receiver) = watch::channel(Ok(0));
+            watchers.tasks.spawn(stream.count(sender));
+            watchers.received.push(receiver);
+        }
+        Ok(watchers)
+    }
+
+    /// Waits until every watcher has received the event of this revision.
+    pub(super) async fn wait_for(&self, revision: i64) -> Result<(), Status> {
+        for mut received in self.received.iter().cloned() {
+            while self.base + received.borrow_and_update().clone()? < revision {
+                received.changed().await.map_err(|_| Error::StreamEnded)?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Watchers of one prefix, and the puts that change it.
@@ -111,7 +173,8 @@ pub(crate) struct Delivery {
 pub(crate) async fn fan_out(setup: Setup<'_>, load: FanOut) -> Result<SideBySide<Delivery>, Error> {
     let FanOut { watchers, streams, puts, value_bytes } = load;
     side_by_side::run(setup, async |cluster| {
-        let streams = open_streams(cluster, MEMBERS, (watchers, streams), |_| prefix_range(PREFIX)).await?;
+        let streams =
+            open_streams(cluster, MEMBERS, (watchers, streams), |_| watcher(prefix_range(PREFIX))).await?;
         let mut receivers = JoinSet::new();
         for mut stream in streams {
             receivers
@@ -142,7 +205,8 @@ pub(crate) async fn memory(
     side_by_side::run(setup, async |cluster| {
         let before = cluster.usage(0)?.resident_bytes as f64;
         let mut streams =
-            open_streams(cluster, 1, (watchers, streams), |number| (keys::key(number), Vec::new())).await?;
+            open_streams(cluster, 1, (watchers, streams), |number| watcher((keys::key(number), Vec::new())))
+                .await?;
         // Each stream watches one of the first keys. Its event shows that the watchers are alive.
         keys::put(cluster, streams.len() as u32, 1, 0).await?;
         for stream in &mut streams {

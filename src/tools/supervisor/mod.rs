@@ -123,12 +123,23 @@ impl Process {
         Process::new(isolated(Path::new("etcd")), flags)
     }
 
+    /// Prepares `program bench floor`. It reports no startup event.
+    pub(super) fn floor(program: &Path, name: &str, port: u16) -> Process {
+        let mut command = isolated(program);
+        command.args(["bench", "floor", "--port", &port.to_string()]);
+        Process::piped(command, name)
+    }
+
     fn new(mut command: Command, flags: &MemberFlags<'_>) -> Process {
         command.args(["--name", flags.name, "--listen-client-urls", flags.client_url]);
         command.args(["--initial-cluster", flags.initial_cluster]);
         command.args([OsStr::new("--data-dir"), flags.data_dir.as_os_str()]);
+        Process::piped(command, flags.name)
+    }
+
+    fn piped(mut command: Command, name: &str) -> Process {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        Process { name: flags.name.to_owned(), command, running: None }
+        Process { name: name.to_owned(), command, running: None }
     }
 
     pub(super) fn name(&self) -> &str {

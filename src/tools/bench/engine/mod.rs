@@ -1,14 +1,13 @@
 //! Experiments on the engines, without a server.
 //!
 //! [`lsm`] looks into fjall with the settings that a member uses. [`compare`] runs the same work on every engine. Each
-//! result is a [`Figure`], which [`svg`] can draw.
+//! result is a [`Figure`], which [`svg`](super::svg) can draw.
 //!
 //! The files were just written, so a read that misses an engine's cache usually finds the page cache of the operating
 //! system. Only direct I/O is sure to reach the device.
 
 mod compare;
 mod lsm;
-pub(crate) mod svg;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -3,13 +3,13 @@
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::{Bench, POLL, steady};
+use super::{Bench, POLL};
 use crate::api::messages::{HashKvRequest, HashKvResponse, MemberAddRequest, PutRequest};
 use crate::cluster::random::Random;
 use crate::tools::bench::dataset::key;
 use crate::tools::bench::keys::Skipped;
 use crate::tools::bench::load::Measurement;
-use crate::tools::bench::{Error, request};
+use crate::tools::bench::{Error, request, steady};
 
 /// How an empty member caught up.
 #[derive(Serialize)]

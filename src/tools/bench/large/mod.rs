@@ -8,7 +8,6 @@ mod fill;
 mod join;
 mod member;
 mod shrink;
-mod steady;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -4,13 +4,13 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::member::Member;
-use super::{Bench, POLL, PROBE_KEY, steady};
+use super::{Bench, POLL, PROBE_KEY};
 use crate::api::messages::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest};
 use crate::api::proto::CompactionRequest;
 use crate::tools::bench::dataset::key;
 use crate::tools::bench::keys::Skipped;
 use crate::tools::bench::load::Measurement;
-use crate::tools::bench::{Error, request};
+use crate::tools::bench::{Error, request, steady};
 
 /// More than a member counts for a key besides its name and its value.
 const KEY_OVERHEAD_BYTES: u64 = 256;

@@ -1,8 +1,9 @@
-//! Draws a figure as SVG: lines over numbers, or a panel of bars for each series over names.
+//! Draws plots as SVG: lines over numbers, a panel of bars for each series over names, or ratios with their ranges.
 //!
 //! The same figure gives the same text. The plot has its own background, so it reads alike on light and dark pages.
 
-use super::{Axis, Figure, Series, rounded};
+use super::engine::{Axis, Figure, Series, rounded};
+use super::rounds::Spread;
 
 const WIDTH: f64 = 640.0;
 
@@ -21,21 +22,52 @@ const BOTTOM: f64 = 310.0;
 const BAR_PITCH: f64 = 16.0;
 const BAR_LENGTH: f64 = 240.0;
 
+const MIDDLE: &str = r#" text-anchor="middle""#;
+
 pub(crate) fn draw(figure: &Figure) -> String {
-    let mut svg = Svg::default();
-    svg.text(16.0, 24.0, r#" font-size="15" font-weight="bold""#, figure.title);
-    svg.text(16.0, 42.0, r##" fill="#555""##, &figure.conditions);
+    let mut svg = Svg::new(figure.title, &figure.conditions);
     let height = match &figure.x {
         Axis::Numbers(numbers) => svg.lines(figure, numbers),
         Axis::Names(names) => svg.bars(figure, names),
     };
-    format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" viewBox=\"0 0 {WIDTH} {height}\" \
-         font-family=\"sans-serif\" font-size=\"12\" fill=\"#222\" role=\"img\">\n<title>{}</title>\n\
-         <rect width=\"{WIDTH}\" height=\"{height}\" rx=\"6\" fill=\"#fff\"/>\n{}</svg>\n",
-        escaped(figure.title),
-        svg.elements,
-    )
+    svg.finish(figure.title, height)
+}
+
+/// Draws up to two bars for each row, with whiskers over their ranges, and a line at 1.
+pub(crate) fn draw_ratios(
+    title: &str,
+    conditions: &str,
+    legend: [&str; 2],
+    rows: &[(String, [Option<Spread>; 2])],
+) -> String {
+    const ROW_PITCH: f64 = 32.0;
+    let mut svg = Svg::new(title, conditions);
+    svg.legend(legend.into_iter());
+    let left = (24.0 + 6.5 * rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0) as f64).round();
+    let height = ROW_PITCH * rows.len() as f64;
+    let ends = rows.iter().flat_map(|(_, bars)| bars).flatten().map(|bar| bar.max);
+    let scale = Scale::new(ends.filter(|end| end.is_finite()).fold(1.0, f64::max));
+    let x = |ratio| scale.place(ratio, left, RIGHT - 12.0).round();
+    for (ratio, label) in scale.ticks() {
+        svg.rectangle([x(ratio), TOP, 1.0, height], "#e4e4e4");
+        svg.text(x(ratio), TOP + height + 16.0, MIDDLE, &label);
+    }
+    for (row, (name, bars)) in rows.iter().enumerate() {
+        let top = TOP + ROW_PITCH * row as f64 + 4.0;
+        svg.text(left - 8.0, top + 16.0, r#" text-anchor="end""#, name);
+        for ((bar, colour), y) in bars.iter().zip(COLOURS).zip([top, top + 12.0]) {
+            let Some(Spread { median, min, max }) = bar.filter(|bar| bar.max.is_finite()) else { continue };
+            svg.rectangle([left, y, x(median) - left, 11.0], colour);
+            svg.rectangle([x(min), y + 5.0, x(max) - x(min), 1.0], "#222");
+            for end in [min, max] {
+                svg.rectangle([x(end), y + 2.0, 1.0, 7.0], "#222");
+            }
+            svg.text(x(max.max(1.0)) + 6.0, y + 10.0, r#" font-size="11""#, &format!("{median:.1}"));
+        }
+    }
+    svg.rectangle([x(1.0), TOP, 1.0, height], "#222");
+    svg.text(x(1.0), TOP - 4.0, MIDDLE, "etcd = 1");
+    svg.finish(title, TOP + height + 28.0)
 }
 
 fn escaped(text: &str) -> String {
@@ -81,6 +113,23 @@ struct Svg {
 }
 
 impl Svg {
+    fn new(title: &str, conditions: &str) -> Svg {
+        let mut svg = Svg::default();
+        svg.text(16.0, 24.0, r#" font-size="15" font-weight="bold""#, title);
+        svg.text(16.0, 42.0, r##" fill="#555""##, conditions);
+        svg
+    }
+
+    fn finish(self, title: &str, height: f64) -> String {
+        format!(
+            "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" viewBox=\"0 0 {WIDTH} {height}\" \
+             font-family=\"sans-serif\" font-size=\"12\" fill=\"#222\" role=\"img\">\n<title>{}</title>\n\
+             <rect width=\"{WIDTH}\" height=\"{height}\" rx=\"6\" fill=\"#fff\"/>\n{}</svg>\n",
+            escaped(title),
+            self.elements,
+        )
+    }
+
     fn text(&mut self, x: f64, y: f64, attributes: &str, text: &str) {
         self.elements += &format!("<text x=\"{x:.0}\" y=\"{y:.0}\"{attributes}>{}</text>\n", escaped(text));
     }
@@ -102,7 +151,6 @@ impl Svg {
 
     /// Returns the height.
     fn lines(&mut self, figure: &Figure, numbers: &[u64]) -> f64 {
-        const MIDDLE: &str = r#" text-anchor="middle""#;
         self.legend(figure.series.iter().map(|series| series.name.as_str()));
         let across = Scale::new(numbers.iter().max().map_or(0.0, |number| *number as f64));
         let up = Scale::new(figure.series.iter().map(largest).fold(0.0, f64::max));

@@ -1,19 +1,33 @@
 //! An open loop: sends requests at a fixed rate, whether or not earlier ones are answered.
 //!
-//! So the longest latency is the longest pause of service.
+//! A latency counts from the time at which the request was due. So the longest latency is the longest pause
+//! of service.
 
 use std::pin::pin;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval};
-use tonic::Status;
 
-use crate::tools::bench::Error;
-use crate::tools::bench::load::{Measurement, Samples};
+use super::Error;
+use super::load::{Measurement, Samples};
 
 /// No request is sent while this many are unanswered.
 const UNANSWERED_MAX: usize = 1000;
+
+/// Yields each due time when it has come. A thread keeps the time, because tokio's timers round up to a millisecond.
+fn schedule(rate: u32) -> mpsc::Receiver<Instant> {
+    let (sender, receiver) = mpsc::channel(UNANSWERED_MAX);
+    thread::spawn(move || {
+        let mut due = Instant::now();
+        while sender.blocking_send(due).is_ok() {
+            due += Duration::from_secs(1) / rate;
+            thread::sleep(due.saturating_duration_since(Instant::now()));
+        }
+    });
+    receiver
+}
 
 /// Sends `rate` requests per second while `work` runs.
 pub(super) async fn during<T, F>(
@@ -25,16 +39,15 @@ where
     F: Future<Output = Result<(), Error>> + Send + 'static,
 {
     let (mut requests, mut samples) = (JoinSet::new(), Samples::default());
-    let mut record = |result| match result {
+    let mut record = |result: Result<Duration, Error>| match result {
         Ok(latency) => samples.push(latency),
-        Err(Error::Status(status)) => samples.failures.push(status),
-        Err(error) => samples.failures.push(Status::unknown(error.to_string())),
+        Err(error) => samples.failures.push(error.into()),
     };
-    let (start, mut ticks, mut work) = (Instant::now(), interval(Duration::from_secs(1) / rate), pin!(work));
+    let (start, mut ticks, mut work) = (Instant::now(), schedule(rate), pin!(work));
     let output = loop {
         tokio::select! {
             output = &mut work => break output?,
-            due = ticks.tick(), if requests.len() < UNANSWERED_MAX => {
+            Some(due) = ticks.recv(), if requests.len() < UNANSWERED_MAX => {
                 let request = send();
                 requests.spawn(async move { request.await.map(|()| due.elapsed()) });
             }

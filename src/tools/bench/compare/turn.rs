@@ -1,0 +1,71 @@
+//! One system's turn in a round: a warm-up, the load, and the wait for the work that the members have deferred.
+
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use super::generator::Generator;
+use super::plan::Plan;
+use super::results::Round;
+use crate::tools::bench::Error;
+use crate::tools::bench::cluster::{Cluster, MEMBERS, System};
+use crate::tools::bench::rounds::Spread;
+use crate::tools::bench::usage::{MIB, Usage};
+
+/// A member is idle if it stays below both limits for one window. The window is longer than etcd's commit interval.
+const WINDOW: Duration = Duration::from_millis(120);
+const IDLE_CPU: Duration = Duration::from_millis(6);
+const IDLE_WRITTEN_BYTES: u64 = 16 << 10;
+
+/// How long the members get for their background work after a load.
+const SETTLE_MAX: Duration = Duration::from_secs(3);
+
+/// What each member has used. All figures are 0 on systems other than Linux.
+pub(super) fn usages(cluster: &Cluster) -> Result<Vec<Usage>, Error> {
+    let usage = |member| if cfg!(target_os = "linux") { cluster.usage(member) } else { Ok(Usage::default()) };
+    (0..MEMBERS.into()).map(usage).collect()
+}
+
+/// Waits until all members are idle, for at most `limit`. Returns whether they are.
+pub(super) async fn settle(cluster: &Cluster, limit: Duration) -> Result<bool, Error> {
+    let deadline = Instant::now() + limit;
+    while Instant::now() < deadline {
+        let before = usages(cluster)?;
+        sleep(WINDOW).await;
+        if usages(cluster)?.iter().zip(before).all(|(after, before)| {
+            after.cpu < before.cpu + IDLE_CPU
+                && after.written_bytes < before.written_bytes + IDLE_WRITTEN_BYTES
+        }) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+pub(super) async fn run(
+    plan: &Plan,
+    cluster: &mut Cluster,
+    round: u16,
+    duration: Duration,
+) -> Result<Round, Error> {
+    let leader = if matches!(cluster.system, System::Floor) { 0 } else { cluster.wait_for_leader().await? };
+    let mut generator = Generator::connect(plan, cluster, leader, round).await?;
+    generator.run((duration / 5).min(Duration::from_secs(1))).await?;
+    settle(cluster, SETTLE_MAX).await?;
+
+    let before = usages(cluster)?;
+    let measurement = generator.run(duration).await?;
+    let settled = settle(cluster, SETTLE_MAX).await?;
+    let after = usages(cluster)?;
+
+    let cpu = Vec::from_iter(after.iter().zip(&before).map(|(after, before)| after.cpu - before.cpu));
+    let consensus = after[leader].consensus_cpu.zip(before[leader].consensus_cpu);
+    Ok(Round {
+        cpu_micros: 1e6 * cpu.iter().sum::<Duration>().as_secs_f64() / measurement.answered.max(1) as f64,
+        measurement,
+        peak_mib: Spread::of(after.iter().map(|usage| usage.peak_bytes as f64 / MIB)).max,
+        consensus_percent: consensus
+            .map(|(after, before)| 100.0 * after.saturating_sub(before).div_duration_f64(cpu[leader])),
+        settled,
+    })
+}
