@@ -8,6 +8,7 @@ mod engine;
 mod mistakes;
 mod parts;
 mod server;
+mod workers;
 
 use std::fmt::Arguments;
 use std::io::{Write as _, stdout};
@@ -23,6 +24,7 @@ use engine::{BOUNDS, Load};
 use mistakes::*;
 use parts::*;
 use server::*;
+use workers::*;
 
 /// How much there is to do where every interleaving is tried, which grows fast with each of them.
 struct Small {
@@ -71,6 +73,14 @@ const CASES: &[Case] = &[
     holds("watch-wakes-the-latest", part(1, 2), watch_wakes_the_latest::<Strict>),
     holds("watch-lets-go", part(2, 2), watch_lets_go::<Strict>),
     holds("shutdown-answers-everybody", part(2, 1), shutdown_answers_everybody::<Strict>),
+    holds("pool-balances", part(2, 1), pool_balances::<Strict>),
+    holds("quiet-push-delays-nobody", part(1, 1), quiet_push_delays_nobody::<Strict>),
+    holds("relays-carry-requests", server(2), relays_carry_requests::<Strict>),
+    holds("relay-loses-nothing", part(1, 1), relay_loses_nothing::<Strict>),
+    fails("counts-later", "spread unevenly", part(2, 1), pool_balances::<CountsLater>),
+    fails("defers-the-only-waker", DEADLOCK, part(1, 1), quiet_push_delays_nobody::<DefersTheOnlyWaker>),
+    fails("defers-forever", DEADLOCK, server(1), relays_carry_requests::<DefersForever>),
+    fails("relay-keeps-what-waits", DEADLOCK, part(1, 1), relay_loses_nothing::<KeepsWhatWaits>),
     fails("sleeps-later", DEADLOCK, part(1, 1), queue_delivers::<SleepsLater>),
     fails("wakes-before", DEADLOCK, part(1, 1), queue_delivers::<WakesBefore>),
     fails("looks-for-sleepers-before", DEADLOCK, part(1, 1), queue_delivers::<LooksForSleepersBefore>),

@@ -156,3 +156,32 @@ impl Rules for JoinsTheRound {
         true
     }
 }
+
+/// Takes the consumer's waker for a deferred wake-up, so that no other producer can wake it.
+pub(crate) struct DefersTheOnlyWaker;
+
+impl Rules for DefersTheOnlyWaker {
+    fn defer(sleeper: &mut Option<Waker>) -> Option<Waker> {
+        sleeper.take()
+    }
+}
+
+/// Never delivers a deferred wake-up.
+pub(crate) struct DefersForever;
+
+impl Rules for DefersForever {
+    fn defer(_sleeper: &mut Option<Waker>) -> Option<Waker> {
+        None
+    }
+}
+
+/// Chooses a worker and counts its job in two sections.
+pub(crate) struct CountsLater;
+
+impl Rules for CountsLater {
+    fn assign(loads: &Shared<Vec<usize>, Self>, choose: impl FnOnce(&[usize]) -> usize) -> usize {
+        let worker = loads.with(|loads| choose(loads));
+        loads.with(|loads| loads[worker] += 1);
+        worker
+    }
+}

@@ -1,0 +1,95 @@
+//! Cases for the hand-over to and from the worker threads: the pool, deferred wake-ups and the relay.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use dkv::handoff::{Rules, Wakeups, answer_under, block_on, pool, queue_under, relay};
+
+use crate::engine::{Load, thread};
+
+/// Concurrent jobs are spread evenly, each arrives once, and a finished job frees its place.
+pub(crate) fn pool_balances<R: Rules>(load: Load) {
+    let (pool, mut inboxes) = pool::<usize, R>(load.clients);
+    let pool = Arc::new(pool);
+    let acceptors = Vec::from_iter((0..load.clients).map(|job| {
+        let pool = Arc::clone(&pool);
+        thread::spawn(move || pool.assign(job))
+    }));
+    acceptors.into_iter().for_each(|acceptor| acceptor.join().expect("it does not panic"));
+    let mut running = Vec::new();
+    for inbox in &mut inboxes {
+        let mut jobs = Vec::new();
+        block_on(inbox.take(&mut jobs)).expect("the pool is there");
+        assert_eq!(jobs.len(), 1, "the jobs are spread unevenly");
+        running.append(&mut jobs);
+    }
+    assert!((0..load.clients).all(|job| running.iter().any(|(found, _)| *found == job)), "a job was lost");
+
+    drop(running.pop());
+    let acceptor = thread::spawn(move || pool.assign(usize::MAX));
+    let (mut idle, mut jobs) = (inboxes.pop().expect("there is a worker"), Vec::new());
+    block_on(idle.take(&mut jobs)).expect("the idle worker gets the next job");
+    assert!(block_on(idle.take(&mut Vec::new())).is_err(), "the worker outlives its pool");
+    acceptor.join().expect("it does not panic");
+}
+
+/// A producer that keeps its wake-up does not delay the value of another producer.
+pub(crate) fn quiet_push_delays_nobody<R: Rules>(_load: Load) {
+    let (sender, mut receiver) = queue_under::<_, R>(2);
+    let consumer = thread::spawn(move || {
+        let (mut batch, mut taken) = (Vec::new(), Vec::new());
+        while taken.len() < 2 && block_on(receiver.take(&mut batch)).is_ok() {
+            taken.append(&mut batch);
+        }
+        taken
+    });
+    let kept = sender.push_quietly("quiet").expect("there is room");
+    sender.push("loud").expect("there is room");
+    assert_eq!(consumer.join().expect("it does not panic"), ["quiet", "loud"]);
+    drop(kept);
+}
+
+/// Workers and an event loop, wired as in a server: requests and replies are quiet, and relays deliver the wake-ups.
+pub(crate) fn relays_carry_requests<R: Rules>(load: Load) {
+    let (sender, mut requests) = queue_under::<_, R>(load.clients);
+    let workers = Vec::from_iter((0..load.clients).map(|worker| {
+        let sender = sender.clone();
+        thread::spawn(move || {
+            let (relay, task) = relay::<R>();
+            let mut task = pin!(task);
+            let mut client = pin!(async {
+                for number in 0..load.each {
+                    let (responder, reply) = answer_under::<_, R>();
+                    let queued = sender.push_quietly(((worker, number), responder, relay.clone()));
+                    drop(relay.pass(queued.ok().expect("there is room")));
+                    assert_eq!(reply.await, Ok((worker, number)));
+                }
+            });
+            block_on(poll_fn(|context| {
+                assert!(task.as_mut().poll(context).is_pending(), "the relay has a handle");
+                client.as_mut().poll(context)
+            }));
+        })
+    }));
+    drop(sender);
+    let mut batch = Vec::new();
+    while block_on(requests.take(&mut batch)).is_ok() {
+        let mut wakeups = Wakeups::default();
+        for (request, responder, relay) in batch.drain(..) {
+            wakeups.add(relay.pass(responder.answer_quietly(request)));
+        }
+    }
+    workers.into_iter().for_each(|worker| worker.join().expect("it does not panic"));
+}
+
+/// A wake-up arrives whether its relay delivers it, ends with it, or has ended before.
+pub(crate) fn relay_loses_nothing<R: Rules>(_load: Load) {
+    let ((relay, task), (responder, reply)) = (relay::<R>(), answer_under::<_, R>());
+    let client = thread::spawn(move || block_on(reply));
+    let worker = thread::spawn(move || pin!(task).poll(&mut Context::from_waker(Waker::noop())));
+    drop(relay.pass(responder.answer_quietly(7)));
+    assert_eq!(client.join().expect("it does not panic"), Ok(7));
+    assert_eq!(worker.join().expect("it does not panic"), Poll::Pending);
+}
