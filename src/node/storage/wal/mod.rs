@@ -58,6 +58,10 @@ const SPARE_WRITING: &str = "spare-writing";
 /// How much of a segment is zeroed between two syncs, so that no other sync waits for all of it.
 const CHUNK_BYTES: usize = 1 << 20;
 
+/// The size of one write of zeros. Linux caches a file in folios of that size, and each later write and sync of a
+/// batch visits every block of its folio.
+const ZEROS_BYTES: usize = 32 << 10;
+
 /// The state after all writes so far, except for the entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Base {
@@ -379,11 +383,12 @@ pub fn prepare_spare(disk: &impl Disk, segment_bytes: usize) -> io::Result<()> {
 
 /// Creates a file that is filled with zeros.
 fn preallocate<D: Disk>(disk: &D, name: &str, length_bytes: usize) -> io::Result<D::File> {
-    let zeros = vec![0; length_bytes.min(CHUNK_BYTES)];
+    let zeros = vec![0; length_bytes.min(ZEROS_BYTES)];
     let mut file = disk.create(name)?;
-    let written = (0..length_bytes).step_by(CHUNK_BYTES).try_for_each(|offset| {
-        file.write_at(offset as u64, &zeros[..CHUNK_BYTES.min(length_bytes - offset)])?;
-        file.sync()
+    let written = (0..length_bytes).step_by(ZEROS_BYTES).try_for_each(|offset| {
+        let end = length_bytes.min(offset + ZEROS_BYTES);
+        file.write_at(offset as u64, &zeros[..end - offset])?;
+        if end == length_bytes || end.is_multiple_of(CHUNK_BYTES) { file.sync() } else { Ok(()) }
     });
     if let Err(error) = written {
         // Others may need the room that it takes.
