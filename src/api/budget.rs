@@ -185,7 +185,7 @@ impl Share {
         self.member.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// Runs `work` here if it is short, and on another thread otherwise, because this thread serves all clients.
+    /// Runs `work` here if it is short, and on another thread otherwise, because this thread serves other clients too.
     pub(super) async fn compute<T: Send + 'static>(
         &self,
         is_short: bool,

@@ -5,15 +5,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Request, Uri};
+use http::Request;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use super::metrics::Calls;
+use super::metrics::{Calls, Method};
 
 pub(super) struct Call {
     calls: Arc<Calls>,
-    uri: Uri,
+    method: Arc<Method>,
     start: Instant,
     /// The client's `grpc-timeout`.
     timeout: Option<Duration>,
@@ -22,11 +22,10 @@ pub(super) struct Call {
 
 impl Call {
     pub(super) fn begin<B>(calls: &Arc<Calls>, request: &Request<B>) -> Call {
-        let uri = request.uri().clone();
-        calls.began(uri.path());
+        let method = calls.began(request.uri().path());
         let timeout = request.headers().get("grpc-timeout");
         let timeout = timeout.and_then(|value| parse_timeout(value.to_str().ok()?));
-        Call { calls: Arc::clone(calls), uri, start: Instant::now(), timeout, code: None }
+        Call { calls: Arc::clone(calls), method, start: Instant::now(), timeout, code: None }
     }
 
     /// Runs `work` until the deadline.
@@ -56,7 +55,7 @@ impl Drop for Call {
         // The client's timer starts first, so a call that times out is often cancelled just before the deadline here.
         let timed_out = || self.timeout.is_some_and(|timeout| self.start.elapsed() >= timeout / 10 * 9);
         let cancelled = || if timed_out() { Code::DeadlineExceeded } else { Code::Cancelled };
-        self.calls.ended(self.uri.path(), self.code.unwrap_or_else(cancelled));
+        self.method.ended(self.code.unwrap_or_else(cancelled));
     }
 }
 

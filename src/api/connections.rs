@@ -168,7 +168,8 @@ pub(super) fn http_server(limits: RequestLimits) -> auto::Builder<TokioExecutor>
         .max_buf_size(HTTP1_BYTES_MAX);
     server
         .http2()
-        .auto_date_header(false)
+        // `dkv doctor` compares clocks by this header.
+        .auto_date_header(true)
         .timer(TokioTimer::new())
         .keep_alive_interval(pings.then_some(limits.keepalive_interval))
         .keep_alive_timeout(limits.keepalive_timeout)

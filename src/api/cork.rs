@@ -25,6 +25,8 @@ struct Buffered {
     buffer: Vec<u8>,
     /// How much of the buffer the stream has taken.
     written: usize,
+    /// Known from the first byte that is written. No HTTP/2 connection begins with the `H` of a status line.
+    is_http1: Option<bool>,
 }
 
 impl Buffered {
@@ -46,7 +48,7 @@ impl Buffered {
 
 impl Corked {
     pub(super) fn new(stream: Stream) -> Corked {
-        Corked(Arc::new(Mutex::new(Buffered { stream, buffer: Vec::new(), written: 0 })))
+        Corked(Arc::new(Mutex::new(Buffered { stream, buffer: Vec::new(), written: 0, is_http1: None })))
     }
 
     fn lock(&self) -> MutexGuard<'_, Buffered> {
@@ -58,15 +60,7 @@ impl Corked {
         let mut connection = pin!(connection);
         poll_fn(|context| {
             let polled = connection.as_mut().poll(context).map(drop);
-            let mut buffered = self.lock();
-            let was_full = buffered.buffer.len() == BUFFER_BYTES;
-            match buffered.poll_send(context) {
-                Poll::Ready(Err(_)) => return Poll::Ready(()),
-                // The connection may be waiting for the space that is free now.
-                Poll::Ready(Ok(())) if was_full => context.waker().wake_by_ref(),
-                _ => {}
-            }
-            polled
+            if let Poll::Ready(Err(_)) = self.lock().poll_send(context) { Poll::Ready(()) } else { polled }
         })
         .await;
     }
@@ -101,15 +95,19 @@ impl AsyncWrite for Corked {
         for part in parts {
             buffer.extend_from_slice(&part[..part.len().min(BUFFER_BYTES - buffer.len())]);
         }
-        Poll::Ready(Ok(buffer.len() - before))
+        let (count, first) = (buffer.len() - before, buffer.first().copied());
+        buffered.is_http1 = buffered.is_http1.or(first.map(|byte| byte == b'H'));
+        Poll::Ready(Ok(count))
     }
 
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut buffered = self.lock();
+        // HTTP/1 closes an idle connection some time after its last flush, which would cut a slow client's response.
+        if buffered.is_http1 == Some(true) { buffered.poll_send(context) } else { Poll::Ready(Ok(())) }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -145,6 +143,15 @@ mod tests {
             count = far.read(&mut received) => assert_eq!(&received[..count.expect("the pipe is open")], b"onetwo"),
         }
         assert_eq!(corked.lock().buffer.capacity(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_flush_of_http_1_is_not_deferred() {
+        let (near, _far) = duplex(100);
+        let mut corked = Corked::new(Box::new(near));
+        corked.write_all(b"HTTP/1.1 200 OK").await.expect("the pipe is open");
+        corked.flush().await.expect("the pipe is open");
+        assert!(corked.lock().buffer.is_empty());
     }
 
     #[tokio::test]

@@ -160,6 +160,6 @@ impl Api {
         } else {
             self.client.read().await.map_err(errors::failed)?
         };
-        footprint.reserve(&view, share).await
+        Box::pin(footprint.reserve(&view, share)).await
     }
 }

@@ -7,6 +7,7 @@
 //! Left out: compressed messages, which etcd's clients do not send.
 
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,11 +110,13 @@ impl Intake {
         F: Future<Output = Result<Reply, Status>>,
     {
         let (call, share) = (Call::begin(&self.calls, &request), share(&request));
-        let reply = call.run(async {
-            let (message, _held) = self.read_in_time(request.into_body()).await?;
-            handle(message, Arc::clone(&share)).await?.framed()
+        let (body, of_handler) = (request.into_body(), Arc::clone(&share));
+        // Each function that took this future by value would copy it, and keep space for the copy.
+        let work = pin!(async {
+            let (message, _held) = self.read_in_time(body).await?;
+            handle(message, of_handler).await?.framed()
         });
-        match reply.await {
+        match call.run(work).await {
             Ok(reply) => {
                 let stamp = reply.stamp.and_then(|stamp| HeaderValue::try_from(stamp.to_string()).ok());
                 let mut response = answered(sender::body(reply, share, call));

@@ -23,6 +23,8 @@ use crate::raft::Bytes;
 fn keys(key: &[u8], range_end: &[u8]) -> Result<KeyRange, Status> {
     if key.is_empty() {
         Err(errors::empty_key())
+    } else if range_end.is_empty() {
+        Ok(KeyRange::One(key.into()))
     } else {
         Ok(KeyRange::of_pair(key.into(), range_end.into()))
     }

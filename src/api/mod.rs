@@ -19,7 +19,7 @@
 //! | `gateway` | the same calls as JSON over HTTP |
 //! | `auth` | callers, tokens, and the `Auth` service |
 //! | `geo` | links to other clusters |
-//! | `walk` | move long reads off the API thread, and stop them |
+//! | `walk` | move long reads off a worker thread, and stop them |
 //! | `cluster`, `maintenance`, `health` | membership, operator calls and health checks |
 //! | `reply`, `sender`, `budget`, `estimate` | encode and send replies within a memory budget |
 //! | `http`, `metrics`, `log`, [`page`] | probes, Prometheus, the request log and the status page |
@@ -72,7 +72,7 @@ mod watch;
 mod workers;
 mod writes;
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Once};
 
 use ::http::{Request, Response, Version, header};
@@ -202,7 +202,7 @@ impl Api {
 
     async fn call(self: &Arc<Api>, request: Request<RequestBody>) -> Response<Body> {
         let context = self.context(request.uri().path(), request.headers(), request.extensions()).await;
-        context.scope(self.route(request)).await
+        context.scope(pin!(self.route(request))).await
     }
 
     async fn route(self: &Arc<Api>, request: Request<RequestBody>) -> Response<Body> {
@@ -214,11 +214,11 @@ impl Api {
                 if !self.client.integrity().is_serving()
                     && let Some(error) = Box::pin(self.corruption_error(method)).await =>
             {
-                grpc::drain(request.into_body()).await;
+                Box::pin(grpc::drain(request.into_body())).await;
                 error.into_http()
             }
-            _ if health::requires_leader(request.headers()) && self.client.standing().leader.is_none() => {
-                health::refuse(request.into_body()).await
+            _ if health::requires_leader(request.headers()) && self.client.raft_status().leader.is_none() => {
+                Box::pin(health::refuse(request.into_body())).await
             }
             _ if let Some(shards) = &self.shards => Box::pin(self.call_sharded(shards, request)).await,
             "/etcdserverpb.KV/Range" => {
@@ -227,11 +227,11 @@ impl Api {
             }
             "/etcdserverpb.KV/Put" => intake.reply(request, |request, share| self.put(request, share)).await,
             "/etcdserverpb.KV/DeleteRange" => {
-                intake.reply(request, |request, share| self.delete_range(request, share)).await
+                intake.reply(request, |request, share| Box::pin(self.delete_range(request, share))).await
             }
             "/etcdserverpb.KV/Txn" => {
                 let least = reads::least_revision(request.headers());
-                intake.reply(request, |request, share| self.txn(request, least, share)).await
+                intake.reply(request, |request, share| Box::pin(self.txn(request, least, share))).await
             }
             _ => Box::pin(self.call_other(request)).await,
         }
@@ -322,7 +322,7 @@ impl Api {
     }
 
     fn header(&self, revision: Revision) -> ResponseHeader {
-        let standing = self.client.standing();
+        let standing = self.client.raft_status();
         ResponseHeader {
             cluster_id: self.cluster,
             member_id: standing.id.0,

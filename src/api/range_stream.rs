@@ -3,6 +3,8 @@
 //! All chunks come from one view, so a compaction does not end the stream. A view keeps replaced values in memory, so
 //! the stream ends if its client stops reading.
 
+use std::sync::Arc;
+
 use tokio::task::yield_now;
 use tokio::time::timeout;
 use tonic::Status;
@@ -39,7 +41,7 @@ impl Api {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         self.require_history("RangeStream").await?;
-        let view = self.seen(request.serializable, least?).await?;
+        let view = Arc::unwrap_or_clone(self.seen(request.serializable, least?).await?);
         auth::require(&view, Need::Read(&range.keys))?;
         let (revision, latest) = (readable(&view, revision)?, view.position().revision);
         let send = async |response: Reply| {

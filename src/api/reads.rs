@@ -15,7 +15,7 @@ use std::sync::Arc;
 use http::HeaderMap;
 use tonic::Status;
 
-use super::budget::{CONNECTION_RESERVED_BYTES, Share};
+use super::budget::{CONNECTION_RESERVED_BYTES, PIECE_BYTES, Share};
 use super::kv::{self, Read};
 use super::messages::{RangeRequest, ResponseHeader, SortTarget};
 use super::reply::{REPLY_BYTES_MAX, Reply, Scan};
@@ -23,7 +23,7 @@ use super::walk::{Walk, kv_bytes};
 use super::{Api, errors};
 use crate::api::auth;
 use crate::auth::Need;
-use crate::kv::{KeyValue, Revision, View};
+use crate::kv::{KeyRange, KeyValue, RangeOutcome, Revision, View};
 use crate::machine::{Meta, count_at, range_at};
 use crate::node::SharedEngine;
 
@@ -48,7 +48,7 @@ pub(super) fn readable(view: &SharedEngine, named: Option<Revision>) -> Result<R
     Ok(named)
 }
 
-/// How many keys, and how many bytes, the thread that serves all clients handles without a pause.
+/// How many keys, and how many bytes, a worker thread handles without a pause.
 pub(super) const SHORT_KEYS: usize = 1024;
 pub(super) const SHORT_BYTES: u64 = 256 << 10;
 
@@ -163,6 +163,17 @@ async fn reply(
     Ok(share.walk(&view, may_be_short, list).await?.with_reservation(reservation))
 }
 
+/// Reads the latest value of a single key with one lookup. Returns `None` for other reads, and for a value from disk
+/// that needs a reservation.
+fn read_small_key(view: &SharedEngine, read: &Read) -> Result<Option<RangeOutcome>, Status> {
+    let (KeyRange::One(key), None, false) = (&read.range.keys, read.revision, read.range.count_only) else {
+        return Ok(None);
+    };
+    let kvs = Vec::from_iter(view.get(key)?);
+    let is_small = !view.is_on_disk() || kvs.iter().all(|kv| kv_bytes(kv) <= PIECE_BYTES);
+    Ok(is_small.then_some(RangeOutcome { count: kvs.len() as u64, more: false, kvs }))
+}
+
 impl Api {
     pub(super) async fn range(
         &self,
@@ -172,17 +183,27 @@ impl Api {
     ) -> Result<Reply, Status> {
         let read = Read::of(&request)?;
         let view = self.seen(request.serializable, least?).await?;
-        auth::require(&view, Need::Read(&read.range.keys))?;
+        auth::require(&*view, Need::Read(&read.range.keys))?;
         let header = self.header(view.position().revision);
-        reply(view, read, header, &share).await
+        if let Some(found) = read_small_key(&view, &read)? {
+            return Ok(read.shape.answer(found, header));
+        }
+        Box::pin(reply(Arc::unwrap_or_clone(view), read, header, &share)).await
     }
 
     /// The store that a read sees.
-    pub(super) async fn seen(&self, is_serializable: bool, least: Revision) -> Result<SharedEngine, Status> {
+    pub(super) async fn seen(
+        &self,
+        is_serializable: bool,
+        least: Revision,
+    ) -> Result<Arc<SharedEngine>, Status> {
         if !is_serializable {
-            self.client.read().await.map_err(errors::failed)?;
+            self.client.catch_up().await.map_err(errors::failed)?;
         }
-        self.client.view_after(least).await.ok_or_else(|| {
+        if let Some(view) = Some(self.client.latest()).filter(|view| view.position().revision >= least) {
+            return Ok(view);
+        }
+        Box::pin(self.client.view_after(least)).await.map(Arc::new).ok_or_else(|| {
             let latest = self.client.view().position().revision.0;
             errors::behind(latest, least.0)
         })

@@ -70,12 +70,10 @@ impl Reply {
 
     /// A message that is already encoded.
     pub(super) fn encoded(bytes: Bytes) -> Reply {
-        Reply {
-            length: bytes.len(),
-            parts: VecDeque::from([Part::Encoded(bytes)]),
-            reservation: None,
-            stamp: None,
-        }
+        // Most replies also get a prefix and a list.
+        let (length, mut parts) = (bytes.len(), VecDeque::with_capacity(3));
+        parts.push_back(Part::Encoded(bytes));
+        Reply { length, parts, reservation: None, stamp: None }
     }
 
     /// Bytes that are already encoded, in several parts.
@@ -173,7 +171,7 @@ impl Reply {
     }
 }
 
-/// The work of a visit, of which the API thread does [`SHORT_KEYS`] without a pause. A store on disk reads every value
+/// The work of a visit, of which a worker thread does [`SHORT_KEYS`] without a pause. A store on disk reads every value
 /// that it passes, even one that is left out of the reply.
 pub(super) fn work_of(visit: &Visit, view: &SharedEngine) -> usize {
     match visit {

@@ -36,7 +36,7 @@ impl Api {
         }
         if !writes {
             let view = self.seen(is_serializable, least?).await?;
-            auth::require(&view, Need::Txn(&txn))?;
+            auth::require(&*view, Need::Txn(&txn))?;
             let reservation = reserve_for_read(&txn, &view, &share).await?;
             let (header, is_short) = (self.header(view.position().revision), reads_single_keys(&txn));
             let reply = share.walk(&view, is_short, move |view| {

@@ -1,7 +1,7 @@
 //! Walks over a view without blocking other clients, and stops a walk that its client has cancelled.
 //!
 //! The cost of a walk is not known beforehand: it may skip any number of keys, and a store on disk reads every value
-//! that it passes. So a walk is first tried on the API thread with a small budget. If it runs out, it starts again
+//! that it passes. So a walk is first tried on a worker thread with a small budget. If it runs out, it starts again
 //! on another thread.
 
 use std::cell::{Cell, OnceCell};
@@ -16,10 +16,10 @@ use crate::kv::{EngineError, Key, KeyRange, KeyValue, Members, Position, Session
 use crate::machine::{Row, Table, Tables, Usage};
 use crate::node::SharedEngine;
 
-/// The rows that a walk may read on the API thread. A short page at an old revision needs several for each key.
+/// The rows that a walk may read on a worker thread. A short page at an old revision needs several for each key.
 const SHORT_ROWS: usize = 4 * SHORT_KEYS;
 
-/// The bytes that a walk may read from disk on the API thread.
+/// The bytes that a walk may read from disk on a worker thread.
 const SHORT_DISK_BYTES: usize = 4 * SHORT_BYTES as usize;
 
 /// A view whose reads can be stopped. After one read has failed, all later ones fail.
@@ -120,7 +120,7 @@ impl Tables for Walk<'_> {
     }
 }
 
-/// Runs `work` within the budget of the API thread. Returns `None` if it needs more.
+/// Runs `work` within the budget of a worker thread. Returns `None` if it needs more.
 fn try_short<T>(view: &SharedEngine, work: impl Fn(&Walk<'_>) -> T) -> Option<T> {
     let bytes_max = if view.is_on_disk() { SHORT_DISK_BYTES } else { usize::MAX };
     let (rows, bytes, is_long) = (Cell::new(0), Cell::new(0), Cell::new(false));

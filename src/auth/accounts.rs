@@ -135,6 +135,11 @@ impl Summary {
         })
     }
 
+    /// Whether authentication is on. Every request asks, so this allocates nothing.
+    pub(super) fn is_enabled_in(view: &impl Tables) -> Result<bool, EngineError> {
+        Ok(view.row(Table::Meta, SUMMARY)?.is_some_and(|row| row.words[0] != 0))
+    }
+
     pub(super) fn to_change(&self) -> RowChange {
         let words = [self.is_enabled.into(), self.version, self.revision, self.tokens_since];
         let row = Row { words, bytes: self.token_key.bytes.clone() };

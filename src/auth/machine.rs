@@ -57,7 +57,7 @@ pub fn apply_entry<R: Rules, E: TableEngine, M: machine::Rules>(
     let view = machine.engine();
     let verdict = if is_command(bytes) {
         execute::<R>(view, entry.id.index, Command::of_entry(bytes).map_err(ApplyError::Undecodable)?)
-    } else if Summary::of(view).map_err(ApplyError::Engine)?.is_enabled && !is_internal(bytes) {
+    } else if Summary::is_enabled_in(view).map_err(ApplyError::Engine)? && !is_internal(bytes) {
         execute::<R>(view, entry.id.index, Command::As(Caller::Anonymous, bytes.clone()))
     } else {
         return pass_on(machine, entry);

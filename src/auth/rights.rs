@@ -43,9 +43,11 @@ pub(super) struct Rights(Vec<Bytes>);
 impl Rights {
     /// The rights of a caller. `None` means that it may do everything.
     pub(super) fn of<R: Rules>(view: &impl Tables, caller: &Caller) -> Result<Option<Rights>, Halt> {
+        if !Summary::is_enabled_in(view)? {
+            return Ok(None);
+        }
         let summary = Summary::of(view)?;
         let (name, if_unknown) = match caller {
-            _ if !summary.is_enabled => return Ok(None),
             Caller::Anonymous => return Err(AuthError::NoUserName.into()),
             Caller::InvalidToken => return Err(AuthError::InvalidToken.into()),
             Caller::Token { user, .. } => (user, AuthError::InvalidToken),

@@ -61,6 +61,7 @@
 //! - Short mutex sections guard the metrics maps, the tracked files, the loaded certificates, the limiter of
 //!   TLS warnings, and the in-process transport, its faults and the simulated disk. A standard channel stops
 //!   the certificate thread.
+//! - The write buffer of a client connection has a mutex, which only that connection's task takes.
 //! - Counters and thread heartbeats are relaxed atomics, so two of them need not agree. An atomic flag marks
 //!   a withdrawn start.
 //!

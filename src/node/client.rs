@@ -85,8 +85,8 @@ pub struct Client {
     /// Asks for a rewrite of the store on disk.
     pub(super) defragment: Sender<Responder<bool>>,
     pub(super) calls: Sender<Call>,
-    pub(super) view: Watch<Index, SharedEngine>,
-    pub(super) status: Watch<u64, RaftStatus>,
+    pub(super) view: Watch<Index, Arc<SharedEngine>>,
+    pub(super) status: Watch<u64, Arc<RaftStatus>>,
     pub(super) has_space: Watch<u64, bool>,
     pub(super) stalls: Watch<u64, Vec<Stall>>,
     pub(super) quota_bytes: u64,
@@ -142,12 +142,12 @@ impl Client {
 
     /// The summary of the users and roles, as far as this member has applied them.
     pub(crate) fn accounts(&self) -> auth::Summary {
-        auth::Summary::of(&self.view()).expect("the Meta table is in memory")
+        auth::Summary::of(&*self.latest()).expect("the Meta table is in memory")
     }
 
     /// Adds this member's time to a write, if the cluster has replicated prefixes.
     fn with_clock(&self, command: Vec<u8>, is_write: bool) -> Vec<u8> {
-        if is_write && geo::State::is_replicating(&self.view()).expect("the Meta table is in memory") {
+        if is_write && geo::State::is_replicating(&*self.latest()).expect("the Meta table is in memory") {
             geo::Command::Write { clock: clock_micros(), command: command.into() }.to_entry()
         } else {
             command
@@ -170,7 +170,7 @@ impl Client {
 
     /// The replicated prefixes and their links, as far as this member has applied them.
     pub(crate) fn geo(&self) -> geo::State {
-        geo::State::of(&self.view()).expect("the Meta table is in memory")
+        geo::State::of(&*self.latest()).expect("the Meta table is in memory")
     }
 
     /// Proposes an encoded command. The quota applies if it `may_grow` the store.
@@ -192,7 +192,7 @@ impl Client {
 
     /// Whether the quota admits a put. If history fills the quota and the leader is about to compact it, this waits.
     async fn await_quota(&self) -> bool {
-        let usage = self.view().usage();
+        let usage = self.latest().usage();
         if usage.total_bytes() < self.quota_bytes || self.filling() == Filling::Full {
             return usage.total_bytes() < self.quota_bytes;
         }
@@ -205,7 +205,7 @@ impl Client {
                 sleep(QUOTA_POLL).await;
             }
         };
-        timeout(self.timeouts.patience, freed).await.is_ok()
+        Box::pin(timeout(self.timeouts.patience, freed)).await.is_ok()
     }
 
     /// Waits for a view that meets a condition, which is checked again when entries are applied. Returns `None` if the server stops.
@@ -217,17 +217,17 @@ impl Client {
             drop(seen);
             seen = self.view.reached(next).await.ok()?;
         }
-        Some(seen.value)
+        Some(Arc::unwrap_or_clone(seen.value))
     }
 
     /// The cluster's feature level, as far as this member has applied it.
     pub(crate) fn level(&self) -> Level {
-        meta(&self.view()).level
+        meta(&self.latest()).level
     }
 
     /// The replicated settings, as far as this member has applied them.
     pub(crate) fn settings(&self) -> machine::Settings {
-        machine::Settings::of(&self.view()).expect("the Meta table is in memory")
+        machine::Settings::of(&*self.latest()).expect("the Meta table is in memory")
     }
 
     /// The highest feature level that this member agrees to.
@@ -283,8 +283,12 @@ impl Client {
     /// # Errors
     /// No leader confirmed the read within the request timeout, or the server is overloaded or stopping.
     pub async fn read(&self) -> Result<SharedEngine, Failure> {
-        self.request(Request::Read).await?;
-        Ok(self.view())
+        self.catch_up().await.map(|()| self.view())
+    }
+
+    /// Waits until this member has applied every write committed before the call.
+    pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
+        self.request(Request::Read).await.map(drop)
     }
 
     /// Frees compacted history, takes a snapshot, purges the log, rewrites a store on disk, and waits until the old
@@ -333,6 +337,11 @@ impl Client {
     /// Returns a view of this member's store without contacting the leader. The view may be stale.
     #[must_use]
     pub fn view(&self) -> SharedEngine {
+        Arc::unwrap_or_clone(self.latest())
+    }
+
+    /// As [`view`](Client::view), with one reference count to update instead of eight.
+    pub(crate) fn latest(&self) -> Arc<SharedEngine> {
         self.view.latest().value
     }
 
@@ -353,7 +362,7 @@ impl Client {
     /// How much of its quota this member uses. History that is compacted automatically gives way, so it does not count.
     #[must_use]
     pub fn filling(&self) -> Filling {
-        Filling::of(self.used_bytes(&self.view()), self.quota_bytes)
+        Filling::of(self.used_bytes(&self.latest()), self.quota_bytes)
     }
 
     /// The bytes of a view that count for [`filling`](Client::filling).
@@ -418,6 +427,11 @@ impl Client {
     /// A summary of this member's Raft state.
     #[must_use]
     pub fn standing(&self) -> RaftStatus {
+        Arc::unwrap_or_clone(self.raft_status())
+    }
+
+    /// As [`standing`](Client::standing), without a copy.
+    pub(crate) fn raft_status(&self) -> Arc<RaftStatus> {
         self.status.latest().value
     }
 }

@@ -2,8 +2,11 @@
 
 use std::cell::OnceCell;
 use std::io;
+use std::sync::LazyLock;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::{Instant, sleep_until};
 
 use crate::handoff::{Relay, Wakeup, relay};
 
@@ -49,4 +52,11 @@ impl Home {
 /// Delivers a wake-up when the tasks that are ready on this thread have run.
 pub(super) fn wake_soon(wakeup: Wakeup) {
     drop(Home::current().share(wakeup));
+}
+
+/// Sleeps until the next multiple of `interval`. Periodic tasks then share their wake-ups.
+pub(super) async fn next_tick(interval: Duration) {
+    static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let ticks = EPOCH.elapsed().as_nanos() / interval.as_nanos() + 1;
+    sleep_until(*EPOCH + Duration::from_nanos_u128(ticks * interval.as_nanos())).await;
 }

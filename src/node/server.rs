@@ -21,7 +21,7 @@ use super::membership::admission::{self, AdmissionFiles, Command};
 use super::membership::{member_file, wait_for_removal};
 use super::monitor::{event_log, quota, stalls};
 use super::process::{Event, Process};
-use super::runtime::Home;
+use super::runtime::{Home, next_tick};
 use super::storage::bootstrap;
 use super::storage::disk::{Directory, Disk};
 use super::storage::guard::{CHECK_INTERVAL, Guard};
@@ -39,7 +39,7 @@ use crate::replica::{Rules, SnapshotPolicy};
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the disk's state is checked for a log message.
-const DISK_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a stopping server waits for the error of a worker, and for its last save.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
@@ -319,7 +319,7 @@ async fn follow_level<N>(client: &Client, admission: &Sender<Command>, log: &imp
 
 async fn save_positions<N>(admission: &Sender<Command>) -> N {
     loop {
-        sleep(SAVE_INTERVAL).await;
+        next_tick(SAVE_INTERVAL).await;
         admission::ask(admission, Command::SavePositions).await;
     }
 }
@@ -329,7 +329,7 @@ async fn log_disk_space<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
     let mut has_space = true;
     loop {
         while client.has_room() == has_space {
-            sleep(client.poll_interval(DISK_POLL_INTERVAL)).await;
+            next_tick(client.poll_interval(DISK_POLL_INTERVAL)).await;
         }
         has_space = !has_space;
         let line = if has_space {

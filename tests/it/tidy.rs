@@ -39,7 +39,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("api", &["raft", "kv", "codec", "machine", "shard", "geo", "auth", "replica", "node", "tls"]),
+    ("api", &["raft", "kv", "codec", "machine", "shard", "geo", "auth", "replica", "node", "handoff", "tls"]),
     ("client", &["api", "tls"]),
     (
         "tools",

@@ -84,11 +84,11 @@ pub(super) async fn admit() -> Result<(), Status> {
             return require(&Box::pin(api.client.read()).await.map_err(super::errors::failed)?, Need::Root);
         }
     };
-    if require(&api.client.view(), need).is_ok() {
+    if require(&*api.client.latest(), need).is_ok() {
         return Ok(());
     }
     Box::pin(api.catch_up()).await;
-    require(&api.client.view(), need)
+    require(&*api.client.latest(), need)
 }
 
 impl Api {

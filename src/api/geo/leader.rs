@@ -12,7 +12,7 @@ use super::puller::Puller;
 use super::random;
 use super::remote::LinkAccess;
 use crate::geo::{Command, Peer, Phase, Reply, Shipped, State};
-use crate::kv::Key;
+use crate::kv::{Key, View};
 use crate::node::client::Client;
 
 /// How often a member looks at its role and its links.
@@ -56,6 +56,11 @@ async fn supervise(client: &Client, access: LinkAccess) {
             next_collection = Instant::now() + COLLECT_INTERVAL;
         }
         sleep(POLL).await;
+        let applied = client.latest().position().applied;
+        if pullers.is_empty() && client.geo() == State::default() {
+            // Only an entry can add a link, so an idle member need not poll.
+            client.view_where(|view| view.position().applied != applied).await;
+        }
     }
 }
 

@@ -11,12 +11,13 @@
 //!
 //! Left out: request latencies, which the [request log](super::log) has.
 
+mod calls;
 mod groups;
 mod links;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fmt, fs};
 
@@ -26,8 +27,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
-use tonic::Code;
 
+pub(super) use self::calls::{Calls, Method};
 use self::groups::{GroupMetrics, sharding};
 use super::errors::code_name;
 use super::watch::{WATCHERS_MAX, WatchStats};
@@ -41,83 +42,6 @@ use crate::raft::NodeId;
 use crate::shard::GroupId;
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-
-/// The methods whose series exist from the start, so that `rate` sees their first call and their first failure.
-const METHODS: [&str; 24] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/Put",
-    "/etcdserverpb.KV/DeleteRange",
-    "/etcdserverpb.KV/Txn",
-    "/etcdserverpb.KV/Compact",
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseGrant",
-    "/etcdserverpb.Lease/LeaseRevoke",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Cluster/MemberAdd",
-    "/etcdserverpb.Cluster/MemberRemove",
-    "/etcdserverpb.Cluster/MemberUpdate",
-    "/etcdserverpb.Cluster/MemberPromote",
-    "/etcdserverpb.Maintenance/MoveLeader",
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/Hash",
-    "/etcdserverpb.Maintenance/HashKV",
-    "/etcdserverpb.Maintenance/Alarm",
-    "/etcdserverpb.Maintenance/Defragment",
-    "/etcdserverpb.Maintenance/Snapshot",
-];
-
-/// Counters of gRPC calls.
-#[derive(Debug)]
-pub(super) struct Calls {
-    /// Started calls by method.
-    started: Mutex<BTreeMap<String, u64>>,
-    /// Finished calls by method and status code.
-    handled: Mutex<BTreeMap<String, BTreeMap<i32, u64>>>,
-    pub(super) received_bytes: Counter,
-    pub(super) sent_bytes: Counter,
-    /// When the server started.
-    start: SystemTime,
-}
-
-impl Default for Calls {
-    fn default() -> Calls {
-        let codes: BTreeMap<_, _> =
-            (Code::Ok as i32..=Code::Unauthenticated as i32).map(|code| (code, 0)).collect();
-        Calls {
-            started: Mutex::new(METHODS.map(|path| (path.to_owned(), 0)).into()),
-            handled: Mutex::new(METHODS.map(|path| (path.to_owned(), codes.clone())).into()),
-            received_bytes: Counter::default(),
-            sent_bytes: Counter::default(),
-            start: SystemTime::now(),
-        }
-    }
-}
-
-impl Calls {
-    /// Counts the start of a call. `path` is a served method, such as `/etcdserverpb.KV/Put`.
-    pub(super) fn began(&self, path: &str) {
-        let mut started = self.started.lock().expect("the lock is not poisoned");
-        match started.get_mut(path) {
-            Some(count) => *count += 1,
-            None => drop(started.insert(path.to_owned(), 1)),
-        }
-    }
-
-    /// Counts the end of a call.
-    pub(super) fn ended(&self, path: &str, code: Code) {
-        let mut handled = self.handled.lock().expect("the lock is not poisoned");
-        // Only the first call of a method allocates.
-        let codes = match handled.get_mut(path) {
-            Some(codes) => codes,
-            None => handled.entry(path.to_owned()).or_default(),
-        };
-        *codes.entry(code.into()).or_default() += 1;
-    }
-}
 
 impl Api {
     /// The body of `/metrics`. Scrapes read `/proc`, so they run on another thread, one at a time.
@@ -346,15 +270,16 @@ impl MemberMetrics {
             received,
         )?;
         out.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", sent)?;
-        let started = calls.started.lock().expect("the lock is not poisoned").clone();
-        let started = started.into_iter().map(|(path, count)| (method_labels(&path), count)).collect();
+        let methods = calls.methods();
+        let started =
+            methods.iter().map(|(path, method)| (method_labels(path), method.started.get())).collect();
         out.family(MetricType::Counter, "grpc_server_started_total", "Calls started.", started)?;
         let mut handled = Vec::new();
-        for (path, codes) in &*calls.handled.lock().expect("the lock is not poisoned") {
-            for (code, count) in codes {
+        for (path, method) in &methods {
+            for (code, count) in method.handled(path) {
                 let mut labels = method_labels(path);
-                labels.push(("grpc_code", code_name(Code::from_i32(*code)).into()));
-                handled.push((labels, *count));
+                labels.push(("grpc_code", code_name(code).into()));
+                handled.push((labels, count));
             }
         }
         out.family(

@@ -2,7 +2,7 @@
 //!
 //! In each round it takes commands from the streams, lets the watchers advance on the latest view, and gives each stream
 //! one batch of encoded messages. A round may be long, because a revision may have any number of events, so it does not
-//! run on the thread that serves the peers. The thread starts with the first stream, and ends with the API or the server.
+//! run on a thread that serves connections. The thread starts with the first stream, and ends with the API or the server.
 
 use std::collections::BTreeMap;
 use std::pin::pin;

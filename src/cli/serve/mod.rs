@@ -225,7 +225,7 @@ struct Plan {
     warnings: BTreeSet<String>,
     log: log::LogOptions,
     until_input_ends: bool,
-    /// Nobody has named other members.
+    /// Whether the flags name no other member.
     is_alone: bool,
 }
 

@@ -1,10 +1,10 @@
 //! The thread that applies committed entries, and publishes views of the store and the roster.
 
 use std::future::poll_fn;
-use std::io;
 use std::sync::{Arc, mpsc};
 use std::task::Poll;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use super::flusher;
 use super::pulse::Pulse;
@@ -84,7 +84,7 @@ pub(super) struct Applier<D: Disk, F> {
     pub(super) hint: AppliedHint<F>,
     pub(super) roster: Roster,
     pub(super) files: Snapshots<Arc<D>>,
-    pub(super) views: Publisher<Index, SharedEngine>,
+    pub(super) views: Publisher<Index, Arc<SharedEngine>>,
     pub(super) rosters: Publisher<Index, Roster>,
     pub(super) jobs: Sender<Job>,
     pub(super) report: Sender<Input>,
@@ -182,7 +182,12 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         for report in machine.into_iter().chain(out.reports).chain(out.checkpoints.into_iter().map(written)) {
             wakeups.add(self.report.push_quietly(report).map_err(|_| None)?);
         }
+        drop(wakeups);
         out.snapshots.into_iter().for_each(|snapshot| drop(self.jobs.push(snapshot)));
+        if let Some(unused) = self.store.engine_mut().switch_maps() {
+            // Entries would wait while its nodes are freed. If no thread can start, they do.
+            drop(thread::Builder::new().name("free".to_owned()).spawn(move || drop(unused)));
+        }
         Ok(())
     }
 
@@ -284,7 +289,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
             self.rosters.publish(applied.index, self.roster.clone());
             drop(self.report.push(Input::Roster(self.roster.clone())));
         }
-        self.views.publish(applied.index, self.store.engine().view());
+        self.views.publish(applied.index, Arc::new(self.store.engine().view()));
     }
 }
 
@@ -318,7 +323,7 @@ mod tests {
         work.into_iter().for_each(|work| assert!(apply.push(work).is_ok()));
         drop(apply);
         let (views, rosters) =
-            (watch(Index::ZERO, store.engine().clone()).0, watch(Index::ZERO, Roster::default()).0);
+            (watch(Index::ZERO, Arc::new(store.engine().clone())).0, watch(Index::ZERO, Roster::default()).0);
         let (hint, _) = AppliedHint::open(&disk, 1).expect("the disk works");
         let stores = Stores::new(AnyDisk::new(Arc::clone(&disk)), Options::new(EngineKind::Memory), 1);
         let stores = Arc::new(stores.expect("the disk works"));

@@ -14,7 +14,7 @@ use crate::raft::NodeId;
 pub(crate) struct Donations {
     pub(super) source: Arc<Source>,
     pub(super) calls: Sender<Call>,
-    pub(super) status: Watch<u64, RaftStatus>,
+    pub(super) status: Watch<u64, Arc<RaftStatus>>,
 }
 
 impl Donations {

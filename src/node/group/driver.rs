@@ -18,6 +18,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
 use super::Running;
+use super::acknowledgements::is_superseded;
 use super::backlog::Backlog;
 use super::clock::Clock;
 use super::pulse::Pulse;
@@ -78,7 +79,7 @@ pub(super) struct Channels {
     pub(super) admission: Sender<admission::Command>,
     pub(super) peers: Peers,
     pub(super) forwarded_changes: Sender<ForwardedChange>,
-    pub(super) status: Publisher<u64, RaftStatus>,
+    pub(super) status: Publisher<u64, Arc<RaftStatus>>,
     /// This member's durable position while it leads, for the transport to send to the peers.
     pub(super) position: Publisher<LogPosition, ()>,
     /// How long a sample may wait for a heartbeat to wake the loop.
@@ -111,7 +112,7 @@ pub(crate) struct Driver<R> {
     backlog: Backlog,
     stalls: (u64, Vec<Stall>),
     is_disk_full: bool,
-    status: RaftStatus,
+    status: Arc<RaftStatus>,
     status_version: u64,
 }
 
@@ -125,7 +126,7 @@ impl<R: Rules> Driver<R> {
     ) -> Driver<R> {
         let epoch = Instant::now();
         let mut driver = Driver {
-            status: RaftStatus::of(host.replica().node()),
+            status: Arc::new(RaftStatus::of(host.replica().node())),
             status_version: 0,
             host,
             clock: Clock::start(),
@@ -161,7 +162,8 @@ impl<R: Rules> Driver<R> {
         loop {
             let sample_by = self.sample_at + self.channels.sample_slack;
             let wake_at = self.host.deadline().map_or(sample_by, |at| sample_by.min(self.clock.instant(at)));
-            if timer.deadline() != wake_at {
+            // Most turns postpone a deadline. Waking too early is cheaper than moving the timer each time.
+            if wake_at < timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(wake_at);
             }
             let workers_are_gone = poll_fn(|context| {
@@ -291,7 +293,11 @@ impl<R: Rules> Driver<R> {
         let mut sends = Wakeups::default();
         // Whether the lease served the read whose reply comes next.
         let mut by_lease = None;
-        for effect in effects.drain(..) {
+        let mut remaining = effects.drain(..);
+        while let Some(effect) = remaining.next() {
+            if remaining.as_slice().first().is_some_and(|next| is_superseded(&effect, next)) {
+                continue;
+            }
             let Channels { log, apply, snapshots, copy, peers, .. } = &mut self.channels;
             match effect {
                 Effect::Write(write) => log.push_quietly(write).into_iter().for_each(|it| wakeups.add(it)),
@@ -366,8 +372,8 @@ impl<R: Rules> Driver<R> {
                 }
             }
         }
+        drop((remaining, sends, wakeups));
         self.output.effects = effects;
-        drop((sends, wakeups));
     }
 
     fn name(&self, id: NodeId) -> String {
@@ -411,7 +417,7 @@ impl<R: Rules> Driver<R> {
         if self.status.describes(node) {
             return;
         }
-        let before = std::mem::replace(&mut self.status, RaftStatus::of(node));
+        let before = std::mem::replace(&mut self.status, Arc::new(RaftStatus::of(node)));
         if self.status.leader.is_some() && self.status.leader != before.leader {
             self.metrics.leader_changes.add(1);
         }

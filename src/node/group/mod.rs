@@ -14,6 +14,7 @@
 //!
 //! Everything here exists once per group. What a process has once is in [`Process`].
 
+mod acknowledgements;
 pub(crate) mod apply;
 mod backlog;
 mod clock;
@@ -257,7 +258,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
 
         let channels = StoreChannels { flushes, bases, copies, accepted: Vec::new() };
         let (apply, work) = queue(UNBOUNDED);
-        let (views, view) = watch(applied, store.engine().clone());
+        let (views, view) = watch(applied, Arc::new(store.engine().clone()));
         let (rosters, latest_roster) = watch(applied, roster.clone());
         let (files, jobs) = (apply_files, snapshots.clone());
         let metrics = Arc::clone(&process.metrics);
@@ -280,7 +281,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         })?;
 
         let (call, calls) = queue(WAITING_REQUESTS_MAX);
-        let (status, latest_status) = watch(0, RaftStatus::of(node));
+        let (status, latest_status) = watch(0, Arc::new(RaftStatus::of(node)));
         let (stalls, latest_stalls) = watch(0, Vec::new());
         let client = Client {
             stalls: latest_stalls,
@@ -334,7 +335,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             forwarded_changes,
             status,
             position,
-            sample_slack: client.poll_interval(SAMPLE_INTERVAL) - SAMPLE_INTERVAL,
+            sample_slack: SAMPLE_INTERVAL.max(client.poll_interval(SAMPLE_INTERVAL) - SAMPLE_INTERVAL),
             verdicts: client.verdicts.clone(),
             roster: client.roster.clone(),
             process: process.clone(),

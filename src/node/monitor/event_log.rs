@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::Level;
 
 use crate::host::metadata::Listed;
@@ -14,10 +14,11 @@ use crate::machine::Level as FeatureLevel;
 use crate::node::EngineKind;
 use crate::node::client::{Client, RaftStatus};
 use crate::node::monitor::status::Follower;
+use crate::node::runtime::next_tick;
 use crate::raft::{Index, NodeId, Term};
 
 /// The time between two polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A silent follower or a missing leader is logged after this time.
 const SILENCE: Duration = Duration::from_secs(3);
@@ -65,7 +66,7 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
         let now = poll(client, &mut heard).await;
         now.changes_since(&before).into_iter().for_each(|(level, line)| log(level, &line));
         before = now;
-        sleep(client.poll_interval(POLL_INTERVAL)).await;
+        next_tick(client.poll_interval(POLL_INTERVAL)).await;
     }
 }
 

@@ -10,10 +10,10 @@ use std::fs;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::sleep;
 use tracing::Level;
 
 use crate::node::client::Client;
+use crate::node::runtime::next_tick;
 use crate::node::storage::engine::SharedEngine;
 
 /// The part of the memory that keys may take unless somebody says otherwise. A snapshot that comes in is beside what there was for
@@ -90,7 +90,7 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
             }
             logged = filling;
         }
-        sleep(client.poll_interval(POLL_INTERVAL)).await;
+        next_tick(client.poll_interval(POLL_INTERVAL)).await;
     }
 }
 

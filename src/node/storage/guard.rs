@@ -8,12 +8,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
-
 use super::disk::{COPY_ON_WRITE_REMEDY, Tracker};
 use crate::handoff::{Sender, block_on, queue};
 use crate::host::{Input, SnapshotFault};
 use crate::node::process::{Event, Process};
+use crate::node::runtime::next_tick;
 
 /// The time between two checks.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,7 +52,7 @@ impl Guard {
         loop {
             // The queue is full while a check is slow.
             self.0.push(()).ok();
-            sleep(interval).await;
+            next_tick(interval).await;
         }
     }
 }

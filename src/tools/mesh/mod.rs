@@ -28,7 +28,7 @@ pub(crate) struct Region {
 }
 
 impl Region {
-    /// Whether some members run, and all of those can take part in a link. A new cluster first raises its feature level.
+    /// Whether some members run, and all of those support links. A new cluster first raises its feature level.
     async fn is_ready(&self, login: &Login) -> bool {
         let mut has_answered = false;
         for address in &self.addresses {

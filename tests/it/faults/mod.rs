@@ -19,3 +19,4 @@ pub(crate) mod snapshots;
 mod space;
 mod stalls;
 mod strangers;
+mod threads;

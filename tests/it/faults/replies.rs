@@ -31,7 +31,7 @@ const MIB: usize = 1 << 20;
 
 /// One member, which runs until it is dropped.
 pub(super) struct Member {
-    process: Child,
+    pub(super) process: Child,
     directory: PathBuf,
     pub(super) address: String,
 }

@@ -1,12 +1,8 @@
 //! One layer of changes in memory. An engine in memory consists of a single layer.
-//!
-//! The maps are persistent: a clone shares their nodes, and a writer copies a shared node before it changes it.
 
 use std::ops::Bound;
-use std::sync::Arc;
 
-use imbl::OrdMap;
-
+use super::maps::{Change, Maps};
 use super::store::Write;
 use crate::kv::Key;
 use crate::machine::{Row, Table};
@@ -53,14 +49,14 @@ pub(super) fn change_bytes(key: &[u8], row: Option<&Row>) -> u64 {
 /// The new row of each changed key, or `None` for a delete.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layer {
-    maps: Arc<[OrdMap<Key, Option<Row>>; Space::COUNT as usize]>,
+    pub(super) maps: Maps,
     /// The estimated memory of all [`insert`](Layer::insert)s.
     pub(super) size_bytes: u64,
 }
 
 impl Layer {
     pub(super) fn get(&self, space: Space, key: &[u8]) -> Option<(&Key, &Option<Row>)> {
-        self.maps[usize::from(space.number())].get_key_value(key)
+        self.maps.of(space).get_key_value(key)
     }
 
     pub(super) fn range<'a>(
@@ -68,20 +64,18 @@ impl Layer {
         space: Space,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
     ) -> impl Iterator<Item = (Key, Option<Row>)> + use<'a> {
-        self.maps[usize::from(space.number())]
-            .range::<_, [u8]>(bounds)
-            .map(|(key, row)| (key.clone(), row.clone()))
+        self.maps.of(space).range::<_, [u8]>(bounds).map(|(key, row)| (key.clone(), row.clone()))
     }
 
     /// Records a change, and returns the row that this layer had.
     pub(super) fn insert(&mut self, space: Space, key: Key, row: Option<Row>) -> Option<Row> {
         self.size_bytes += change_bytes(&key, row.as_ref());
-        Arc::make_mut(&mut self.maps)[usize::from(space.number())].insert(key, row).flatten()
+        self.maps.change(space, Change::Insert(key, row))
     }
 
     /// Removes a row without a trace, for an engine in memory.
-    pub(super) fn remove(&mut self, space: Space, key: &[u8]) -> Option<Row> {
-        Arc::make_mut(&mut self.maps)[usize::from(space.number())].remove(key).flatten()
+    pub(super) fn remove(&mut self, space: Space, key: &Key) -> Option<Row> {
+        self.maps.change(space, Change::Remove(key.clone()))
     }
 
     /// All changes, in the order of a store.

@@ -7,7 +7,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `shared`, `layer`, `head` | the engine that the state machine and all readers use |
+//! | `shared`, `layer`, `maps`, `head` | the engine that the state machine and all readers use |
 //! | `store` | what redb and fjall have in common: an ordered map of rows with atomic, durable writes |
 //! | `btree`, `blocks`, `lsm` | the two libraries, and the checksums beneath redb |
 //! | `stores`, `start` | the stores of a directory, and which one a member starts from |
@@ -21,6 +21,7 @@ pub(crate) mod copy;
 mod head;
 mod layer;
 pub(crate) mod lsm;
+mod maps;
 mod monitor;
 mod options;
 mod shared;

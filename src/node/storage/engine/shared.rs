@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::head::{Head, Replicated};
 use super::layer::{Layer, Space, stored_key};
+use super::maps::Previous;
 use super::store::Base;
 use crate::engine::{FlushId, Overlay};
 use crate::kv::{
@@ -77,6 +78,11 @@ impl SharedEngine {
 
     pub(crate) fn is_flushing(&self) -> bool {
         self.layers.is_flushing()
+    }
+
+    /// Makes the next changes cheaper, once the latest view has replaced the one before. Returns memory to free.
+    pub(crate) fn switch_maps(&mut self) -> Option<Box<Previous>> {
+        self.layers.active_mut().maps.switch()
     }
 
     /// Begins a flush. See [`Overlay::freeze`].

@@ -159,7 +159,7 @@ pub(crate) struct Base(Arc<(Box<dyn TreeView>, Arc<Store>)>);
 
 impl Base {
     fn view(&self) -> &dyn TreeView {
-        debug_assert!(MAY_READ.get(), "the consensus thread must not read from disk");
+        debug_assert!(MAY_READ.get(), "the threads of consensus and of the peers must not read from disk");
         &*self.0.0
     }
 

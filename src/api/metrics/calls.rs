@@ -1,0 +1,104 @@
+//! Counts gRPC calls. All workers count at once, so the frequent methods need no lock.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
+
+use tonic::Code;
+
+use crate::node::metrics::Counter;
+
+/// The methods whose series exist from the start, so that `rate` sees their first call and their first failure.
+const METHODS: [&str; 24] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/Put",
+    "/etcdserverpb.KV/DeleteRange",
+    "/etcdserverpb.KV/Txn",
+    "/etcdserverpb.KV/Compact",
+    "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.Watch/Watch",
+    "/etcdserverpb.Lease/LeaseGrant",
+    "/etcdserverpb.Lease/LeaseRevoke",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/etcdserverpb.Lease/LeaseTimeToLive",
+    "/etcdserverpb.Lease/LeaseLeases",
+    "/etcdserverpb.Cluster/MemberList",
+    "/etcdserverpb.Cluster/MemberAdd",
+    "/etcdserverpb.Cluster/MemberRemove",
+    "/etcdserverpb.Cluster/MemberUpdate",
+    "/etcdserverpb.Cluster/MemberPromote",
+    "/etcdserverpb.Maintenance/MoveLeader",
+    "/etcdserverpb.Maintenance/Status",
+    "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Maintenance/HashKV",
+    "/etcdserverpb.Maintenance/Alarm",
+    "/etcdserverpb.Maintenance/Defragment",
+    "/etcdserverpb.Maintenance/Snapshot",
+];
+
+/// The counters of one method.
+#[derive(Debug, Default)]
+pub(in crate::api) struct Method {
+    pub(super) started: Counter,
+    /// Finished calls by status code.
+    handled: [Counter; Code::Unauthenticated as usize + 1],
+}
+
+impl Method {
+    /// Counts the end of a call.
+    pub(in crate::api) fn ended(&self, code: Code) {
+        self.handled[code as usize].add(1);
+    }
+
+    /// The finished calls by status code. Only the paths in [`METHODS`] list a code that has not occurred.
+    pub(super) fn handled(&self, path: &str) -> impl Iterator<Item = (Code, u64)> {
+        let lists_all = METHODS.contains(&path);
+        let counts = (0..).zip(&self.handled).map(|(code, count)| (Code::from_i32(code), count.get()));
+        counts.filter(move |(_, count)| lists_all || *count > 0)
+    }
+}
+
+/// The counters of all methods.
+#[derive(Debug)]
+pub(in crate::api) struct Calls {
+    /// In the order of [`METHODS`].
+    listed: [Arc<Method>; METHODS.len()],
+    others: Mutex<BTreeMap<String, Arc<Method>>>,
+    pub(in crate::api) received_bytes: Counter,
+    pub(in crate::api) sent_bytes: Counter,
+    /// When the server started.
+    pub(super) start: SystemTime,
+}
+
+impl Default for Calls {
+    fn default() -> Calls {
+        Calls {
+            listed: Default::default(),
+            others: Mutex::default(),
+            received_bytes: Counter::default(),
+            sent_bytes: Counter::default(),
+            start: SystemTime::now(),
+        }
+    }
+}
+
+impl Calls {
+    /// Counts the start of a call. `path` is a served method, such as `/etcdserverpb.KV/Put`.
+    pub(in crate::api) fn began(&self, path: &str) -> Arc<Method> {
+        let method = match METHODS.iter().position(|listed| *listed == path) {
+            Some(at) => Arc::clone(&self.listed[at]),
+            None => {
+                Arc::clone(self.others.lock().expect("no holder panics").entry(path.to_owned()).or_default())
+            }
+        };
+        method.started.add(1);
+        method
+    }
+
+    /// All methods by path.
+    pub(super) fn methods(&self) -> BTreeMap<String, Arc<Method>> {
+        let mut methods = self.others.lock().expect("no holder panics").clone();
+        methods.extend(METHODS.map(str::to_owned).into_iter().zip(self.listed.clone()));
+        methods
+    }
+}
