@@ -9,6 +9,7 @@
 //! | when a Raft timer fires | this one |
 //! | which id a request gets | `ids` |
 //! | when a request is batched, tried again or given up | `requests` |
+//! | how many writes a follower forwards at a time | `forwards` |
 //! | which reads share a ReadIndex, and when it is repeated | `reads` |
 //! | when a leader reads without a quorum, and how long its successor waits | `read_lease` |
 //! | in which region the leader and a new voter should be | `placement` |
@@ -48,6 +49,7 @@ mod checkpoints;
 mod chores;
 mod compaction;
 mod effects;
+mod forwards;
 mod full_disk;
 mod ids;
 #[cfg(feature = "std")]
@@ -80,6 +82,7 @@ pub use self::checkpoints::CopyWork;
 use self::chores::Chores;
 use self::compaction::Compaction;
 pub use self::effects::{ApplyWork, Effect, Input, Outcome, Output, Reply, Request, SnapshotWork, Ticket};
+pub(crate) use self::forwards::FORWARDS_MAX;
 use self::full_disk::FullDisk;
 pub use self::ids::IDS_PER_GENERATION;
 use self::ids::RequestIds;
@@ -167,6 +170,8 @@ pub struct Config {
     pub initial_members: BTreeMap<NodeId, Metadata>,
     /// How many request ids one generation covers. Checkers lower it.
     pub ids_per_generation: u64,
+    /// How many writes a follower has in flight to its leader, at least 1. Checkers lower it.
+    pub forwards_max: usize,
     /// The highest feature level that this member agrees to. [`Config::new`] sets level 1.
     pub max_level: Level,
     /// How much history this member keeps when it leads.
@@ -194,6 +199,7 @@ impl Config {
             metadata,
             initial_members,
             ids_per_generation,
+            forwards_max: FORWARDS_MAX,
             max_level,
             retention,
             is_on_disk: false,

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A parked request is queued again when the leader changes, and otherwise after a heartbeat interval. Each attempt
-//! has a new request id. All attempts share one deadline.
+//! has a new request id. All attempts share one deadline. On a follower, a queued write may also wait for
+//! [room to be forwarded](super::forwards).
 //!
 //! A forwarded proposal is answered by the leader that took it, which may be gone. Its entry precedes every entry of
 //! a later term, or never commits. So once a later term is applied, the proposal fails as unknown, and the client can
@@ -20,6 +21,7 @@ use core::mem::take;
 use core::time::Duration;
 
 use super::chores::Chore;
+use super::forwards::Forwards;
 use super::{Effect, Host, Leadership, Outcome, Output, Repair, ReplicaInput, Rules, Ticket};
 use crate::raft::{Bytes, MemberChange, NodeId, Refusal, RequestId, Term};
 use crate::replica::{self, Failure};
@@ -74,6 +76,7 @@ pub(super) struct Requests {
     attempts: BTreeMap<RequestId, Key>,
     queued: Vec<Key>,
     parked: Vec<Key>,
+    forwards: Forwards,
     /// When the parked requests are looked at again.
     retry_at: Option<Duration>,
     /// The leadership after the previous input.
@@ -108,13 +111,21 @@ impl Requests {
     pub(super) fn forwarded(&mut self, request: RequestId, term: Term) {
         if let Some(pending) = self.attempts.get(&request).and_then(|key| self.pending.get_mut(key)) {
             pending.forwarded_in = Some(term);
+            self.forwards.in_flight.insert(request);
         }
     }
 
+    fn end_attempt(&mut self, request: RequestId) -> Option<Key> {
+        self.forwards.in_flight.remove(&request);
+        self.attempts.remove(&request)
+    }
+
     fn parked_tickets(&self) -> impl Iterator<Item = (Key, Ticket)> {
-        self.parked.iter().filter_map(|key| match self.pending.get(key)?.caller {
-            Caller::Client(ticket) => Some((*key, ticket)),
-            Caller::Procedure(_) | Caller::Chore(_) | Caller::Nobody => None,
+        self.parked.iter().chain(&self.forwards.waiting).filter_map(|key| {
+            match self.pending.get(key)?.caller {
+                Caller::Client(ticket) => Some((*key, ticket)),
+                Caller::Procedure(_) | Caller::Chore(_) | Caller::Nobody => None,
+            }
         })
     }
 
@@ -124,6 +135,7 @@ impl Requests {
         for (key, _) in cancelled.collect::<Vec<_>>() {
             self.pending.remove(&key);
         }
+        self.forwards.waiting.retain(|key| self.pending.contains_key(key));
     }
 
     pub(super) fn unpark(&mut self) {
@@ -154,9 +166,24 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         requests.next_key += 1;
     }
 
+    /// How many more proposals this member may hand to its replica now.
+    fn room_for_proposals(&self) -> usize {
+        match self.node().leader() {
+            Some(leader) if leader != self.node().id() => {
+                self.config.forwards_max.saturating_sub(self.requests.forwards.in_flight.len())
+            }
+            Some(_) | None => usize::MAX,
+        }
+    }
+
     /// Begins an attempt for each queued request, as long as there are ids. Returns whether it began any.
     pub(super) fn dispatch(&mut self, out: &mut Output) -> bool {
-        if self.requests.queued.is_empty() || !self.ids.is_available::<H>() {
+        if !self.ids.is_available::<H>() {
+            return false;
+        }
+        let room = self.room_for_proposals();
+        self.requests.queued.splice(..0, self.requests.forwards.release(room));
+        if self.requests.queued.is_empty() {
             return false;
         }
         let (mut proposals, holds_writes) = (Vec::new(), self.awaits_first_raise());
@@ -168,6 +195,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             let Some(pending) = self.requests.pending.get_mut(&key) else { continue };
             if !self.ids.is_available::<H>() {
                 self.requests.queued.push(key);
+                continue;
+            }
+            if proposals.len() >= room && matches!(pending.operation, Operation::Propose(_)) {
+                self.requests.forwards.waiting.push_back(key);
                 continue;
             }
             pending.leadership = leadership;
@@ -222,7 +253,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Takes the outcome of an attempt. That of an attempt that was given up is ignored.
     pub(super) fn take_outcome(&mut self, request: RequestId, outcome: Outcome, out: &mut Output) {
-        if let Some(key) = self.requests.attempts.remove(&request) {
+        if let Some(key) = self.requests.end_attempt(request) {
             self.conclude(key, outcome, out);
         } else {
             for key in self.reads.end(request) {
@@ -281,8 +312,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Notices a new leader and a newly applied term.
     pub(super) fn follow_leadership(&mut self) {
-        let (leadership @ (_, leader), node) = (self.leadership(), self.replica.node());
+        let (leadership @ (term, leader), node) = (self.leadership(), self.replica.node());
         let requests = &mut self.requests;
+        // An earlier leader may never answer, and its forwards must not hold up those to its successor.
+        if requests.leadership.0 != term {
+            requests.forwards.in_flight.clear();
+        }
         if requests.leadership != leadership {
             requests.leadership = leadership;
             if leader.is_some() {
@@ -327,7 +362,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let Some(&Pending { failure, attempt, .. }) = self.requests.pending.get(&key) else { return };
         self.finish(key, Err(failure), out);
         if let Some(request) = attempt {
-            self.requests.attempts.remove(&request);
+            self.requests.end_attempt(request);
             self.step_replica(ReplicaInput::Cancel(request), out);
         }
     }

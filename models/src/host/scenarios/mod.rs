@@ -1,5 +1,6 @@
 //! The scenarios of the host model. Member `A` leads at the start of each. Those in this file stay at level 1.
 
+mod forwards;
 mod leases;
 mod levels;
 mod regions;
@@ -74,6 +75,7 @@ pub struct Scenario {
     first_spare: Option<NodeId>,
     is_sharded: bool,
     regions: u64,
+    forwards_max: Option<usize>,
     /// Leads to the initial state. After each action, this many heartbeat intervals pass at the leader.
     setup: &'static [(Action, u8)],
     /// Follows the setup. After each action, everything happens except the work of the slow workers.
@@ -111,6 +113,7 @@ const DEFAULT: Scenario = Scenario {
     first_spare: None,
     is_sharded: false,
     regions: 0,
+    forwards_max: None,
     setup: &[],
     prelude: &[],
     sequences: &[],
@@ -129,7 +132,7 @@ const DEFAULT: Scenario = Scenario {
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 47] = [
+pub static SCENARIOS: [Scenario; 50] = [
     Scenario {
         name: "host-restart",
         pinned: (16_985, 33_960),
@@ -372,6 +375,9 @@ pub static SCENARIOS: [Scenario; 47] = [
         subject: Subject::Seeds(Bounds { seeds: 2, wipes: 2 }),
         ..DEFAULT
     },
+    forwards::WINDOW,
+    forwards::TIMEOUT,
+    forwards::NEW_LEADER,
     leases::RENEWAL,
     leases::PAUSE,
     leases::OLD_LEADER,
@@ -411,6 +417,7 @@ impl Scenario {
         settings.initial_releases = self.releases.to_vec();
         (settings.first_spare, settings.is_sharded) = (self.first_spare, self.is_sharded);
         settings.regions = self.regions;
+        settings.forwards_max = self.forwards_max.unwrap_or(settings.forwards_max);
         let mut cluster = Cluster::new(settings, empty_engine(), FIRST_SEED);
         let mut perform = |action, held: &[(NodeId, Worker)]| {
             cluster.perform(action);

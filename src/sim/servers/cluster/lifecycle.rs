@@ -117,6 +117,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         let config = Config {
             initial_members,
             ids_per_generation,
+            forwards_max: self.settings.forwards_max,
             max_level,
             retention,
             is_spare,

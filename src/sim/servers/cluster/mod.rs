@@ -44,6 +44,8 @@ pub struct Settings {
     pub snapshots: SnapshotPolicy,
     /// See [`Config::ids_per_generation`](crate::host::Config::ids_per_generation).
     pub ids_per_generation: u64,
+    /// See [`Config::forwards_max`](crate::host::Config::forwards_max).
+    pub forwards_max: usize,
     /// The release of a member for which no other is chosen.
     pub release: Release,
     /// The releases of the first members, in the order of their ids.
@@ -68,6 +70,7 @@ impl Settings {
             limits: Limits::default(),
             snapshots: SnapshotPolicy::default(),
             ids_per_generation: crate::host::IDS_PER_GENERATION,
+            forwards_max: crate::host::FORWARDS_MAX,
             release: Release::Held,
             initial_releases: Vec::new(),
             retention: Retention::default(),

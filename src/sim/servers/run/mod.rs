@@ -156,6 +156,9 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
         settings.snapshots.every_entries = *random.pick(&[0, 2, 5, 20]);
         settings.snapshots.keep_entries = *random.pick(&[0, 0, 3]);
         settings.ids_per_generation = *random.pick(&[2, 16, settings.ids_per_generation]);
+        if seed % 5 == 4 {
+            settings.forwards_max = 2;
+        }
         let has_small_window = settings.limits.remembered_forwards_max < 100;
         let has_features = seed % 4 != 1;
         if has_features {

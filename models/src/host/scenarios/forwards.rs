@@ -1,0 +1,50 @@
+//! The scenarios in which a follower may have only one forward in flight.
+
+use dkv::raft::Refusal;
+use dkv::replica::Failure;
+use dkv::sim::servers::Action::{Abandon, Call, Cut, Elapse};
+use dkv::sim::servers::Call::{Transfer, Write};
+
+use super::Step::Now;
+use super::{A, B, C, DEFAULT, REQUEST_TIMEOUT, Scenario};
+
+pub(super) const WINDOW: Scenario = Scenario {
+    name: "host-window",
+    pinned: (171, 289),
+    reason: "writes wait for room to be forwarded, and the client of one goes away",
+    forwards_max: Some(1),
+    sequences: &[&[
+        Now(Call(B, 1, Write)),
+        Now(Call(B, 2, Write)),
+        Now(Call(B, 3, Write)),
+        Now(Abandon(B, 2)),
+    ]],
+    must_succeed: &[1, 3],
+    ..DEFAULT
+};
+
+pub(super) const TIMEOUT: Scenario = Scenario {
+    name: "host-window-timeout",
+    pinned: (203, 352),
+    reason: "a write that times out while it waits to be forwarded has no effect",
+    forwards_max: Some(1),
+    sequences: &[&[Now(Call(B, 1, Write)), Now(Call(B, 2, Write)), Now(Elapse(B, REQUEST_TIMEOUT))]],
+    drops: 1,
+    witness: ("refused_as_busy", |state| {
+        state.replies.get(&2) == Some(&Err(Failure::Refused(Refusal::Busy)))
+    }),
+    ..DEFAULT
+};
+
+pub(super) const NEW_LEADER: Scenario = Scenario {
+    name: "host-window-leader",
+    pinned: (79, 91),
+    reason: "a lost forward to the old leader does not hold up a write to the new one",
+    members: 3,
+    forwards_max: Some(1),
+    prelude: &[Cut((B, A), true), Call(B, 2, Write)],
+    sequences: &[&[Now(Call(B, 1, Write))], &[Now(Call(A, 3, Transfer(C)))]],
+    is_in_order: true,
+    must_succeed: &[1],
+    ..DEFAULT
+};

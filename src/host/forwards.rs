@@ -1,0 +1,27 @@
+//! Flow control for the writes that a follower forwards to its leader.
+//!
+//! Each forward and each answer is one packet, and a lost one is not repeated. So a follower keeps no more forwards in
+//! flight than the transport can queue. Further writes wait here, and have no effect if they time out or are cancelled.
+
+use alloc::collections::{BTreeSet, VecDeque};
+
+use super::requests::Key;
+use crate::raft::RequestId;
+
+/// The default of [`Config::forwards_max`](super::Config::forwards_max).
+pub(crate) const FORWARDS_MAX: usize = 2048;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Forwards {
+    /// The attempts that went to the leader of the current term and have no outcome.
+    pub(super) in_flight: BTreeSet<RequestId>,
+    /// The requests that found the window full, the oldest first.
+    pub(super) waiting: VecDeque<Key>,
+}
+
+impl Forwards {
+    /// Takes the oldest waiting requests that fit into `room`.
+    pub(super) fn release(&mut self, room: usize) -> impl Iterator<Item = Key> {
+        self.waiting.drain(..room.min(self.waiting.len()))
+    }
+}
