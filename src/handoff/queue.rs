@@ -89,6 +89,12 @@ impl<T, R: Rules> Sender<T, R> {
         self.shared.with(|state| state.add::<R>(value).map(|()| Wakeup(R::defer(&mut state.sleeper))))
     }
 
+    /// How many values wait. Other threads may change that at any time.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.shared.with(|state| state.waiting.len())
+    }
+
     /// Whether the consumer is gone: for a producer who has nothing to push now.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {

@@ -71,7 +71,7 @@ use crate::replica::{Replica, Rules};
 /// How many client requests may wait for the event loop. More are refused.
 const WAITING_REQUESTS_MAX: usize = 1 << 14;
 
-/// How many packets may wait for the event loop. More are dropped.
+/// How many packets may wait for the event loop. The transport then stops reading.
 const WAITING_PACKETS_MAX: usize = 1 << 13;
 
 /// The capacity of queues that must lose nothing. The replica's limits bound what is in them.

@@ -16,6 +16,9 @@ use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots, name};
 use crate::raft::ready::Stage;
 use crate::raft::{Bytes, Configuration, EntryId, Envelope, Message, SnapshotMeta};
 
+/// A chunk is dropped if this many packets wait for its peer. A peer asks for the next chunk only when one has arrived.
+const WAITING_CHUNKS_MAX: usize = 4;
+
 /// Work on snapshot files, done in order.
 pub(super) enum Job {
     /// Write a snapshot of this view.
@@ -76,6 +79,7 @@ impl<D: Disk> Worker<D> {
                     Err(error) => failure(SnapshotFault::Write, last, error),
                 })
             }
+            Job::Send(_, queue) if queue.waiting() >= WAITING_CHUNKS_MAX => None,
             Job::Send(envelope, queue) => {
                 let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message else {
                     return Ok(None);

@@ -7,15 +7,16 @@
 use std::collections::BTreeMap;
 
 use crate::handoff::{Receiver, Sender, Wakeup, queue};
-use crate::host::Packet;
+use crate::host::{FORWARDS_MAX, Packet};
 use crate::raft::NodeId;
 use crate::replica::Forward;
 
-/// How many packets may wait for one peer. The replica limits the bytes in flight.
-pub(super) const WAITING_PACKETS_MAX: usize = 1024;
+/// How many packets may wait in one queue: a follower's forwards or their answers, and the Raft messages.
+pub(super) const WAITING_PACKETS_MAX: usize = FORWARDS_MAX + 1024;
 
-/// How many bulk packets may wait. A peer asks for the next chunk only when one has arrived.
-const WAITING_BULK_MAX: usize = 4;
+/// How many bytes of forwards and answers may wait in one queue. It is twice the memory for requests, and twice that
+/// for reserved replies. The replica limits the bytes of appends, and the snapshot worker the number of chunks.
+const WAITING_BYTES_MAX: u64 = 512 << 20;
 
 /// A larger reply takes the bulk lane.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
@@ -38,9 +39,16 @@ pub(crate) struct Outgoing {
     pub(super) packets: Receiver<Packet>,
 }
 
+/// The sending end of an [`Outgoing`].
+struct Queue {
+    packets: Sender<Packet>,
+    /// The bytes of the forwards and answers since the queue was last seen empty. The transport takes all at once.
+    forward_bytes: u64,
+}
+
 /// The queues to all peers.
 pub(crate) struct Peers {
-    queues: BTreeMap<NodeId, [Sender<Packet>; 2]>,
+    queues: BTreeMap<NodeId, [Queue; 2]>,
     /// Hands each new queue to the transport.
     outgoing: Sender<Outgoing>,
 }
@@ -52,26 +60,67 @@ impl Peers {
 
     /// Queues a packet, or drops it.
     pub(crate) fn send(&mut self, packet: Packet) -> Option<Wakeup> {
-        let lane = match &packet {
-            Packet::Forward { forward: Forward::Answer { outcome: Ok((_, response)), .. }, .. }
-                if response.size_bytes() > SMALL_BYTES_MAX =>
-            {
-                Lane::Bulk
+        let (lane, bytes) = match &packet {
+            Packet::Forward { forward: Forward::Answer { outcome: Ok((_, response)), .. }, .. } => {
+                let bytes = response.size_bytes();
+                (if bytes > SMALL_BYTES_MAX { Lane::Bulk } else { Lane::Packets }, bytes)
             }
-            _ => Lane::Packets,
+            Packet::Forward { forward: Forward::Propose { command, .. }, .. } => {
+                (Lane::Packets, command.len() as u64)
+            }
+            _ => (Lane::Packets, 0),
         };
-        self.queue(packet.to(), lane).push_quietly(packet).ok()
+        let queue = self.open(packet.to(), lane);
+        if queue.forward_bytes > 0 && queue.packets.waiting() == 0 {
+            queue.forward_bytes = 0;
+        }
+        if bytes > 0 && queue.forward_bytes >= WAITING_BYTES_MAX {
+            return None;
+        }
+        let wakeup = queue.packets.push_quietly(packet).ok()?;
+        queue.forward_bytes += bytes;
+        Some(wakeup)
     }
 
     /// The queue to a peer.
     pub(crate) fn queue(&mut self, to: NodeId, lane: Lane) -> &Sender<Packet> {
+        &self.open(to, lane).packets
+    }
+
+    fn open(&mut self, to: NodeId, lane: Lane) -> &mut Queue {
         let queues = self.queues.entry(to).or_insert_with(|| {
-            [(Lane::Packets, WAITING_PACKETS_MAX), (Lane::Bulk, WAITING_BULK_MAX)].map(|(lane, capacity)| {
-                let (sender, packets) = queue(capacity);
+            [Lane::Packets, Lane::Bulk].map(|lane| {
+                let (sender, packets) = queue(WAITING_PACKETS_MAX);
                 drop(self.outgoing.push(Outgoing { to, lane, packets }));
-                sender
+                Queue { packets: sender, forward_bytes: 0 }
             })
         });
-        &queues[lane as usize]
+        &mut queues[lane as usize]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handoff::block_on;
+    use crate::raft::{Bytes, RequestId, Term};
+
+    #[test]
+    fn a_silent_peer_costs_bounded_packets_and_bytes() {
+        for (size, expected) in [(1, WAITING_PACKETS_MAX), (1 << 20, 512)] {
+            let ((outgoing, mut opened), mut lanes) = (queue(2), Vec::new());
+            let mut peers = Peers::new(outgoing);
+            let forward = Forward::Propose {
+                request: RequestId(1),
+                term: Term(1),
+                command: Bytes::from(vec![0; size]),
+            };
+            let packet = Packet::Forward { from: NodeId(1), to: NodeId(2), forward };
+            let mut fill = || std::iter::from_fn(|| peers.send(packet.clone())).count();
+            assert_eq!(fill(), expected);
+            block_on(opened.take(&mut lanes)).expect("the lanes are open");
+            block_on(lanes[0].packets.take(&mut Vec::new())).expect("packets wait");
+            assert_eq!(fill(), expected);
+        }
     }
 }

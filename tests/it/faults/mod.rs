@@ -2,6 +2,7 @@
 
 mod addresses;
 mod blocked_io;
+mod bursts;
 pub(crate) mod etcd_clients;
 mod etcd_flags;
 mod foreign_files;

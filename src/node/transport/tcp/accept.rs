@@ -9,12 +9,12 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::port::Opening;
 use super::{FRAME_HEADER_BYTES, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, position};
 use crate::codec::{crc32c, from_bytes};
-use crate::handoff::{Publisher, Sender, watch};
+use crate::handoff::{Publisher, Refused, Sender, watch};
 use crate::host::Packet;
 use crate::host::admission::{Answer, Identity, LogPosition, PEERS_MAX};
 use crate::machine::Level;
@@ -40,6 +40,9 @@ const BULK_BYTES_MAX: usize = 1 << 30;
 
 /// How long an RPC may take. It may have to wait for an election.
 const RPC_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a connection pauses when the queue of the event loop is full.
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
 
 /// How many connections may carry packets at once. A peer that was cut off reconnects before this end notices.
 const RECEIVERS_MAX: usize = 4 * PEERS_MAX;
@@ -240,15 +243,18 @@ impl Acceptor {
                 acknowledge(position);
                 continue;
             }
-            let packet: Packet = from_bytes(&bytes)?;
+            let mut packet: Packet = from_bytes(&bytes)?;
             if packet.from() != from || packet.to() != self.own.member {
                 return Err(invalid());
             }
             if let Packet::Raft { envelope, .. } = &packet {
                 acknowledge(LogPosition::of_sender(envelope));
             }
-            // An overloaded member drops packets.
-            drop(self.incoming.push_quietly(packet).map(wake_soon));
+            // The forwards of many followers can fill the queue. They then wait at their senders.
+            while let Err(Refused::Full(refused)) = self.incoming.push_quietly(packet).map(wake_soon) {
+                packet = refused;
+                sleep(FULL_QUEUE_PAUSE).await;
+            }
         }
     }
 }

@@ -39,6 +39,9 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The pause before a peer without gossip is asked again. It may have been upgraded.
 const OLD_PEER_PAUSE: Duration = Duration::from_secs(2);
 
+/// A batch of packets is written in parts of about this size, so that the buffer does not hold a copy of all of it.
+const WRITE_BYTES: usize = 1 << 20;
+
 /// What the outgoing connections of a member share.
 pub(super) struct Dialer {
     pub(super) links: Links,
@@ -343,7 +346,6 @@ impl Dialer {
                 () = link.ended() => return Err(io::ErrorKind::ConnectionAborted.into()),
                 taken = packets.take(&mut batch) => if taken.is_err() { return Ok(()) },
             }
-            bytes.clear();
             let position = self.leader_position.latest().version;
             if position > sent_position && lane == Lane::Packets && version >= POSITION_FRAMES_SINCE {
                 sent_position = position;
@@ -351,14 +353,17 @@ impl Dialer {
             }
             // A chunk is sent when the previous one has arrived. Earlier chunks in a batch are repetitions.
             let is_chunk = |packet: &Packet| lane == Lane::Bulk && matches!(packet, Packet::Raft { .. });
-            let last_chunk = batch.iter().rposition(is_chunk);
+            let (last_chunk, count) = (batch.iter().rposition(is_chunk), batch.len());
             for (at, packet) in batch.drain(..).enumerate() {
                 if !is_chunk(&packet) || Some(at) == last_chunk {
                     put_frame(&mut bytes, |bytes| packet.encode(bytes));
                 }
+                if bytes.len() >= WRITE_BYTES || at + 1 == count {
+                    send(&mut link.stream, &bytes).await?;
+                    traffic.sent_bytes.add(bytes.len() as u64);
+                    bytes.clear();
+                }
             }
-            send(&mut link.stream, &bytes).await?;
-            traffic.sent_bytes.add(bytes.len() as u64);
         }
     }
 }
