@@ -1,7 +1,7 @@
 //! Counts the memory of the watch replies that a member has encoded and not sent. Shared bytes count once.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The hub encodes nothing while the backlog has this size.
 const BYTES_MAX: usize = 256 << 20;
@@ -11,7 +11,14 @@ const BYTES_MAX: usize = 256 << 20;
 const CHARGE_BYTES_MAX: usize = BYTES_MAX / 4;
 
 #[derive(Clone, Default)]
-pub(super) struct Backlog(Arc<AtomicUsize>);
+pub(super) struct Backlog(Arc<Counters>);
+
+#[derive(Default)]
+struct Counters {
+    bytes: AtomicUsize,
+    /// How often bytes were freed while the backlog was full.
+    reliefs: AtomicU64,
+}
 
 /// Bytes that count until this is dropped.
 pub(super) struct Charge {
@@ -21,18 +28,44 @@ pub(super) struct Charge {
 
 impl Backlog {
     pub(super) fn is_full(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= BYTES_MAX
+        self.0.bytes.load(Ordering::Relaxed) >= BYTES_MAX
+    }
+
+    /// Returns a function that tells whether the backlog has been full at any time since this call.
+    pub(super) fn observe(&self) -> impl Fn() -> bool {
+        let before = self.0.reliefs.load(Ordering::Relaxed);
+        move || self.is_full() || self.0.reliefs.load(Ordering::Relaxed) != before
     }
 
     pub(super) fn charge(&self, bytes: usize) -> Charge {
         let bytes = bytes.min(CHARGE_BYTES_MAX);
-        self.0.fetch_add(bytes, Ordering::Relaxed);
+        self.0.bytes.fetch_add(bytes, Ordering::Relaxed);
         Charge { backlog: self.clone(), bytes }
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.backlog.0.fetch_sub(self.bytes, Ordering::Relaxed);
+        let Counters { bytes, reliefs } = &*self.backlog.0;
+        if bytes.fetch_sub(self.bytes, Ordering::Relaxed) >= BYTES_MAX {
+            reliefs.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A stalled stream could otherwise keep its memory for as long as other streams end just before it looks.
+    #[test]
+    fn a_full_backlog_is_noticed_after_another_stream_has_relieved_it() {
+        let backlog = Backlog::default();
+        let was_full = backlog.observe();
+        let _stalled = [0; 3].map(|_| backlog.charge(CHARGE_BYTES_MAX));
+        drop(backlog.charge(1));
+        assert!(!was_full());
+        drop(backlog.charge(CHARGE_BYTES_MAX));
+        assert!(was_full() && !backlog.observe()());
     }
 }

@@ -109,7 +109,7 @@ pub(in crate::api) struct Hub {
     commands: OnceCell<Commands>,
     next_stream: AtomicU64,
     counters: Arc<Counters>,
-    backlog: Backlog,
+    pub(super) backlog: Backlog,
 }
 
 impl Hub {
@@ -133,10 +133,6 @@ impl Hub {
             slow_watchers: slow_watchers.load(Ordering::Relaxed),
             events_total: events_total.load(Ordering::Relaxed),
         }
-    }
-
-    pub(super) fn is_backlog_full(&self) -> bool {
-        self.backlog.is_full()
     }
 
     /// Opens a stream for the current caller. If the hub has ended, the sink is dropped.

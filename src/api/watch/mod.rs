@@ -50,7 +50,7 @@ const UNANSWERED_MAX: usize = 256;
 /// A stream returns credit in amounts of at least this size, so that small messages do not wake the hub.
 const CREDIT_STEP_BYTES: usize = hub::CREDIT_BYTES / 4;
 
-/// While the backlog is full, a stream must send [`STALL_BYTES`] in each such period.
+/// A stream must send [`STALL_BYTES`] in each such period in which the backlog was full.
 const STALL_PERIOD: Duration = Duration::from_secs(1);
 const STALL_BYTES: u64 = 1 << 20;
 
@@ -143,11 +143,11 @@ impl Api {
     async fn send_unless_stalled(&self, batch: &mut Batch, writer: &Writer) -> Result<(), Status> {
         let mut sending = pin!(writer.send_and_flush(std::mem::take(&mut batch.parts)));
         loop {
-            let before = writer.sent_bytes();
+            let (before, was_backlog_full) = (writer.sent_bytes(), self.hub.backlog.observe());
             if let Ok(outcome) = timeout(STALL_PERIOD, &mut sending).await {
                 return outcome;
             }
-            if self.hub.is_backlog_full() && writer.sent_bytes().saturating_sub(before) < STALL_BYTES {
+            if was_backlog_full() && writer.sent_bytes().saturating_sub(before) < STALL_BYTES {
                 let status = Status::unavailable(
                     "the client reads this watch stream too slowly, and the member needs its memory: watch again \
                      after the last revision received",

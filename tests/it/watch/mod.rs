@@ -245,6 +245,10 @@ async fn stalled_streams_end_when_they_fill_the_backlog() {
         let mut stream = connection.watch().await;
         stream.request(CreateRequest(WatchCreateRequest { prev_kv: true, ..prefix(18) })).await;
         streams.push(stream);
+        // Requests of different streams arrive in any order, and the first stream must stall before the backlog fills.
+        if streams.len() == 1 {
+            await_metric(&member, "etcd_debugging_mvcc_events_total", |count| count == 16).await;
+        }
     }
     await_metric(&member, "etcd_debugging_mvcc_events_total", |count| count > 16 * 48).await;
     let growth = metric(&member, MEMORY).saturating_sub(before);
