@@ -86,11 +86,15 @@ fn one_command_compares_dkv_with_etcd() {
     let mut compare = Command::new(env!("CARGO_BIN_EXE_dkv"));
     let plot = data.join("plot.svg");
     compare.args(["bench", "compare", "--seconds=1", "--rounds=1", "--keys=600", "--rate=100", "--json"]);
-    compare.args(["--load=sget,put-tls,kubernetes,put-rate", "--svg"]).arg(&plot).arg("--data").arg(&data);
+    compare
+        .args(["--load=put,put-one,get,sget,txn,put-tls,kubernetes,put-rate", "--svg"])
+        .arg(&plot)
+        .arg("--data")
+        .arg(&data);
     let report: Value = serde_json::from_str(&succeed(&mut compare)).expect("it is JSON");
     crate::release::assert_keys_remain("bench-compare", &report);
     let loads = report["loads"].as_array().expect("there are some");
-    assert_eq!(loads.len(), 4);
+    assert_eq!(loads.len(), 8);
     let drawing = fs::read_to_string(&plot).expect("the plot exists");
     for load in loads {
         let figure = |system: &str, name: &str| load[system][name].as_f64().expect("it is a number");
