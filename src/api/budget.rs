@@ -2,8 +2,8 @@
 //!
 //! | resource | held | when it runs out |
 //! |---|---|---|
-//! | small replies | until they are written to the socket | the reply is sent like a large one |
-//! | pieces of large replies | until they are written to the socket | each connection continues with one piece of its own |
+//! | small replies | until HTTP/2 has written them | the reply is sent like a large one |
+//! | pieces of large replies | until HTTP/2 has written them | each connection continues with one piece of its own |
 //! | reservations, for what must be built whole | until the reply is encoded | unread replies are cancelled |
 //! | turns on other threads | while keys are counted or sorted | the request waits |
 //! | slots for [streams](super::stream), which have buffers of their own | until the stream ends | the stream is refused |

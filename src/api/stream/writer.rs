@@ -134,7 +134,7 @@ impl Ending {
 pub(super) struct Outbox {
     /// hyper does not poll the body of a stalled stream, so the other end must be able to free this.
     unsent: Arc<Mutex<Unsent>>,
-    /// Closes when HTTP/2 has written the latest piece to the socket.
+    /// Closes when HTTP/2 has written the latest piece.
     written: Option<oneshot::Receiver<()>>,
     calls: Arc<Calls>,
     _slot: Permit,

@@ -43,7 +43,7 @@ pub(super) struct Arguments {
     /// Puts per second that the load put-rate offers
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Number of threads of each dkv member [default: as for `dkv serve`]
+    /// Number of worker threads of each dkv member [default: as for `dkv serve`]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(Workers::MAX)))]
     threads: Option<u16>,
     /// Also draw the ratios of CPU time and throughput in this file
@@ -117,7 +117,7 @@ fn cells(of: &Spreads) -> [String; 4] {
 }
 
 fn line(name: &str, [rate, p50, p99, cpu]: [String; 4], memory: &str, consensus: &str) -> String {
-    let line = format!("  {name:<10}{rate:<22} {p50:<20} {p99:<20} {cpu:<20}{memory:>5}{consensus:>8}");
+    let line = format!("  {name:<10}{rate:<22} {p50:<20} {p99:<20} {cpu:<20}{memory:>5}{consensus:>10}");
     format!("{}\n", line.trim_end())
 }
 
@@ -129,7 +129,7 @@ fn system_line(name: &str, Summary { overall, spread, .. }: &Summary) -> String 
 
 fn load_table(rows: &[Row]) -> String {
     let headings = ["requests/s", "p50 ms", "p99 ms", "CPU µs/request"].map(|heading| format!("  {heading}"));
-    let mut text = format!("\n{}", line("", headings, "MiB", "thread"));
+    let mut text = format!("\n{}", line("", headings, "MiB", "consensus"));
     for row in rows {
         text +=
             &format!("{}\n{}{}", title(row), system_line("dkv", &row.dkv), system_line("etcd", &row.etcd));
@@ -141,7 +141,7 @@ fn load_table(rows: &[Row]) -> String {
     }
     text += "\nadvantage  dkv/etcd for requests/s and etcd/dkv otherwise, round by round; above 1, dkv is better\n\
              CPU, MiB   CPU time of all members, and peak resident memory of the largest\n\
-             thread     the consensus thread's share of the leader's CPU time\n";
+             consensus  the consensus thread's share of the leader's CPU time\n";
     if rows.iter().any(|row| row.floor.is_some()) {
         text += "floor      dkv's server stack without consensus and disk\n";
     }

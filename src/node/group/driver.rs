@@ -3,7 +3,7 @@
 //! The loop never waits for a disk or a peer. The [log writer](super::log_writer), the [apply thread](super::apply) and
 //! the [snapshot worker](super::snapshot_worker) run on their own threads and report back through one queue. Each turn
 //! takes everything that waits: reports first, then packets, then due timers, then client requests as one batch.
-//! It then publishes its status, carries out the effects of the whole turn, and wakes each other thread at most once.
+//! It then publishes its status, carries out the effects of the whole turn, and wakes the threads that got work.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
