@@ -8,7 +8,7 @@
 //! member and `tls` encrypts its connections.
 //!
 //! Modules marked `#[doc(hidden)]` are public only for the binary, the tests and the models.
-//! `docs/library.md` lists the supported modules and states the compatibility promise.
+//! `docs/reference/library.md` lists the supported modules and states the compatibility promise.
 //!
 //! ```
 //! use dkv::cluster::{Cluster, Outcome};

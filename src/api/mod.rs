@@ -2,7 +2,7 @@
 //!
 //! It serves `KV`, `Watch`, `Lease`, `Cluster`, `Maintenance`, `Auth`, `Lock`, `Election` and gRPC's health service. Other
 //! methods return `Unimplemented`. A follower forwards what needs the leader. At feature level 1 the store keeps only
-//! the latest revision, like an etcd that is compacted after every write. `docs/limits.md` lists the limits.
+//! the latest revision, like an etcd that is compacted after every write. `docs/reference/limits.md` lists the limits.
 //!
 //! | modules | job |
 //! |---|---|

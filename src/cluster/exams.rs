@@ -2,7 +2,7 @@
 //!
 //! An exam is a seeded [workload](super::workload) whose final state has a fixed byte format, so that ports
 //! in other languages can be compared by hash. These bytes are unrelated to the snapshots that replicas
-//! install. `docs/formats.md` gives the layouts.
+//! install. `docs/internals/formats.md` gives the layouts.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

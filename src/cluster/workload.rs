@@ -2,7 +2,7 @@
 //!
 //! `default` and `partition` use five replicas and string keys. `normal` and `fault` use three nodes and
 //! integer keys. Every operation is replicated, committed and applied, and the faults are injected into the
-//! [`Cluster`]. The random number generator is part of the format; see `docs/formats.md`.
+//! [`Cluster`]. The random number generator is part of the format; see `docs/internals/formats.md`.
 
 use alloc::format;
 use alloc::string::{String, ToString};

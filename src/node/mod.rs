@@ -13,7 +13,7 @@
 //!
 //! The host decides about requests, timers, membership and snapshots. This module carries out its effects, and itself
 //! decides only local matters such as the quota, queue limits, reconnects and when the server stops. Threads and tasks
-//! exchange work through [`handoff`](crate::handoff). `docs/storage.md` describes the data directory.
+//! exchange work through [`handoff`](crate::handoff). `docs/internals/storage.md` describes the data directory.
 //!
 //! # Invariants
 //!

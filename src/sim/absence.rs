@@ -2,7 +2,7 @@
 //!
 //! Progress needs a majority of every active configuration. With joint consensus and learners it also needs a
 //! member that can win an election; see [`is_spared`]. The excluded cases are inherent in the protocol, and
-//! `docs/verification.md` describes them.
+//! `docs/internals/verification.md` describes them.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -5,7 +5,7 @@
 //! the snapshot, and the member is killed and restarted. Memory is reported only on Linux.
 //!
 //! Run it with `cargo bench --bench restart`. Set `DKV=target/release/dkv` to measure another binary. The
-//! results are in `docs/performance.md`.
+//! results are in `docs/internals/performance.md`.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

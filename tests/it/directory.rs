@@ -117,7 +117,7 @@ fn write_sound(path: &Path, log: u64) {
     drop(fs::remove_file(path.join("lock")));
 }
 
-/// How far a member had applied its log, as `docs/storage.md` describes the file.
+/// How far a member had applied its log, as `docs/internals/storage.md` describes the file.
 pub(crate) fn write_committed(path: &Path, log: u64, EntryId { term, index }: EntryId) {
     let numbers = [log, term.0, index.0].map(u64::to_le_bytes);
     let content = [&b"DKVCOMM1"[..], numbers.as_flattened()].concat();

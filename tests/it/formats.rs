@@ -1,5 +1,5 @@
 //! Checks the documents against the code. The exam formats are pinned byte by byte. The hex dumps and field lists
-//! in `docs/formats.md` must match the encoder, and `docs/protocol.md` must list every message, rule and invariant.
+//! in `docs/internals/formats.md` must match the encoder, and `docs/internals/protocol.md` must list every message, rule and invariant.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -144,7 +144,7 @@ fn the_integer_exam_sorts_signed_keys_and_stores_0_for_a_del() {
 #[test]
 fn the_generator_starts_as_documented() {
     assert_eq!(Generator::new(0).next_u64(), 0x8b57_dafc_a0ce_e644);
-    assert!(read("docs/formats.md").contains("0x8b57dafca0cee644"));
+    assert!(read("docs/internals/formats.md").contains("0x8b57dafca0cee644"));
 }
 
 // --- dumps ---------------------------------------------------------------------------------------------
@@ -169,7 +169,7 @@ fn documented_put() -> Command {
 
 #[test]
 fn the_dump_of_a_put_is_what_the_code_writes() {
-    let bytes = dump(&read("docs/formats.md"), "put");
+    let bytes = dump(&read("docs/internals/formats.md"), "put");
     assert_eq!(bytes, to_bytes(&documented_put()));
     assert_eq!(from_bytes(&bytes), Ok(documented_put()));
 }
@@ -188,7 +188,7 @@ fn the_dump_of_an_append_is_what_the_code_writes() {
             leader_commit: Index(6),
         },
     };
-    let bytes = dump(&read("docs/formats.md"), "append");
+    let bytes = dump(&read("docs/internals/formats.md"), "append");
     assert_eq!(bytes, to_bytes(&envelope));
     assert_eq!(from_bytes(&bytes), Ok(envelope));
 }
@@ -230,7 +230,7 @@ fn a_forwarded_proposal_has_the_documented_fields() {
         Forward::Propose { request: RequestId(5), term: Term(3), command: Bytes::from(command.clone()) };
     let packet = Packet::<Bytes, Response>::Forward { from: NodeId(1), to: NodeId(2), forward };
 
-    let formats = read("docs/formats.md");
+    let formats = read("docs/internals/formats.md");
     let documented = row(&formats, 1, "propose");
     let tag: u8 = documented[0].parse().expect("a tag");
     let values: [(&str, &[u8]); 3] = [("request", &word(5)), ("term", &word(3)), ("command", &command)];
@@ -243,7 +243,7 @@ fn the_snapshot_policy_has_the_documented_fields() {
     let policy = SnapshotPolicy { every_entries: 2, keep_entries: 3, by_size: true, log_bytes: 4 };
     let values: [(&str, &[u8]); 4] =
         [("every_entries", &word(2)), ("keep_entries", &word(3)), ("by_size", &[1]), ("log_bytes", &word(4))];
-    let fields = layout(&read("docs/formats.md"), "policy");
+    let fields = layout(&read("docs/internals/formats.md"), "policy");
     assert_eq!(encode_as_documented(&fields, &values), to_bytes(&policy));
 }
 
@@ -271,7 +271,7 @@ fn the_limits_have_the_documented_fields() {
         ("chunk_bytes_max", &9u32.to_le_bytes()),
         ("eager_commit", &[1]),
     ];
-    let fields = layout(&read("docs/formats.md"), "limits");
+    let fields = layout(&read("docs/internals/formats.md"), "limits");
     assert_eq!(encode_as_documented(&fields, &values), to_bytes(&limits));
 }
 
@@ -309,7 +309,7 @@ fn row<'a>(document: &'a str, cell: usize, name: &str) -> Vec<&'a str> {
 
 #[test]
 fn every_message_has_its_rows_and_they_are_true() {
-    let (protocol, formats) = (read("docs/protocol.md"), read("docs/formats.md"));
+    let (protocol, formats) = (read("docs/internals/protocol.md"), read("docs/internals/formats.md"));
     let source = read("src/raft/message.rs");
     let kinds = source.split("pub enum MessageKind {").nth(1).and_then(|rest| rest.split('}').next());
     let kinds = kinds.unwrap_or_default().split(',').map(|kind| kind.trim().to_string());
@@ -325,12 +325,12 @@ fn every_message_has_its_rows_and_they_are_true() {
             Route::Now => "now",
             Route::AfterSync => "after sync",
         };
-        assert_eq!(row(&protocol, 0, &name).last(), Some(&leaves), "{name} in docs/protocol.md");
+        assert_eq!(row(&protocol, 0, &name).last(), Some(&leaves), "{name} in docs/internals/protocol.md");
         let bytes = to_bytes(&message);
         let documented = row(&formats, 1, &name);
-        assert_eq!(documented[0].parse(), Ok(bytes[0]), "the tag of {name} in docs/formats.md");
+        assert_eq!(documented[0].parse(), Ok(bytes[0]), "the tag of {name} in docs/internals/formats.md");
         let size = documented[2].trim_end_matches(" +");
-        assert_eq!(size.parse(), Ok(bytes.len()), "the size of {name} in docs/formats.md");
+        assert_eq!(size.parse(), Ok(bytes.len()), "the size of {name} in docs/internals/formats.md");
         let envelope = Envelope { from: NodeId(1), to: NodeId(2), term: Term(1), message };
         assert_eq!(to_bytes(&envelope)[25..], bytes, "a message starts at offset 25");
         assert_eq!(from_bytes(&to_bytes(&envelope)), Ok(envelope), "{name} decodes");
@@ -348,7 +348,7 @@ fn rules(file: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_rule_has_its_row_and_no_row_is_of_none() {
-    let protocol = read("docs/protocol.md");
+    let protocol = read("docs/internals/protocol.md");
     let section = protocol.split("\n## Rules\n").nth(1).and_then(|rest| rest.split("\n## ").next());
     let section = section.expect("a section of rules");
     let mut documented = BTreeSet::new();
@@ -362,7 +362,7 @@ fn every_rule_has_its_row_and_no_row_is_of_none() {
 
 #[test]
 fn every_invariant_has_its_row() {
-    let protocol = read("docs/protocol.md");
+    let protocol = read("docs/internals/protocol.md");
     for invariant in Invariant::ALL {
         assert!(row(&protocol, 0, invariant.name()).len() >= 3, "{}", invariant.name());
     }

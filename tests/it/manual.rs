@@ -86,7 +86,7 @@ fn leaf_commands(command: &str) -> Vec<String> {
 
 #[test]
 fn the_configuration_page_has_every_flag_with_its_default() {
-    let text = section("configuration.md", "Flags");
+    let text = section("reference/configuration.md", "Flags");
     let (documented, actual) = (table(&text), flags("dkv serve"));
     assert_same_names("configuration.md", documented.keys().copied(), actual.keys().map(String::as_str));
     for (flag, default) in &actual {
@@ -100,7 +100,7 @@ fn the_configuration_page_has_every_flag_with_its_default() {
 
 #[test]
 fn the_command_page_has_every_command_and_only_real_flags() {
-    let text = read("docs/cli.md");
+    let text = read("docs/reference/cli.md");
     let mut documented = Vec::new();
     for row in rows(&text) {
         for usage in code_spans(row[0]).filter(|usage| usage.starts_with("dkv ")) {
@@ -118,7 +118,7 @@ fn the_command_page_has_every_command_and_only_real_flags() {
     actual.push("dkv sim".to_owned());
     assert_same_names("cli.md", documented.iter().map(String::as_str), actual.iter().map(String::as_str));
 
-    let text = section("cli.md", "Run members");
+    let text = section("reference/cli.md", "Run members");
     let usages = table(&text).into_keys().filter(|usage| usage.starts_with("--"));
     let documented = usages.filter_map(|usage| usage.split(' ').next());
     assert_same_names("cli.md", documented, flags("dkv up").keys().map(String::as_str));
@@ -136,7 +136,7 @@ fn the_monitoring_page_has_every_metric_with_its_type() {
     let actual: BTreeMap<_, _> =
         body.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
 
-    let text = section("monitoring.md", "Metrics");
+    let text = section("operate/monitoring.md", "Metrics");
     let mut documented = table(&text);
     if cfg!(not(target_os = "linux")) {
         documented.retain(|name, _| !["process_resident_memory_bytes", "process_open_fds"].contains(name));
@@ -144,7 +144,7 @@ fn the_monitoring_page_has_every_metric_with_its_type() {
     assert_same_names("monitoring.md", documented.keys().copied(), actual.keys().copied());
     assert_eq!(documented, actual);
 
-    let alerts = section("monitoring.md", "Alerts");
+    let alerts = section("operate/monitoring.md", "Alerts");
     let words = alerts.split(|character: char| !character.is_alphanumeric() && character != '_');
     for name in words.filter(|word| word.starts_with("etcd_") || word.starts_with("dkv_")) {
         assert!(actual.contains_key(name), "an alert uses the unknown metric {name}");
@@ -161,9 +161,9 @@ fn the_api_page_has_every_routed_method() {
     let methods = paths.filter(|path| path.split_once('/').is_some_and(|(service, _)| service.contains('.')));
     let actual: BTreeSet<_> = methods.map(|method| method.trim_start_matches("etcdserverpb.")).collect();
 
-    let served = section("api.md", "Served calls");
+    let served = section("reference/api.md", "Served calls");
     assert_same_names("api.md", table(&served).into_keys(), actual.iter().copied());
-    for method in code_spans(&section("api.md", "Calls that are not served")) {
+    for method in code_spans(&section("reference/api.md", "Calls that are not served")) {
         assert!(!actual.contains(method), "api.md says that {method} is not served");
     }
 }

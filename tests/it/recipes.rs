@@ -1,4 +1,4 @@
-//! Runs the shell recipes of `docs/operations.md` and `docs/recovery.md`.
+//! Runs the shell recipes of `docs/operate/operations.md` and `docs/operate/recovery.md`.
 //!
 //! A recipe is a shell block that follows `<!-- recipe: NAME -->`. The tests change only its addresses, which become
 //! loopback addresses, and its directories, which move into one scratch directory per machine.
@@ -27,7 +27,7 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 impl Machines {
     /// The command that runs a recipe on one machine.
     fn shell(&self, recipe: &str, machine: usize) -> Command {
-        let text = read("docs/operations.md") + &read("docs/recovery.md");
+        let text = read("docs/operate/operations.md") + &read("docs/operate/recovery.md");
         let (_, rest) =
             text.split_once(&format!("<!-- recipe: {recipe} -->\n```sh")).expect("the manual has the recipe");
         let script = rest.split("```").next().expect("it has an end");

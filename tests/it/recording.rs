@@ -188,7 +188,7 @@ fn the_dump_of_a_step_is_what_the_code_writes() {
     let output = Some(output::Output::of(&effects, &mut Vec::new()));
     let mut frame = Vec::new();
     put_steps(1, &mut [(1_766_000_000_000_000, &heartbeat, output)].into_iter(), &mut frame);
-    assert_eq!(dump(&formats::read("docs/formats.md"), "recorded step"), frame);
+    assert_eq!(dump(&formats::read("docs/internals/formats.md"), "recorded step"), frame);
 }
 
 // --- the command ------------------------------------------------------------------------------------------

@@ -7,7 +7,7 @@
 //! two actions commute. The table is far larger than any CPU cache. A small second table holds the latest
 //! fingerprints and answers most of these lookups.
 //!
-//! Left out: distinguishing two states with one fingerprint. `docs/verification.md` discusses the risk.
+//! Left out: distinguishing two states with one fingerprint. `docs/internals/verification.md` discusses the risk.
 
 use prefetch_index::prefetch_index;
 

@@ -1,7 +1,7 @@
 //! etcd's API on a sharded cluster. Every key-value request is a transaction that a coordinator runs.
 //!
 //! Revisions belong to groups. A reply from one group has that group's revision, and any other has revision 0. Calls that
-//! are not listed here concern the meta group, and so the members. `docs/shards.md` says what holds.
+//! are not listed here concern the meta group, and so the members. `docs/scale/shards.md` says what holds.
 
 pub(crate) mod admin;
 mod backup;

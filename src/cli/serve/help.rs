@@ -27,7 +27,7 @@ const COMMON: &[&str] = &[
 ];
 
 pub(in crate::cli) const FOOTER: &str = "Each flag is also a variable, such as DKV_DATA_DIR, and a key of the \
-    --config-file.\netcd's other flags are accepted with a notice or refused with an alternative: see docs/etcd-flags.md.";
+    --config-file.\netcd's other flags are accepted with a notice or refused with an alternative: see docs/reference/etcd-flags.md.";
 
 pub(in crate::cli) fn common_first(flag: Arg) -> Arg {
     let position = COMMON.iter().position(|name| flag.get_long() == Some(name));

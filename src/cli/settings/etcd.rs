@@ -1,6 +1,6 @@
 //! What dkv does with each flag of etcd. The table also decides for `ETCD_*` variables and for keys of the file.
 //!
-//! A test compares it with `etcd --help`, `dkv serve --help` and `docs/etcd-flags.md`.
+//! A test compares it with `etcd --help`, `dkv serve --help` and `docs/reference/etcd-flags.md`.
 
 use self::Treatment::{Ignored, Refused, Works};
 

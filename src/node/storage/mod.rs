@@ -1,4 +1,4 @@
-//! The files in a data directory, and the engines that they restore. `docs/storage.md` has the formats.
+//! The files in a data directory, and the engines that they restore. `docs/internals/storage.md` has the formats.
 
 pub mod applied_hint;
 pub mod backup;

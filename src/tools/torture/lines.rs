@@ -1,4 +1,4 @@
-//! The JSON lines of `history.jsonl` (`docs/formats.md`, "Torture history").
+//! The JSON lines of `history.jsonl` (`docs/internals/formats.md`, "Torture history").
 
 use std::borrow::Cow;
 

@@ -19,7 +19,7 @@ use crate::client::{call, call_with_metadata, stream};
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Doing, Found, Return, Step};
 
-/// The errors of requests that have no effect (`docs/api.md`). etcd's API identifies errors by these exact messages.
+/// The errors of requests that have no effect (`docs/reference/api.md`). etcd's API identifies errors by these exact messages.
 const REFUSALS: [&str; 4] = [
     "etcdserver: too many requests",
     "etcdserver: mvcc: database space exceeded",

@@ -1,4 +1,4 @@
-//! Three dkv members with TLS, started with the commands of `docs/kubernetes.md` on loopback addresses.
+//! Three dkv members with TLS, started with the commands of `docs/operate/kubernetes.md` on loopback addresses.
 
 use std::env;
 use std::path::Path;
@@ -95,7 +95,7 @@ impl Cluster {
 
     /// The arguments of a command on the page, with this cluster's addresses.
     pub(super) fn recipe(&self, name: &str) -> Vec<String> {
-        let page = read("docs/kubernetes.md");
+        let page = read("docs/operate/kubernetes.md");
         let (_, rest) = page.split_once(&format!("<!-- recipe: {name} -->\n```sh")).expect("the page has it");
         let (text, _) = rest.split_once("```").expect("the block ends");
         let text = text

@@ -19,7 +19,7 @@ fn has_integer_keys(exam: &Workload) -> bool {
     matches!(exam.scenario, Scenario::Normal | Scenario::Fault)
 }
 
-/// The committed log of an exam, as `docs/formats.md` defines it.
+/// The committed log of an exam, as `docs/internals/formats.md` defines it.
 fn log(exam: &Workload) -> Vec<kv::Command> {
     let mut generator = Generator::new(exam.seed);
     let operation = |_| {

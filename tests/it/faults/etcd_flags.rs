@@ -99,7 +99,7 @@ fn the_table_agrees_with_the_help_and_the_manual() {
         assert!(treatment(flag).is_some(), "{flag}");
         rows.push(format!("| `{gate}` | `--{flag}` |"));
     }
-    let page = read("docs/etcd-flags.md");
+    let page = read("docs/reference/etcd-flags.md");
     let documented = page.lines().filter(|line| line.starts_with("| `"));
     assert!(documented.eq(&rows), "etcd-flags.md must have these rows:\n{}", rows.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! Tests the limits of `docs/limits.md` on the work that a request causes, and on connections.
+//! Tests the limits of `docs/reference/limits.md` on the work that a request causes, and on connections.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Tests the limits of `docs/limits.md`. Large replies use bounded memory and block no other request. A
+//! Tests the limits of `docs/reference/limits.md`. Large replies use bounded memory and block no other request. A
 //! request over a limit is refused. A cancelled call is counted and does not affect other calls.
 
 use std::fs;

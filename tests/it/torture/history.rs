@@ -1,4 +1,4 @@
-//! Parses the history file of `dkv torture`, using only its description in `docs/formats.md`.
+//! Parses the history file of `dkv torture`, using only its description in `docs/internals/formats.md`.
 
 use std::fs;
 use std::path::Path;
