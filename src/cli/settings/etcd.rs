@@ -104,7 +104,7 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
     ),
     (
         "experimental-warning-apply-duration experimental-warning-unary-request-duration",
-        Ignored("use the latency metrics, or --log-level debug, to find slow requests"),
+        Ignored("use --log-level debug to find slow requests"),
     ),
     (
         "enable-pprof experimental-enable-distributed-tracing experimental-distributed-tracing-address \
