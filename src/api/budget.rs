@@ -195,11 +195,12 @@ impl Share {
             return work();
         }
         let turns = (acquire(&self.turns, 1).await, acquire(&self.member.turns, 1).await);
-        // The thread keeps its turn even if the client cancels the call.
-        let done = spawn_blocking(move || {
+        // The thread keeps its turn even if the client cancels the call. With the box, the task is compiled once
+        // for each type of result, and not for each caller.
+        let done = spawn_blocking::<Box<dyn FnOnce() -> Result<T, Status> + Send>, _>(Box::new(move || {
             let _turns = turns;
             work()
-        });
+        }));
         done.await.map_err(|error| Status::internal(error.to_string()))?
     }
 }

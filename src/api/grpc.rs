@@ -7,7 +7,7 @@
 //! Left out: compressed messages, which etcd's clients do not send.
 
 use std::future::Future;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,12 +89,12 @@ impl Intake {
     pub(super) async fn unary<I, O, F>(
         &self,
         request: Request<RequestBody>,
-        handle: impl FnOnce(I) -> F,
+        handle: impl FnOnce(I) -> F + Send,
     ) -> Response<Body>
     where
         I: Bounded,
         O: Message,
-        F: Future<Output = Result<O, Status>>,
+        F: Future<Output = Result<O, Status>> + Send,
     {
         self.reply(request, |message, _| async { handle(message).await.map(|reply| Reply::of(&reply)) }).await
     }
@@ -103,30 +103,20 @@ impl Intake {
     pub(super) async fn reply<I, F>(
         &self,
         request: Request<RequestBody>,
-        handle: impl FnOnce(I, Arc<Share>) -> F,
+        handle: impl FnOnce(I, Arc<Share>) -> F + Send,
     ) -> Response<Body>
     where
         I: Bounded,
-        F: Future<Output = Result<Reply, Status>>,
+        F: Future<Output = Result<Reply, Status>> + Send,
     {
         let (call, share) = (Call::begin(&self.calls, &request), share(&request));
         let (body, of_handler) = (request.into_body(), Arc::clone(&share));
         // Each function that took this future by value would copy it, and keep space for the copy.
         let work = pin!(async {
             let (message, _held) = self.read_in_time(body).await?;
-            handle(message, of_handler).await?.framed()
+            handle(message, of_handler).await
         });
-        match call.run(work).await {
-            Ok(reply) => {
-                let stamp = reply.stamp.and_then(|stamp| HeaderValue::try_from(stamp.to_string()).ok());
-                let mut response = answered(sender::body(reply, share, call));
-                if let Some(stamp) = stamp {
-                    response.headers_mut().insert(STAMP_HEADER, stamp);
-                }
-                response
-            }
-            Err(status) => refused(call, status),
-        }
+        respond(call, share, work).await
     }
 
     /// Serves a call with any number of replies. `begin` returns the function that produces them. That function runs on
@@ -163,12 +153,13 @@ impl Intake {
         &self,
         body: RequestBody,
     ) -> Result<(I, OwnedSemaphorePermit), Status> {
-        let read = timeout(REQUEST_TIMEOUT, self.read(body)).await.map_err(|_| errors::request_late())??;
-        super::auth::admit().await.map(|()| read)
+        let read = timeout(REQUEST_TIMEOUT, self.read(body)).await.map_err(|_| errors::request_late())?;
+        let decoded = read.and_then(|(bytes, held)| Ok((message(&bytes)?, held)))?;
+        super::auth::admit().await.map(|()| decoded)
     }
 
-    /// The message of a request, and what it holds until that is dropped.
-    async fn read<I: Bounded>(&self, mut body: RequestBody) -> Result<(I, OwnedSemaphorePermit), Status> {
+    /// The bytes of a request, and their part of the memory for requests.
+    async fn read(&self, mut body: RequestBody) -> Result<(Vec<u8>, OwnedSemaphorePermit), Status> {
         let mut bytes = Vec::new();
         let mut held = self.hold(0, 0)?;
         while let Some(frame) = body.frame().await {
@@ -182,7 +173,7 @@ impl Intake {
             }
         }
         self.calls.received_bytes.add(bytes.len() as u64);
-        Ok((message(&bytes)?, held))
+        Ok((bytes, held))
     }
 
     /// Room for `count` bytes more of a request that holds `before`.
@@ -193,6 +184,25 @@ impl Intake {
         }
         // A frame has at most 16 MiB.
         Arc::clone(&self.room).try_acquire_many_owned(count as u32).map_err(|_| errors::too_many())
+    }
+}
+
+/// Runs a handler until the deadline, and starts the response. This is not generic, so that it is compiled once.
+async fn respond(
+    call: Call,
+    share: Arc<Share>,
+    handler: Pin<&mut (dyn Future<Output = Result<Reply, Status>> + Send)>,
+) -> Response<Body> {
+    match call.run(handler).await.and_then(Reply::framed) {
+        Ok(reply) => {
+            let stamp = reply.stamp.and_then(|stamp| HeaderValue::try_from(stamp.to_string()).ok());
+            let mut response = answered(sender::body(reply, share, call));
+            if let Some(stamp) = stamp {
+                response.headers_mut().insert(STAMP_HEADER, stamp);
+            }
+            response
+        }
+        Err(status) => refused(call, status),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The arguments, runtime and output that the single-request commands share.
 
 use std::fmt::{self, Display};
+use std::pin::{Pin, pin};
 use std::process::ExitCode;
 use std::str::FromStr;
 
@@ -143,7 +144,8 @@ pub(super) fn run(request: impl Future<Output = Result<Vec<u8>, impl Display>>) 
 /// Runs a command on a runtime of its own.
 pub(super) fn block_on(command: impl Future<Output = ExitCode>) -> ExitCode {
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime.block_on(command),
+        // The trait object lets all commands share one instantiation of the scheduler.
+        Ok(runtime) => runtime.block_on::<Pin<&mut dyn Future<Output = ExitCode>>>(pin!(command)),
         Err(error) => fail(FAILED, &error),
     }
 }

@@ -2,6 +2,7 @@
 
 mod connection;
 mod credentials;
+mod encoded;
 mod error;
 mod failover;
 mod login;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use prost::Message;
+use prost::bytes::Bytes;
 use tokio::time::timeout;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
@@ -19,6 +21,7 @@ use tonic_prost::ProstCodec;
 
 pub(crate) use self::connection::Connection;
 pub(crate) use self::credentials::ClientTls;
+use self::encoded::{Encoded, decode, encode};
 pub(crate) use self::error::{ClientError, EndpointError, Unreachable};
 pub(crate) use self::failover::{Failover, NO_LEADER, requiring_leader};
 pub(crate) use self::login::{Login, Secret};
@@ -51,9 +54,7 @@ where
     I: Message + Clone + 'static,
     O: Message + Default + 'static,
 {
-    call_with_metadata::<I, O>(connection.into(), method, request.into_request())
-        .await
-        .map(Response::into_inner)
+    decode(call_encoded(connection.into(), method, encode(request)).await?.into_inner())
 }
 
 /// Makes one unary call, and returns the response with its metadata.
@@ -66,10 +67,20 @@ where
     I: Message + Clone + 'static,
     O: Message + Default + 'static,
 {
+    let response = call_encoded(connection.into(), method, encode(request)).await?;
+    let (metadata, message, extensions) = response.into_parts();
+    Ok(Response::from_parts(metadata, decode(message)?, extensions))
+}
+
+async fn call_encoded(
+    connection: Connection,
+    method: &'static str,
+    request: Request<Bytes>,
+) -> Result<Response<Bytes>, Status> {
     let call = |mut client: Grpc<Channel>, request| async move {
-        client.unary(request, PathAndQuery::from_static(method), ProstCodec::default()).await
+        client.unary(request, PathAndQuery::from_static(method), Encoded).await
     };
-    connection.into().send(request.into_request(), call).await
+    connection.send(request, call).await
 }
 
 /// Makes a call with one request and any number of responses.
@@ -211,7 +222,15 @@ where
     I: Message + Clone + 'static,
     O: Message + Default + 'static,
 {
-    let (metadata, extensions, message) = request.into_request().into_parts();
+    decode(submit_encoded(members, method, encode(request)).await?).map_err(ClientError::Rejected)
+}
+
+async fn submit_encoded(
+    members: &Endpoints,
+    method: &'static str,
+    request: Request<Bytes>,
+) -> Result<Bytes, ClientError> {
+    let (metadata, extensions, message) = request.into_parts();
     let mut reachable = Reachable::of(members);
     loop {
         let (address, channel) = reachable.next().await?;
@@ -222,8 +241,8 @@ where
         };
         login.map_err(|status| members.failed(status))?;
         let request = Request::from_parts(metadata.clone(), extensions.clone(), message.clone());
-        match timeout(TIMEOUT, call::<I, O>(channel, method, request)).await {
-            Ok(answer) => return answer.map_err(|status| members.failed(status)),
+        match timeout(TIMEOUT, call_encoded(channel, method, request)).await {
+            Ok(answer) => return answer.map(Response::into_inner).map_err(|status| members.failed(status)),
             Err(_) if READS.contains(&method) => reachable.skip(address),
             Err(_) => return Err(ClientError::OutcomeUnknown { address: address.clone() }),
         }

@@ -17,6 +17,7 @@
 mod reader;
 mod writer;
 
+use std::pin::Pin;
 use std::sync::Arc;
 
 use http::{Request, Response};
@@ -35,6 +36,9 @@ use super::{Api, errors, grpc, health};
 /// A stream that requires a leader ends after this many election timeouts without one, as in etcd.
 const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
 
+/// A running handler. It is boxed so that the task around it is compiled once.
+type Handler = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
+
 impl Api {
     /// Serves a call with any number of requests and replies. The handler's result is the call's status.
     pub(super) async fn bidi_stream<I, F>(
@@ -43,7 +47,7 @@ impl Api {
         handle: impl FnOnce(Arc<Api>, Reader<I>, Writer) -> F + Send + 'static,
     ) -> Response<Body>
     where
-        I: Bounded,
+        I: Bounded + 'static,
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
         let run = |api: Arc<Api>, body, writer| async move {
@@ -54,7 +58,7 @@ impl Api {
                 outcome = handle(Arc::clone(&api), reader, writer) => outcome,
             }
         };
-        self.open_stream(request, run).await
+        self.open_stream(request, Box::new(|api, body, writer| Box::pin(run(api, body, writer)))).await
     }
 
     /// Serves a call with one request and any number of replies. The handler's result is the call's status.
@@ -82,24 +86,21 @@ impl Api {
         handle: impl FnOnce(Arc<Api>, I, OwnedSemaphorePermit, Writer) -> F + Send + 'static,
     ) -> Response<Body>
     where
-        I: Bounded,
+        I: Bounded + 'static,
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
         let run = |api: Arc<Api>, body, writer| async move {
             let (message, memory) = api.intake.read_in_time(body).await?;
             handle(api, message, memory, writer).await
         };
-        self.open_stream(request, run).await
+        self.open_stream(request, Box::new(|api, body, writer| Box::pin(run(api, body, writer)))).await
     }
 
-    async fn open_stream<F>(
+    async fn open_stream(
         self: &Arc<Api>,
         request: Request<RequestBody>,
-        run: impl FnOnce(Arc<Api>, RequestBody, Writer) -> F,
-    ) -> Response<Body>
-    where
-        F: Future<Output = Result<(), Status>> + Send + 'static,
-    {
+        run: Box<dyn FnOnce(Arc<Api>, RequestBody, Writer) -> Handler + Send>,
+    ) -> Response<Body> {
         let (call, share) = (Call::begin(&self.intake.calls, &request), grpc::share(&request));
         let Some(slot) = share.stream() else {
             grpc::drain(request.into_body()).await;

@@ -4,6 +4,7 @@
 //! is simply found to be due again.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -203,10 +204,11 @@ impl Steward {
     fn start<F: Future + Send + 'static>(&mut self, job: Job, work: impl FnOnce(Arc<Shards>) -> F) {
         if self.running.insert(job) {
             let work = work(Arc::clone(&self.shards));
-            self.jobs.spawn(async move {
+            // The box lets all jobs share one instantiation of the task.
+            self.jobs.spawn::<Pin<Box<dyn Future<Output = _> + Send>>>(Box::pin(async move {
                 drop(work.await);
                 (job, Ok(()))
-            });
+            }));
         }
     }
 
