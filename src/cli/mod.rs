@@ -154,7 +154,22 @@ fn run_server(program: Program, flags: &[OsString]) -> ExitCode {
     }
 }
 
+/// What a build of the profile `dev` says when it starts a server or a benchmark.
+fn build_warning() -> Option<&'static str> {
+    cfg!(debug_assertions)
+        .then_some("this is a debug build, not for production or benchmarks: build with --release for those")
+}
+
+fn print_build_warning() {
+    if let Some(warning) = build_warning() {
+        eprintln!("dkv: {warning}");
+    }
+}
+
 fn run_command(command: Command) -> ExitCode {
+    if matches!(command, Command::Up(_) | Command::Bench(_)) {
+        print_build_warning();
+    }
     match command {
         Command::Up(arguments) => up::run(&arguments),
         Command::Serve(_) => unreachable!("`run` starts the server without this parser"),

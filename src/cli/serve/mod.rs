@@ -46,6 +46,7 @@ use crate::replica::{Rules, SnapshotPolicy};
 use crate::shard::{ChangeError, GROUPS_MAX, Map};
 use crate::tls::Credentials;
 use crate::tools::doctor;
+use crate::tools::supervisor::Event;
 pub(super) use crate::tools::up::DEFAULT_TOKEN;
 
 /// How many entries behind a snapshot stay in the log, for members that lag a little; as many as etcd keeps.
@@ -267,6 +268,12 @@ where
         Ok(logger) => logger,
         Err(error) => return fail(FAILED, &format_args!("cannot start the logger: {error}")),
     };
+    // A supervisor warns once for all its members.
+    if let Some(warning) = super::build_warning()
+        && std::env::var_os(Event::VARIABLE).is_none()
+    {
+        tracing::warn!("{warning}");
+    }
     ignored.iter().chain(&plan.warnings).for_each(|warning| tracing::warn!("{warning}"));
     let grace = (TRANSFER_ELECTIONS + 1) * plan.settings.pace.election;
     // This thread serves the peers. Once it does, it must not block on any I/O.

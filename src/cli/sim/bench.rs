@@ -22,6 +22,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
+    crate::cli::print_build_warning();
     let Arguments { steps, seeds, repetitions, json } = *arguments;
     match measure(steps, seeds, repetitions, json) {
         Ok(output) => print(&output).map_or_else(|status| status, |()| ExitCode::SUCCESS),
