@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use proptest::test_runner::{Config, RngSeed};
 
-/// The root of the repository. These files are built in two packages: `dkv` and, for mutants, `tests/mutants`.
+/// The root of the repository. Several packages build this file.
 pub(crate) fn root() -> PathBuf {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     let root = package.ancestors().find(|folder| folder.join("tests/scenarios").is_dir());
@@ -31,6 +31,7 @@ thread_local! {
 }
 
 /// Runs `body` without the messages of panics, which are caught and reported by who expects them.
+#[allow(dead_code, reason = "not every package expects panics")]
 pub(crate) fn quietly<T>(body: impl FnOnce() -> T) -> T {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {

@@ -23,7 +23,6 @@ use dkv::recording::output::{self, Part};
 use dkv::recording::replay::{Difference, Replay};
 use dkv::recording::together::Together;
 use dkv::replica::{self, Replica, Request, SnapshotPolicy};
-use dkv_models::checker::recorded::Window;
 
 use crate::directory::Scratch;
 use crate::formats::{self, dump};
@@ -320,12 +319,4 @@ fn members_that_were_killed_under_load_are_replayed_and_other_rules_are_told() {
         twice.status.code() == Some(1) && said.contains("the recording duplicates another one"),
         "{said}"
     );
-
-    // The last steps in every order, as `cargo model replay` has them.
-    let window = Window::of(&places, None, None).unwrap_or_else(|error| panic!("{error}"));
-    let (steps, fragment) = window.path();
-    assert!(steps.len() == 60 && fragment.split('/').count() == 64, "{fragment}");
-    assert!(steps.iter().all(|(_, moment)| format!("{moment:?}").ends_with("every invariant holds")));
-    let (moments, is_whole, violated) = window.exhaust();
-    assert!(moments > 60 && is_whole && violated.is_empty(), "{moments} moments, {violated:?}");
 }

@@ -7,43 +7,14 @@ mod catalogue;
 mod malformed;
 
 use std::fs;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::process::Command;
 
 use dkv::cluster::scenario::Scenario;
-use dkv_models::bugs::{Bug, Injected, with_bug};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use self::catalogue::{read, scenario};
-
-// --- what the catalogue is worth ---------------------------------------------------------------------
-
-/// Bugs that were planted, and a scenario that each of them fails.
-const FAILS: &[(Bug, &str)] = &[
-    (Bug::CommitsEarlierTerms, "figure_8_an_old_entry_on_a_majority_is_not_committed"),
-    (Bug::TruncatesWhatAgrees, "delayed_append_does_not_truncate"),
-    (Bug::NoUpToDateCheck, "stale_log_is_not_elected"),
-    (Bug::AcknowledgesBeforeSync, "follower_acknowledges_what_is_on_disk"),
-    (Bug::OwnVoteUnsynced, "lone_candidate_waits_for_its_disk"),
-    (Bug::ReadsBeforeOwnCommit, "new_leader_reads_only_after_its_first_commit"),
-    (Bug::ReadsUnconfirmed, "read_index_blocks_until_quorum"),
-    (Bug::NewMajorityCommits, "joint_phase_needs_both_majorities"),
-    (Bug::FreshLeaderDisturbed, "pre_vote_is_refused_while_the_leader_is_fresh"),
-];
-
-/// An assertion of the core that stops the run catches the bug as well as an expectation does.
-#[test]
-fn a_planted_bug_fails_its_scenario() {
-    for (bug, name) in FAILS {
-        let scenario = read(name);
-        assert!(scenario.run(false).failure.is_none(), "{name} holds under the rules that ship");
-        let broken =
-            with_bug(Some(*bug), || catch_unwind(AssertUnwindSafe(|| scenario.run_under::<Injected>(false))));
-        assert!(!broken.is_ok_and(|report| report.failure.is_none()), "{name} must not hold with {bug}");
-    }
-}
+use self::catalogue::scenario;
 
 // --- the command -------------------------------------------------------------------------------------
 

@@ -47,10 +47,10 @@ mod memory;
 #[path = "../it/paper/mod.rs"]
 mod paper;
 #[cfg(feature = "thorough")]
-#[path = "../it/quorum.rs"]
+#[path = "../../models/tests/it/quorum.rs"]
 mod quorum;
 #[cfg(feature = "thorough")]
-#[path = "../it/reference/mod.rs"]
+#[path = "../../models/tests/it/reference/mod.rs"]
 mod reference;
 #[cfg(feature = "thorough")]
 #[path = "../it/regressions.rs"]

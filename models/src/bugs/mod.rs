@@ -22,7 +22,8 @@ use std::sync::OnceLock;
 use dkv::cluster::Policies;
 use dkv::raft::Invariant;
 
-use crate::properties::NO_PANIC;
+/// The name of the property that a failed assertion violates.
+pub(crate) const NO_PANIC: &str = "no_panic";
 
 /// The rules that ship, but for the bug that is active in this thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -15,7 +15,7 @@ use dkv::raft::invariants::Violation;
 use crate::properties::witnesses::Witness::{self, *};
 
 /// No handler panics and no assertion of the core fails.
-pub const NO_PANIC: &str = "no_panic";
+pub const NO_PANIC: &str = crate::bugs::NO_PANIC;
 /// A client is told what is true: applied means committed with that response, refused and lost mean
 /// without effect.
 pub const ANSWERS_ARE_TRUE: &str = "answers_are_true";

@@ -1,6 +1,6 @@
 //! Runs this test binary as a server with an injected bug, so that the production binary contains none.
 //!
-//! The protocol bugs come from [`dkv_models::bugs`]. The disk bug `syncs-later` reports a sync before the
+//! The protocol bugs come from `models/src/bugs`. The disk bug `syncs-later` reports a sync before the
 //! data is written. The kernel keeps the writes of a killed process, so that disk buffers them in its own
 //! memory in order to lose them.
 
@@ -15,7 +15,8 @@ use std::{env, fs, io, thread};
 use dkv::cli::serve_by;
 use dkv::node::disk::{Directory, Disk, DiskFile};
 use dkv::raft::Raft;
-use dkv_models::bugs::{Bug, Injected, inject_everywhere};
+
+use super::bugs::{Bug, Injected, inject_everywhere};
 
 /// The mistake, and the arguments of a member that is to have it.
 const MISTAKE: &str = "PLANTED_MISTAKE";

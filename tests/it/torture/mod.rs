@@ -2,6 +2,10 @@
 //!
 //! Real processes behave differently in each run, so a run that should find a bug gets several attempts.
 
+// Compiled here, because the models implement the rules of another build of the library.
+#[path = "../../../models/src/bugs/mod.rs"]
+#[allow(dead_code, unreachable_pub)]
+mod bugs;
 mod history;
 mod mistaken;
 mod regions;

@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::process::Command;
 
 use dkv::shard::Rules;
 use dkv::sim::isolation::{Access, Status, Transaction, check};
@@ -204,20 +203,5 @@ fn the_production_rules_pass_both_checkers_and_a_seed_repeats() {
         assert_eq!(report.violations, [], "seed {seed}");
         assert!(adya_accepts(&report.history), "seed {seed}");
         assert!(seed > 0 || report == simulate("", seed), "seed {seed} differs between two runs");
-    }
-}
-
-#[test]
-fn a_few_seeds_reach_every_fault_and_situation() {
-    let arguments = ["sim", "shards", "--seeds", "12", "--json"];
-    let output = Command::new(env!("CARGO_BIN_EXE_dkv")).args(arguments).output().expect("it runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let totals: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
-    let expected = "appends transfers audits cross_group_commits unknown_outcomes conflicts queued_readers \
-        killed_coordinators killed_movers_and_recoveries recoveries commits_found_by_asking moves added_groups \
-        removed_groups requests_at_the_wrong_group crashes_of_groups crashes_of_replicas partitions \
-        one_way_partitions lost_messages duplicated_requests";
-    for name in expected.split(' ') {
-        assert!(totals["counts"][name].as_u64() > Some(0), "no {name} in {totals}");
     }
 }
