@@ -85,7 +85,7 @@ pub(super) struct Arguments {
     /// Program to run as `PROGRAM serve` for each member [default: this one]
     #[arg(long, value_name = "PROGRAM")]
     server: Option<PathBuf>,
-    /// Start the members on this program of release 0.1.0, upgrade and roll them back one at a time, and then upgrade all
+    /// Start the members on this program of an earlier release, upgrade and roll them back one at a time, and then upgrade all
     #[arg(long, value_name = "PROGRAM")]
     upgrade_from: Option<PathBuf>,
 }

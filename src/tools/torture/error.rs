@@ -38,6 +38,8 @@ pub(crate) enum HarnessError {
     Certificates(#[from] certificates::Error),
     #[error(transparent)]
     Mesh(#[from] mesh::Error),
+    #[error("--upgrade-from needs a dkv program, but `{} --version` names no release: {reason}", program.display())]
+    OldVersion { program: PathBuf, reason: String },
     #[error("cannot set {name}: {reason}")]
     Configure { name: &'static str, reason: String },
     #[error("{name} cannot listen on {address}; its log ends with:\n{log}")]

@@ -18,7 +18,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::error::{ClusterError, Error, HarnessError, MemberFailure};
-use super::upgrade::Release;
+use super::upgrade::{OldRelease, Release};
 use crate::node::EngineKind;
 use crate::node::recorder::is_recording;
 use crate::node::storage::layout::{GROUPS, LOCK, is_member_file, store_of};
@@ -100,8 +100,8 @@ pub(super) struct Members {
 pub(super) struct Settings {
     /// The server binary.
     pub(super) program: PathBuf,
-    /// The binary of an older release, on which the cluster starts.
-    pub(super) old_program: Option<PathBuf>,
+    /// The older release on which the cluster starts.
+    pub(super) old_release: Option<OldRelease>,
     /// The directory that holds the members' data directories and logs.
     pub(super) out: PathBuf,
     pub(super) nodes: usize,
@@ -292,7 +292,7 @@ impl Members {
             certificates::make(&settings.out.join(CERTIFICATES), &[holder], certificates::DAYS)?;
         }
         let generations = Generations(Arc::new(slots.iter().map(|_| AtomicU64::new(0)).collect()));
-        let release = if settings.old_program.is_some() { Release::Old } else { Release::New };
+        let release = if settings.old_release.is_some() { Release::Old } else { Release::New };
         let mut members = Members { slots, generations, settings, udp, named: 0 };
         let cluster = (0..nodes).map(|slot| members.name_next(slot)).collect::<Vec<_>>().join(",");
         for slot in 0..nodes {
@@ -340,6 +340,10 @@ impl Members {
         self.settings.cluster.as_deref()
     }
 
+    pub(super) fn old_release(&self) -> Option<&OldRelease> {
+        self.settings.old_release.as_ref()
+    }
+
     pub(super) fn regions(&self) -> &[String] {
         &self.settings.regions
     }
@@ -363,15 +367,15 @@ impl Members {
         };
         let (name, data_dir) = (&slot.name, &settings.out.join(&slot.name));
         let flags = MemberFlags { name, client_url: &slot.client_address, initial_cluster, data_dir };
-        let old_program = settings.old_program.as_ref().filter(|_| release == Release::Old);
-        let mut process = Process::dkv(old_program.unwrap_or(&settings.program), &flags);
+        let old = settings.old_release.as_ref().filter(|_| release == Release::Old);
+        let mut process = Process::dkv(old.map_or(&settings.program, |old| &old.program), &flags);
         let command = process.command();
         if initial_cluster.is_empty() {
             remove_initial_cluster(command);
         }
         settings.engines.configure(slot.number, command);
-        if release == Release::Held {
-            command.args(["--max-level", "1"]);
+        if let Release::Held(level) = release {
+            command.args(["--max-level", &level.to_string()]);
         }
         match &slot.entrance {
             Entrance::Listed { state, .. } => command.args(["--initial-cluster-state", state]),

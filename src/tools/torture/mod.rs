@@ -72,6 +72,7 @@ pub(crate) use self::spares::Spares;
 use self::stores::StoreActivity;
 use self::streams::{Checked, Streams};
 pub(crate) use self::summary::Summary;
+use self::upgrade::OldRelease;
 use super::proxy::Proxy;
 use super::proxy::udp::DatagramCounts;
 use super::supervisor::{self, Engines};
@@ -124,7 +125,7 @@ pub(crate) struct Options {
     pub(crate) out: PathBuf,
     /// The server binary, if it is not this program.
     pub(crate) server: Option<PathBuf>,
-    /// The binary of release 0.1.0, if the cluster starts on that and is upgraded.
+    /// The binary of an earlier release, if the cluster starts on that and is upgraded.
     pub(crate) upgrade_from: Option<PathBuf>,
     /// Whether to draw a progress bar if standard error is a terminal.
     pub(crate) progress_bar: bool,
@@ -137,12 +138,12 @@ impl Options {
     }
 
     /// The faults that were named, or else all that suit the run.
-    fn kinds(&self) -> Vec<Kind> {
+    fn kinds(&self, old_release: Option<&OldRelease>) -> Vec<Kind> {
         let mut kinds = self.faults.clone();
         if kinds.is_empty() {
             let (has_regions, has_links) = (self.regions.is_some(), !self.links.is_empty());
             kinds.extend(<Kind as clap::ValueEnum>::value_variants());
-            kinds.retain(|kind| self.upgrade_from.is_none() || !kind.breaks_old_release());
+            kinds.retain(|kind| old_release.is_none_or(|old| old.tolerates(*kind)));
             kinds.retain(|kind| *kind != Kind::InterruptCopy || self.engines.any_on_disk());
             kinds.retain(|kind| {
                 *kind != Kind::Transfer || has_regions || has_links || self.read_lease.is_some()
@@ -166,7 +167,7 @@ impl Options {
         let Options { nodes, quic_loss, shards, snapshot_count, kept_entries, record, .. } = *self;
         Ok(members::Settings {
             program: self.server.clone().map_or_else(supervisor::current_exe, Ok)?,
-            old_program: self.upgrade_from.clone(),
+            old_release: None,
             out: self.out.clone(),
             nodes,
             cluster: None,
@@ -241,10 +242,17 @@ pub(crate) fn run(options: &Options) -> Result<Summary, HarnessError> {
 
 async fn torture(options: &Options) -> Result<Run, HarnessError> {
     let Options { seed, nodes, shards, spares, clients, duration, ref out, .. } = *options;
-    let is_upgrade = options.upgrade_from.is_some();
-    let (mut random, mut kinds) = (Random::new(seed), options.kinds());
+    let old_release = match &options.upgrade_from {
+        Some(program) => Some(OldRelease::identify(program).await?),
+        None => None,
+    };
+    let is_upgrade = old_release.is_some();
+    let (mut random, mut kinds) = (Random::new(seed), options.kinds(old_release.as_ref()));
     let progress = Progress::new(options);
     progress.log(&format!("seed {seed}, {nodes} members, output in {}", out.display()));
+    if let Some(old) = &old_release {
+        progress.log(&format!("the members start on release {}", old.version));
+    }
 
     let needs_disk = kinds.contains(&Kind::FullDisk);
     let disk = needs_disk
@@ -270,7 +278,8 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         (None, None) => Proxy::new(slots, random.next_u64(), false),
         _ => Proxy::learning(slots, random.next_u64()),
     };
-    let mut members = Members::new(options.member_settings()?, &proxy).await?;
+    let settings = members::Settings { old_release, ..options.member_settings()? };
+    let mut members = Members::new(settings, &proxy).await?;
     members.revive().await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
 
     let addresses: Vec<_> = members.slots.iter().map(|slot| slot.client_address.clone()).collect();

@@ -49,7 +49,7 @@ async fn start_cluster(
 
 pub(super) async fn torture(options: &Options) -> Result<Run, HarnessError> {
     let Options { seed, nodes, links, out, .. } = options;
-    let (mut random, kinds, progress) = (Random::new(*seed), options.kinds(), Progress::new(options));
+    let (mut random, kinds, progress) = (Random::new(*seed), options.kinds(None), Progress::new(options));
     progress.log(&format!("seed {seed}, {} clusters of {nodes}, output in {}", links.len(), out.display()));
     let recorder = options.recorder(&kinds)?;
     let (mut clusters, mut regions, mut targets) = (Vec::new(), Vec::new(), Vec::new());
