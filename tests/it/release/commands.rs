@@ -1,4 +1,4 @@
-//! The commands, arguments and flags of 0.1.0 still exist, with their short forms, defaults and values.
+//! The commands, arguments and flags of each release still exist, with their short forms, defaults and values.
 
 use super::program::Program;
 use super::survey::{Facts, assert_covers};
@@ -28,7 +28,9 @@ fn add_command(dkv: &Program, facts: &mut Facts, command: &str) {
             &format!("argument {}{}", position + 1, if is_repeated { " repeats" } else { "" }),
         );
     }
-    for entry in entries(&help, "Options:") {
+    // Flags may have headings of their own besides `Options:`.
+    let headings = help.lines().filter(|line| line.ends_with(':') && !line.starts_with(' '));
+    for entry in headings.flat_map(|heading| entries(&help, heading)).filter(|entry| entry.starts_with('-')) {
         add_flag(facts, &subject, &entry);
     }
     for entry in entries(&help, "Commands:") {

@@ -1,5 +1,5 @@
-//! A running member keeps the HTTP routes, metrics, events and JSON log keys of 0.1.0, and so does the
-//! page of `dkv up --demo`.
+//! A running member keeps the HTTP routes, metrics, events and JSON log keys of each release, and so does
+//! the page of `dkv up --demo`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,6 +19,10 @@ const PROBES: &[&str] = &[
     "GET /readyz/serializable_read",
     "GET /readyz/linearizable_read",
     "GET /readyz/non_learner",
+    "GET /livez/thread_progress",
+    "GET /readyz/thread_progress",
+    "GET /readyz/snapshot_transfer",
+    "GET /readyz/data_corruption",
     "GET /metrics",
     "GET /version",
 ];
@@ -47,7 +51,10 @@ fn a_member_keeps_its_routes_metrics_and_log_keys() {
         for request in PROBES {
             add_response(facts, &format!("{request} (metrics port)"), http(metrics, request, "", ""));
         }
-        add_metrics(facts, http(a.port, "GET /metrics", "", ""));
+        // Every method has a sample for each gRPC code. The errors of one method are enough.
+        add_metrics(facts, http(a.port, "GET /metrics", "", ""), |sample| {
+            !sample.contains("grpc_code") || sample.contains("\"OK\"") || sample.contains("\"Put\"")
+        });
         add_events(facts, "GET /events", http(a.port, "GET /events", "", ""), "status");
 
         drop(b);
@@ -59,6 +66,36 @@ fn a_member_keeps_its_routes_metrics_and_log_keys() {
         }
         drop(a);
         facts.add_json_lines("log", &read(&dkv.path("a.log")));
+    });
+}
+
+/// The routes of the JSON gateway, by their common start.
+const GATEWAY: &[(&str, &str)] = &[
+    ("v3", "watch"),
+    ("v3/kv", "range put deleterange txn compaction lease/revoke lease/timetolive lease/leases"),
+    ("v3/lease", "grant revoke keepalive timetolive leases"),
+    ("v3/cluster/member", "add remove update list promote"),
+    ("v3/maintenance", "alarm status defragment hash hashkv snapshot transfer-leadership"),
+    ("v3/auth", "enable disable status authenticate"),
+    ("v3/auth/user", "add get list delete changepw grant revoke"),
+    ("v3/auth/role", "add get list delete grant revoke"),
+    ("v3/lock", "lock unlock"),
+    ("v3/election", "campaign proclaim leader observe resign"),
+    ("v3beta/kv", "range"),
+];
+
+#[test]
+fn the_gateway_keeps_its_routes() {
+    assert_covers("gateway", |dkv, facts| {
+        let member = dkv.serve("a", &initial_cluster(&[("a", free_port())]), &[]);
+        dkv.retry(&member, "lease grant 3600");
+        // A malformed body shows that a route exists, and changes nothing.
+        let exists = |request: &str| http(member.port, request, "", "?").status != "404";
+        assert!(!exists("POST /v3/kv/absent"));
+        for (start, ends) in GATEWAY {
+            let requests = ends.split(' ').map(|end| format!("POST /{start}/{end}"));
+            requests.filter(|request| exists(request)).for_each(|request| facts.add(&request, "exists"));
+        }
     });
 }
 
@@ -90,7 +127,11 @@ fn survey_demo(dkv: &Program, facts: &mut Facts) {
     lock.expect("the member has a lock file");
 }
 
-fn add_response(facts: &mut Facts, subject: &str, Response { status, media_type, body }: Response) {
+pub(super) fn add_response(
+    facts: &mut Facts,
+    subject: &str,
+    Response { status, media_type, body }: Response,
+) {
     facts.add(subject, format!("status {status} {media_type}").trim_end());
     if media_type == "application/json" {
         facts.add_json(subject, &json(body.collect::<String>().as_bytes()));
@@ -116,13 +157,13 @@ fn add_events(facts: &mut Facts, subject: &str, Response { status, media_type, b
     }
 }
 
-/// Adds the name, type and labels of every sample. Label values count unless they identify a member or a
-/// version.
-fn add_metrics(facts: &mut Facts, response: Response) {
+/// Adds the name, type and labels of every wanted sample. Label values count unless they identify a member or
+/// a version.
+pub(super) fn add_metrics(facts: &mut Facts, response: Response, is_wanted: fn(&str) -> bool) {
     let lines: Vec<_> = response.body.collect();
     let types: BTreeMap<_, _> =
         lines.iter().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
-    for line in lines.iter().filter(|line| !line.starts_with('#')) {
+    for line in lines.iter().filter(|line| !line.starts_with('#') && is_wanted(line)) {
         let Some((series, _value)) = line.rsplit_once(' ') else { continue };
         let (name, labels) = series.trim_end_matches('}').split_once('{').unwrap_or((series, ""));
         let family = ["", "_total", "_bucket", "_sum", "_count"].map(|suffix| name.strip_suffix(suffix));
@@ -131,7 +172,11 @@ fn add_metrics(facts: &mut Facts, response: Response) {
         let mut labels: Vec<_> = labels
             .map(|(label, value)| match (label, value.trim_matches('"')) {
                 ("le", bound) => format!("le={}", bound.parse::<f64>().expect("a bound is a number")),
-                (_, value) if label.starts_with("grpc_") => format!("{label}={value}"),
+                (_, value)
+                    if label.starts_with("grpc_") || ["operation", "reason", "state"].contains(&label) =>
+                {
+                    format!("{label}={value}")
+                }
                 _ => label.to_owned(),
             })
             .collect();

@@ -1,29 +1,60 @@
-//! Compatibility with release 0.1.0. `docs/library.md` states the promise that these tests enforce, and
-//! `tests/fixtures/0.1.0/README.md` describes their input.
+//! Compatibility with every release. `docs/library.md` states the promise that these tests enforce, and
+//! `tests/fixtures/VERSION/README.md` describes their input.
 
 mod api;
 mod commands;
 mod endpoints;
+mod fixtures;
+mod gateway;
+mod links;
 mod outputs;
 mod peers;
 pub(crate) mod program;
+mod shards;
 pub(crate) mod stored;
 mod survey;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use serde_json::Value;
+
+use self::program::{Member, eventually, http};
 pub(crate) use self::survey::assert_keys_remain;
-
-/// The path of a fixture that release 0.1.0 wrote.
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0").join(name)
-}
 
 fn read(path: &Path) -> Vec<u8> {
     fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-fn json(text: &[u8]) -> serde_json::Value {
+fn json(text: &[u8]) -> Value {
     serde_json::from_slice(text).unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(text)))
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_else(|| panic!("{value} is not a string"))
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().unwrap_or_else(|| panic!("{value} is not an array"))
+}
+
+/// Waits until a member serves a route, and returns the JSON.
+fn get_json(member: &Member, route: &str) -> Value {
+    let get = || Some(http(member.port, &format!("GET {route}"), "", "")).filter(|got| got.status == "200");
+    json(eventually(route, get).body.collect::<String>().as_bytes())
+}
+
+/// Asserts that `found` equals `expected`, except that objects may have more keys.
+fn assert_includes(found: &Value, expected: &Value, path: &str) {
+    match (found, expected) {
+        (Value::Object(_), Value::Object(fields)) => {
+            fields
+                .iter()
+                .for_each(|(key, field)| assert_includes(&found[key], field, &format!("{path}.{key}")));
+        }
+        (Value::Array(found), Value::Array(items)) if found.len() == items.len() => {
+            found.iter().zip(items).for_each(|(found, item)| assert_includes(found, item, path));
+        }
+        _ => assert_eq!(found, expected, "{path}"),
+    }
 }

@@ -1,13 +1,14 @@
-//! The commands of 0.1.0 keep their exit codes and the keys and types of their JSON output.
+//! The commands of each release keep their exit codes and the keys and types of their JSON output.
 
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use super::fixtures::{V0_1_0, V0_1_1};
 use super::program::{eventually, initial_cluster};
 use super::stored::unpack;
 use super::survey::{Facts, assert_covers};
-use super::{fixture, json, read};
+use super::{json, read, text};
 use crate::browser::Guest;
 use crate::directory::copy;
 use crate::server::{free_port, succeed};
@@ -65,11 +66,12 @@ fn client_commands_keep_their_output() {
 fn file_commands_keep_their_output() {
     assert_covers("files", |dkv, facts| {
         unpack(dkv);
-        copy(&fixture("recordings"), &dkv.path("recordings"));
+        copy(&V0_1_0.fixture("recordings"), &dkv.path("recordings"));
         for name in ["flipped-bit", "torn-tail"] {
             copy(&Path::new("tests/fixtures/v1").join(name), &dkv.path(name));
         }
-        let (backup, recording) = (read(&fixture("backup")), read(&fixture("recordings/a.rec")));
+        let (backup, recording) =
+            (read(&V0_1_0.fixture("backup")), read(&V0_1_0.fixture("recordings/a.rec")));
         let mut damaged = recording.clone();
         damaged[recording.len() / 2] ^= 1;
         let files: [(&str, &[u8]); 6] = [
@@ -113,6 +115,7 @@ fn file_commands_keep_their_output() {
             ("scenario (fails)", "scenario fails.scn --json"),
             ("scenario (bad syntax)", "scenario bad.toml"),
             ("cert", "cert a=127.0.0.1"),
+            ("completions", "completions bash"),
             ("demo", "demo --json"),
             ("workload", "workload --seed 1 --ops 10 --keys 2 --scenario default"),
             ("workload (unknown scenario)", "workload --seed 1 --ops 10 --keys 2 --scenario other"),
@@ -121,6 +124,80 @@ fn file_commands_keep_their_output() {
         }
         for file in fs::read_dir(dkv.path("certs")).into_iter().flatten().flatten() {
             facts.add("cert", &format!("writes {}", file.file_name().display()));
+        }
+    });
+}
+
+#[test]
+fn commands_of_feature_level_2_keep_their_output() {
+    assert_covers("level-2", |dkv, facts| {
+        let [member, target] = ["a", "b"].map(|name| {
+            dkv.serve(name, &format!("{} --region eu", initial_cluster(&[(name, free_port())])), &[])
+        });
+        let granted = json(&dkv.retry(&member, "lease grant 3600 --json"));
+        facts.add_json("lease grant", &granted);
+        let lease = text(&granted["id"]);
+        for value in ["first", "second"] {
+            dkv.retry(&member, &format!("put key {value} --lease {lease}"));
+        }
+        facts.add_watch(dkv, &member, "watch key --rev 3 --prev-kv --json");
+        dkv.retry(&target, "lease grant 3600");
+        let import = format!("import --from {} --once --json", member.endpoint());
+        facts.add_requests(
+            dkv,
+            &target,
+            &[("import (target in use)", &import), ("import", &format!("{import} --overwrite"))],
+        );
+        facts.add_requests(
+            dkv,
+            &member,
+            &[
+                ("get --rev", "get key --rev 2 --json"),
+                ("compact", "compact 3 --physical --json"),
+                ("get (compacted)", "get key --rev 2"),
+                ("watch (compacted)", "watch key --rev 2"),
+                ("lease list", "lease list --json"),
+                ("lease keep-alive", &format!("lease keep-alive {lease} --once --json")),
+                ("lease timetolive", &format!("lease timetolive {lease} --keys --json")),
+                ("lease revoke", &format!("lease revoke {lease} --json")),
+                ("lease timetolive (no such lease)", &format!("lease timetolive {lease} --json")),
+                ("lease keep-alive (no such lease)", &format!("lease keep-alive {lease}")),
+                ("config set", "config set dead-after 7m --json"),
+                ("config set (bad value)", "config set dead-after soon"),
+                ("config get", "config get --json"),
+                ("member list (with a region)", "member list --json"),
+                ("shard list (no shards)", "shard list"),
+            ],
+        );
+    });
+}
+
+#[test]
+fn file_commands_keep_their_output_for_stores_and_shards() {
+    assert_covers("stores", |dkv, facts| {
+        V0_1_1.unpack("members", dkv);
+        V0_1_1.unpack("shards", dkv);
+        for (subject, line) in [
+            ("wal verify (redb)", "wal verify b --json"),
+            ("wal verify (fjall)", "wal verify c --json"),
+            ("wal verify (sharded)", "wal verify s1 --json"),
+            ("wal dump", "wal dump b --json"),
+            ("wal dump (data group)", "wal dump s1/groups/1 --json"),
+            ("doctor", "doctor a b c --json"),
+            ("doctor (sharded)", "doctor s1 --json"),
+            ("recover (redb)", "recover b --force-new-cluster --yes"),
+            ("recover (sharded)", "recover s1 --force-new-cluster --yes"),
+        ] {
+            facts.add_run(dkv, subject, line);
+        }
+    });
+}
+
+#[test]
+fn the_simulations_of_servers_keep_their_output() {
+    assert_covers("sim-servers", |dkv, facts| {
+        for command in ["sim servers", "sim shards", "sim links"] {
+            facts.add_run(dkv, command, &format!("{command} --seed 1 --seeds 1 --json"));
         }
     });
 }

@@ -21,9 +21,10 @@ use dkv::node::questions::join;
 use dkv::raft::{Bytes, Message, NodeId, Payload};
 use dkv::replica::{Forward, Packet};
 
+use super::fixtures::V0_1_0;
 use super::program::{Program, connect, eventually, http, initial_cluster};
 use super::stored::unpack;
-use super::{fixture, json, read};
+use super::{json, read};
 use crate::browser::PATIENCE;
 use crate::server::free_port;
 
@@ -40,10 +41,10 @@ struct Capture {
 
 /// The connections whose names contain `part`, in the order in which they were opened.
 fn captures(part: &str) -> Vec<Capture> {
-    let files = fs::read_dir(fixture("peers")).expect("the fixtures exist").flatten();
+    let files = fs::read_dir(V0_1_0.fixture("peers")).expect("the fixtures exist").flatten();
     let names: BTreeSet<_> = files.map(|file| file.file_name().display().to_string()).collect();
     let names = names.iter().filter_map(|name| name.strip_suffix(".sent")).filter(|name| name.contains(part));
-    let direction = |name, extension| read(&fixture(&format!("peers/{name}.{extension}")));
+    let direction = |name, extension| read(&V0_1_0.fixture(&format!("peers/{name}.{extension}")));
     let captures: Vec<_> = names
         .map(|name| Capture { sent: direction(name, "sent"), received: direction(name, "received") })
         .collect();

@@ -1,96 +1,131 @@
-//! The data directories, the backup and the recordings that 0.1.0 wrote are still readable.
+//! The data directories, backups and recordings that the releases wrote are still readable.
 
-use std::fs::{self, File};
+use std::fs;
 
 use serde_json::Value;
 
-use super::program::{Member, Program, initial_cluster};
-use super::{fixture, json, read};
+use super::fixtures::{RELEASES, Release, V0_1_0, V0_1_1};
+use super::gateway::assert_answers_and_disable_auth;
+use super::program::{Member, Program, eventually, initial_cluster};
+use super::{assert_includes, get_json, items, json, text};
 use crate::directory::copy;
 use crate::server::free_port;
 
-/// What 0.1.0 itself reported about the fixtures.
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// What 0.1.0 reported about its fixtures.
 pub(crate) fn expected() -> Value {
-    json(&read(&fixture("expected.json")))
+    V0_1_0.expected()
 }
 
-/// Recreates the directories `a`, `b` and `c` byte for byte. The fixtures omit each file's trailing zeros.
+/// Recreates the directories `a`, `b` and `c` of 0.1.0.
 pub(crate) fn unpack(dkv: &Program) {
-    for name in ["a", "b", "c"] {
-        copy(&fixture("members").join(name), &dkv.path(name));
-    }
-    let sizes = json(&read(&fixture("members/sizes.json")));
-    for (name, size) in sizes.as_object().expect("the sizes are an object") {
-        let file = File::options().write(true).open(dkv.path(name));
-        let extended = file.and_then(|file| file.set_len(size.as_u64().expect("a size is a number")));
-        extended.unwrap_or_else(|error| panic!("{name}: {error}"));
-    }
+    V0_1_0.unpack("members", dkv);
 }
 
-/// Asserts that `found` equals `expected`, except that objects may have more keys.
-fn assert_includes(found: &Value, expected: &Value, path: &str) {
-    match (found, expected) {
-        (Value::Object(_), Value::Object(fields)) => {
-            fields
-                .iter()
-                .for_each(|(key, field)| assert_includes(&found[key], field, &format!("{path}.{key}")));
-        }
-        (Value::Array(found), Value::Array(items)) if found.len() == items.len() => {
-            found.iter().zip(items).for_each(|(found, item)| assert_includes(found, item, path));
-        }
-        _ => assert_eq!(found, expected, "{path}"),
-    }
+pub(super) fn all_keys(dkv: &Program, member: &Member) -> Value {
+    json(&dkv.retry(member, "get '' --prefix --json"))
 }
 
-fn assert_has_the_keys(dkv: &Program, member: &Member, flags: &str) {
-    let keys = json(&dkv.retry(member, &format!("get '' --prefix --json {flags}")));
-    assert_includes(&keys, &expected()["keys"], "keys");
+/// Verifies the backup that `summary` describes, restores it with `flags`, and starts the only member `name`.
+pub(super) fn restore(dkv: &Program, summary: &Value, name: &str, flags: &str, engine: &str) -> Member {
+    let file = text(&summary["file"]);
+    assert_includes(&json(&dkv.succeed(&format!("snapshot verify {file} --json"))), summary, file);
+    let cluster = format!("{} --initial-cluster-token restored", initial_cluster(&[(name, free_port())]));
+    dkv.succeed(&format!("snapshot restore {file} --name {name} --data-dir {name} {cluster} {flags}"));
+    dkv.serve(name, &format!("{cluster} --engine {engine}"), &[])
 }
 
-#[test]
-fn the_killed_members_restart_as_a_cluster() {
-    let dkv = Program::current("directories");
-    unpack(&dkv);
-    let cluster = initial_cluster(&["a", "b", "c"].map(|name| (name, free_port())));
-    let start = |name| dkv.serve(name, &cluster, &[]);
-    // Without a quorum, the first member has only its own snapshot and log.
-    let a = start("a");
-    assert_has_the_keys(&dkv, &a, "--serializable");
-    let members = [a, start("b"), start("c")];
-    for member in &members {
-        assert_has_the_keys(&dkv, member, "");
-        let list = json(&dkv.retry(member, "member list --json"));
-        assert_includes(&list["members"], &expected()["members"], "members");
+/// Asserts that each member has all that the release stored, and that the cluster accepts writes.
+fn assert_has_the_data(dkv: &Program, members: &[Member], release: Release) {
+    let expected = release.expected();
+    // Release 0.1.0 has no history, leases or users.
+    if release != V0_1_0 {
+        assert_answers_and_disable_auth(members, &expected);
     }
-    dkv.retry(&members[2], "put upgraded yes");
-    for member in &members {
+    for member in members {
+        assert_includes(&all_keys(dkv, member), &expected["keys"], release.0);
+    }
+    let mut kvs = items(&expected["keys"]["kvs"]).to_vec();
+    if let Some(lease) = kvs.iter().find_map(|kv| kv.get("lease")).cloned() {
+        kvs.retain(|kv| kv["lease"] != lease);
+        let left = eventually("the end of a lease", || {
+            dkv.run(&format!("lease revoke {} --endpoints {}", text(&lease), members[0].endpoint()));
+            Some(all_keys(dkv, &members[0])).filter(|keys| keys["revision"] != expected["keys"]["revision"])
+        });
+        assert_includes(&left["kvs"], &kvs.into(), "the keys without the lease");
+    }
+    dkv.retry(&members[members.len() - 1], "put upgraded yes");
+    for member in members {
         assert_eq!(dkv.retry(member, "get upgraded"), b"upgraded\nyes\n");
     }
 }
 
 #[test]
-fn the_backup_restores() {
-    let dkv = Program::current("backup");
-    fs::copy(fixture("backup"), dkv.path("backup")).expect("the directory is writable");
-    assert_includes(&json(&dkv.succeed("snapshot verify backup --json")), &expected()["backup"], "backup");
-    let cluster = format!("{} --initial-cluster-token restored", initial_cluster(&[("new", free_port())]));
-    dkv.succeed(&format!("snapshot restore backup --name new --data-dir new {cluster}"));
-    assert_has_the_keys(&dkv, &dkv.serve("new", &cluster, &[]), "");
+fn each_killed_member_has_its_keys_without_a_quorum() {
+    for release in RELEASES {
+        let (dkv, expected) = (Program::current("alone"), release.expected());
+        release.unpack("members", &dkv);
+        let cluster = initial_cluster(&NAMES.map(|name| (name, free_port())));
+        for name in NAMES {
+            dkv.succeed(&format!("wal verify {name}"));
+            let member = dkv.serve(name, &format!("{cluster} {}", release.engine_flag(name)), &[]);
+            eventually(&format!("{name} of {} has the hash of the backup", release.0), || {
+                (get_json(&member, "/status")["hash"]["keys"] == expected["backup"]["hash"]).then_some(())
+            });
+            // Later fixtures have authentication on.
+            if release == V0_1_0 {
+                let keys = json(&dkv.retry(&member, "get '' --prefix --json --serializable"));
+                assert_includes(&keys, &expected["keys"], name);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_killed_members_restart_as_a_cluster() {
+    for release in RELEASES {
+        let (dkv, expected) = (Program::current("directories"), release.expected());
+        release.unpack("members", &dkv);
+        let cluster = initial_cluster(&NAMES.map(|name| (name, free_port())));
+        let members =
+            NAMES.map(|name| dkv.serve(name, &format!("{cluster} {}", release.engine_flag(name)), &[]));
+        assert_has_the_data(&dkv, &members, release);
+        for member in &members {
+            let list = json(&dkv.retry(member, "member list --json"));
+            assert_includes(&list["members"], &expected["members"], release.0);
+            if let Some(settings) = expected.get("settings") {
+                assert_includes(&json(&dkv.retry(member, "config get --json")), settings, release.0);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_backups_restore() {
+    for (release, engine) in [(V0_1_0, "memory"), (V0_1_1, "memory"), (V0_1_1, "redb"), (V0_1_1, "fjall")] {
+        let dkv = Program::current("backup");
+        fs::copy(release.fixture("backup"), dkv.path("backup")).expect("the directory is writable");
+        let member = restore(&dkv, &release.expected()["backup"], "new", "", engine);
+        assert_has_the_data(&dkv, &[member], release);
+    }
 }
 
 #[test]
 fn the_recordings_replay_identically() {
-    let dkv = Program::current("recordings");
-    copy(&fixture("recordings"), &dkv.path(""));
-    let mut replays = expected()["replays"].take();
-    for name in ["a", "b", "c"] {
-        let report = json(&dkv.succeed(&format!("replay {name}.rec --json")));
-        assert!(report["equal"] == true && report["program"] == "0.1.0", "{report}");
-        // This value is a sentence, which may be reworded.
-        replays[name]["end"] = report["end"].clone();
-        assert_includes(&report, &replays[name], name);
+    for release in RELEASES {
+        let dkv = Program::current("recordings");
+        copy(&release.fixture("recordings"), &dkv.path(""));
+        let mut replays = release.expected()["replays"].take();
+        for name in NAMES {
+            let report = json(&dkv.succeed(&format!("replay {name}.rec --json")));
+            assert!(report["equal"] == true && report["program"] == release.0, "{report}");
+            // This value is a sentence, which may be reworded.
+            replays[name]["end"] = report["end"].clone();
+            assert_includes(&report, &replays[name], name);
+        }
+        let report = json(&dkv.succeed("replay a.rec b.rec c.rec --json"));
+        assert_eq!(report["holds"], true, "{report}");
+        assert_includes(&report, &replays["together"], "together");
     }
-    let report = json(&dkv.succeed("replay a.rec b.rec c.rec --json"));
-    assert_eq!(report["holds"], true, "{report}");
-    assert_includes(&report, &replays["together"], "together");
 }

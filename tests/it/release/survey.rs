@@ -1,8 +1,8 @@
-//! Describes the interface of a binary as a set of facts, and compares it with the frozen facts of 0.1.0.
+//! Describes the interface of a binary as a set of facts, and compares it with the releases' frozen facts.
 //!
 //! A fact is one line, such as `get --json: .kvs[].key string`. The current binary must show every frozen
-//! fact and may show more. With `DKV_FREEZE` set to the path of the 0.1.0 binary, the tests survey that
-//! binary and write the lists in `tests/fixtures/0.1.0/interface`.
+//! fact and may show more. With `DKV_FREEZE` set to the path of the latest release's binary, the tests survey
+//! that binary and write the facts that it added to `tests/fixtures/VERSION/interface`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,12 +11,17 @@ use std::{env, fs};
 
 use serde_json::Value;
 
-use super::program::Program;
-use super::{fixture, json, read};
+use super::fixtures::{RELEASES, Release, V0_1_0};
+use super::program::{Member, Program, start};
+use super::{json, read};
 
 /// Some facts depend on timing, such as a request that times out in a torture run. A fact is frozen only if
-/// this many surveys all show it, and it is missing only if none of this many shows it.
+/// this many surveys all show it. In a list that began with 0.1.0, it is missing only if none of this many
+/// shows it. Later lists are surveyed once.
 const SURVEYS: usize = 4;
+
+/// Facts that start like these are never frozen. They need a fast machine, or a seed that reaches a situation.
+const INCIDENTAL: &[&str] = &["history.jsonl: .lease_end", "sim links: .counts.", "sim shards: .counts."];
 
 #[derive(Default)]
 pub(super) struct Facts(BTreeSet<String>);
@@ -75,6 +80,20 @@ impl Facts {
         output
     }
 
+    /// Like [`Facts::add_run`], for pairs of a subject and a client command that goes to `member`.
+    pub(super) fn add_requests(&mut self, dkv: &Program, member: &Member, requests: &[(&str, &str)]) {
+        for (subject, line) in requests {
+            self.add_run(dkv, subject, &format!("{line} --endpoints {}", member.endpoint()));
+        }
+    }
+
+    /// Adds the keys of the first event that a `watch` command prints.
+    pub(super) fn add_watch(&mut self, dkv: &Program, member: &Member, line: &str) {
+        let mut watch = dkv.command(&format!("{line} --endpoints {}", member.endpoint()));
+        let (_process, event) = start(&mut watch, "").expect("the watch prints an event");
+        self.add_json("watch", &json(event.as_bytes()));
+    }
+
     /// Whether it has this fact, or the same JSON path with a type.
     fn covers(&self, fact: &str) -> bool {
         let typed = |kind| self.0.contains(&format!("{fact} {kind}"));
@@ -92,21 +111,29 @@ pub(super) fn assert_covers(name: &str, survey: fn(&Program, &mut Facts)) {
     };
     if let Some(binary) = env::var_os("DKV_FREEZE") {
         let release = || Program::at(Path::new(&binary), name);
-        assert_eq!(release().succeed("--version"), b"dkv 0.1.0\n");
+        let [earlier @ .., latest] = RELEASES;
+        assert_eq!(release().succeed("--version"), format!("dkv {}\n", latest.0).as_bytes());
+        let known = listed(&earlier, name);
         let all: Vec<_> = (0..SURVEYS).map(|_| observe(release())).collect();
         let stable = all[0].0.iter().filter(|fact| all.iter().all(|facts| facts.covers(fact)));
-        let text: String = stable.map(|fact| format!("{fact}\n")).collect();
-        return fs::write(list(name), text).unwrap_or_else(|error| panic!("{name}: {error}"));
+        let stable = stable.filter(|fact| !INCIDENTAL.iter().any(|start| fact.starts_with(start)));
+        let text: String =
+            stable.filter(|fact| !known.contains(fact)).map(|fact| format!("{fact}\n")).collect();
+        if !text.is_empty() {
+            fs::write(list(latest, name), text).unwrap_or_else(|error| panic!("{name}: {error}"));
+        }
+        return;
     }
     let mut missing = frozen(name);
-    for _ in 0..SURVEYS {
+    let surveys = if list(V0_1_0, name).exists() { SURVEYS } else { 1 };
+    for _ in 0..surveys {
         let facts = observe(Program::current(name));
         missing.retain(|fact| !facts.covers(fact));
         if missing.is_empty() {
             return;
         }
     }
-    panic!("release 0.1.0 has these, and this build does not:\n{}", missing.join("\n"));
+    panic!("a release has these, and this build does not:\n{}", missing.join("\n"));
 }
 
 /// Asserts that a JSON document has every key of the frozen list `name`. It serves a command that is too slow
@@ -116,15 +143,22 @@ pub(crate) fn assert_keys_remain(name: &str, document: &Value) {
     facts.add_json(name, document);
     let frozen = frozen(name);
     let missing: Vec<_> = frozen.iter().filter(|fact| !facts.covers(fact)).collect();
-    assert!(missing.is_empty(), "release 0.1.0 has these, and this build does not: {missing:#?}");
+    assert!(missing.is_empty(), "a release has these, and this build does not: {missing:#?}");
 }
 
-fn list(name: &str) -> PathBuf {
-    fixture(&format!("interface/{name}.txt"))
+fn list(release: Release, name: &str) -> PathBuf {
+    release.fixture(&format!("interface/{name}.txt"))
+}
+
+/// The facts that these releases added to a list.
+fn listed(releases: &[Release], name: &str) -> Vec<String> {
+    let files = releases.iter().map(|release| list(*release, name)).filter(|file| file.exists());
+    let text: Vec<_> = files.flat_map(|file| read(&file)).collect();
+    String::from_utf8_lossy(&text).lines().map(str::to_owned).collect()
 }
 
 fn frozen(name: &str) -> Vec<String> {
-    let facts: Vec<_> = String::from_utf8_lossy(&read(&list(name))).lines().map(str::to_owned).collect();
+    let facts = listed(&RELEASES, name);
     assert!(!facts.is_empty(), "the list {name} is empty");
     facts
 }

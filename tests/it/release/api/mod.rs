@@ -1,7 +1,10 @@
-//! A program written against the public Rust API of release 0.1.0. The test is that it compiles.
+//! A program written against the public Rust API of each release. The test is that it compiles.
 //!
-//! The files were generated once from that release's rustdoc output, and they are frozen. A compile error
-//! here means that a change breaks programs written for 0.1.0: fix the change, not these files.
+//! The files were generated once from the releases' rustdoc output, and they are frozen. A compile error
+//! here means that a change breaks programs written for a release: fix the change, not these files.
+//!
+//! The files `*_0_1_1.rs` pin what 0.1.1 added to the supported modules of `docs/library.md`, and to the types
+//! that their signatures reach. The other files pin every public item of 0.1.0, hidden or not.
 //!
 //! | function | what it pins |
 //! |---|---|
@@ -33,6 +36,8 @@ mod etcd_messages;
 #[rustfmt::skip]
 mod handoff;
 #[rustfmt::skip]
+mod items_0_1_1;
+#[rustfmt::skip]
 mod kv_commands;
 #[rustfmt::skip]
 mod kv_store;
@@ -42,6 +47,8 @@ mod node;
 mod node_storage;
 #[rustfmt::skip]
 mod paths;
+#[rustfmt::skip]
+mod paths_0_1_1;
 #[rustfmt::skip]
 mod raft_node;
 #[rustfmt::skip]

@@ -1,0 +1,74 @@
+//! Repeats the calls that a release answered through the JSON gateway, and compares the answers.
+//!
+//! Each user logs in once, because a password hash is slow in an unoptimised build.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::program::{Member, eventually, http};
+use super::{assert_includes, items, json, text};
+
+/// The `Authorization` header of each user of the fixtures. The empty name has none.
+struct Logins(BTreeMap<&'static str, String>);
+
+/// Sends a call until the cluster is available, and returns the answer or the error.
+fn call(member: &Member, header: &str, path: &str, request: &Value) -> Value {
+    eventually(path, || {
+        let response = http(member.port, &format!("POST /v3/{path}"), header, &request.to_string());
+        let is_available = !["503", "504"].contains(&response.status.as_str());
+        is_available.then(|| json(response.body.collect::<String>().as_bytes()))
+    })
+}
+
+impl Logins {
+    fn new(member: &Member) -> Logins {
+        let mut headers = BTreeMap::from([("", String::new())]);
+        for user in ["root", "app"] {
+            let request = json!({"name": user, "password": format!("{user}-password")});
+            let response = call(member, "", "auth/authenticate", &request);
+            let token = response["token"].as_str().unwrap_or_else(|| panic!("{user}: {response}"));
+            headers.insert(user, format!("Authorization: {token}\r\n"));
+        }
+        Logins(headers)
+    }
+
+    /// Asserts that the member answers the `calls` and the `watch` of `expected` as the release did.
+    fn assert_answers(&self, member: &Member, expected: &Value) {
+        for recorded in items(&expected["calls"]) {
+            let (user, path, request) =
+                (text(&recorded["user"]), text(&recorded["path"]), &recorded["request"]);
+            let mut response = call(member, &self.0[user], path, request);
+            // Leases are listed by their deadlines, which a restart resets.
+            if let Some(Value::Array(leases)) = response.get_mut("leases") {
+                leases.sort_by_key(Value::to_string);
+            }
+            if let Some(fields) = response.as_object_mut() {
+                fields.retain(|key, _| !["header", "TTL", "error", "message"].contains(&key.as_str()));
+            }
+            assert_eq!(response, recorded["response"], "{path} {request} as {user:?}");
+        }
+        if let Some(watch) = expected.get("watch") {
+            let stream = http(member.port, "POST /v3/watch", &self.0["root"], &watch["request"].to_string());
+            let batches =
+                stream.body.filter_map(|line| json(line.as_bytes())["result"]["events"].as_array().cloned());
+            let events = batches.flatten().take(items(&watch["events"]).len()).collect();
+            assert_includes(&events, &watch["events"], "events");
+        }
+    }
+
+    /// Turns authentication off, so that later commands need no login.
+    fn disable(self, member: &Member) {
+        // The answer may be an error if an attempt timed out and still took effect.
+        let response = call(member, &self.0["root"], "auth/disable", &json!({}));
+        let status = call(member, "", "auth/status", &json!({}));
+        assert!(status["code"].is_null() && status["enabled"].is_null(), "{response} {status}");
+    }
+}
+
+/// Asserts that all members of a cluster give the recorded answers, and then turns authentication off.
+pub(super) fn assert_answers_and_disable_auth(members: &[Member], expected: &Value) {
+    let logins = Logins::new(&members[0]);
+    members.iter().for_each(|member| logins.assert_answers(member, expected));
+    logins.disable(&members[0]);
+}
