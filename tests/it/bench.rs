@@ -56,6 +56,7 @@ fn the_large_benchmark_runs_all_phases() {
         &format!("large {sizes} --cache-bytes 1MiB --rate 20 --settle-seconds 1 --json"),
         succeed,
     ));
+    crate::release::assert_keys_remain("bench-large", &report);
     let growth = list(&report["growth"]);
     assert_eq!(growth.iter().map(|point| &point["data_bytes"]).collect::<Vec<_>>(), [512 << 10, 768 << 10]);
     for point in growth {
@@ -103,6 +104,7 @@ fn the_engine_benchmark_measures_and_draws_every_figure() {
     let plots = new_directory();
     let report =
         json(&bench("engine --data-bytes 512KiB --json", |dkv| succeed(dkv.arg("--svg").arg(&plots))));
+    crate::release::assert_keys_remain("bench-engine", &report);
     let figures = list(&report["figures"]);
     let names: Vec<_> = figures.iter().map(|figure| &figure["name"]).collect();
     assert_eq!(names, ["level-0", "cache", "bloom-tables", "bloom-latency", "flush", "engines"]);

@@ -127,6 +127,7 @@ fn the_benchmark_sees_the_delays() {
     bench.args("--samples 1 --rate 30 --seconds 1 --partition-seconds 1".split(' '));
     let text = succeed(bench.arg("--data").arg(scratch.0.join("data")).arg("--svg").arg(&scratch.0));
     let report: Value = serde_json::from_str(&text).expect("it is JSON");
+    crate::release::assert_keys_remain("bench-regions", &report);
     let at_least = |value: &Value, bound| assert!(value.as_f64() >= Some(bound), "{value} < {bound}: {text}");
     for row in (0..4).map(|row| &report["latency"][row]) {
         for region in (0..3).map(|region| &row["regions"][region]) {

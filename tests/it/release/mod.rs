@@ -1,4 +1,4 @@
-//! Compatibility with every release. `docs/library.md` states the promise that these tests enforce, and
+//! Compatibility with every release. `docs/reference/library.md` states the promise that these tests enforce, and
 //! `tests/fixtures/VERSION/README.md` describes their input.
 
 mod api;

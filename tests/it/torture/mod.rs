@@ -65,6 +65,7 @@ fn a_sharded_run_checks_transactions_while_slots_move() {
     let out = scratch.0.join("out");
     let arguments = "--seed 1 --minutes 0.1 --clients 2 --nodes 4 --shards 2 --faults kill,isolate";
     let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
+    crate::release::assert_keys_remain("torture-shards", &summary);
     // How much happens in that time depends on the machine.
     let count = |name: &str| summary["shards"][name].as_u64().expect("it is a number");
     if ["cross_group_commits", "slot_moves", "audits"].into_iter().all(|name| count(name) > 0) {
@@ -124,6 +125,7 @@ fn members_on_disk_write_checkpoints_and_survive_kills() {
     let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
     assert_eq!(status, Some(0), "{summary}");
     assert_eq!(summary["engines"], serde_json::json!(["memory", "redb", "fjall"]));
+    crate::release::assert_keys_remain("torture-stores", &summary);
     assert!(summary["stores"]["checkpoints"].as_u64() > Some(0), "{summary}");
     assert!(!out.join("n3").exists(), "the directory of fjall is removed too");
 }
@@ -136,6 +138,7 @@ fn spares_replace_every_voter_over_lossy_quic() {
                      --peer-transport quic --loss 5";
     let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
     assert_eq!((status, &summary["faults"]["lose-voters"]), (Some(0), &1.into()), "{summary}");
+    crate::release::assert_keys_remain("torture-datagrams", &summary);
     assert!(summary["datagrams"]["lost"].as_u64() > Some(0), "{summary}");
     let history = fs::read_to_string(out.join("history.jsonl")).expect("there is a history");
     assert!(history.contains("n1, n2, n3 are killed for good"));
@@ -146,8 +149,11 @@ fn spares_replace_every_voter_over_lossy_quic() {
 #[test]
 fn an_upgrade_ends_with_watches_and_leases() {
     let scratch = Scratch::new("upgrade");
-    let old =
-        script(&scratch.0.join("old"), &format!("exec '{}' \"$@\" --max-level 1", env!("CARGO_BIN_EXE_dkv")));
+    let version = "[ \"$1\" = --version ] && exec echo dkv 0.1.0";
+    let old = script(
+        &scratch.0.join("old"),
+        &format!("{version}\nexec '{}' \"$@\" --max-level 1", env!("CARGO_BIN_EXE_dkv")),
+    );
     let old = old.to_str().expect("it is text");
     // With this seed the first fault switches a release, so even a slow machine gets to one.
     let arguments = ["--upgrade-from", old, "--seed", "5", "--minutes", "0.15", "--faults", "kill"];

@@ -22,6 +22,7 @@ fn linked_clusters_converge_after_cuts() {
     let (status, summary, history) = run(&scratch, arguments);
     assert_eq!((status, &summary["members"]), (Some(0), &3.into()), "{summary}");
     assert!(summary["faults"]["cut-region"].as_u64() > Some(0), "{summary}");
+    crate::release::assert_keys_remain("torture-links", &summary);
     assert!(summary["links"]["checks"].as_u64() > Some(0), "{summary}");
     for region in ["eu", "us", "ap"] {
         assert!(summary["links"]["writes"][region].as_u64() > Some(0), "{summary}");
@@ -35,6 +36,7 @@ fn lease_reads_are_linearizable_and_counted() {
     let scratch = Scratch::new("torture-read-lease");
     let (status, summary, _) =
         run(&scratch, "--seed 1 --minutes 0.1 --clients 7 --read-lease 500ms --faults pause,transfer");
+    crate::release::assert_keys_remain("torture-leader-reads", &summary);
     let count = |name: &str| summary["leader_reads"][name].as_u64().expect("it is a number");
     // On a slow machine a lease may expire before it is committed.
     let expected = if count("lease") > count("quorum") {

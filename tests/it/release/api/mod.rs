@@ -3,7 +3,7 @@
 //! The files were generated once from the releases' rustdoc output, and they are frozen. A compile error
 //! here means that a change breaks programs written for a release: fix the change, not these files.
 //!
-//! The files `*_0_1_1.rs` pin what 0.1.1 added to the supported modules of `docs/library.md`, and to the types
+//! The files `*_0_1_1.rs` pin what 0.1.1 added to the supported modules of `docs/reference/library.md`, and to the types
 //! that their signatures reach. The other files pin every public item of 0.1.0, hidden or not.
 //!
 //! | function | what it pins |
