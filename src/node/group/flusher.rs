@@ -96,9 +96,7 @@ impl Flusher {
                 Err(RecvTimeoutError::Timeout) => rewrites.served.append(&mut rewrites.asked),
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
-            if let Some(reason) = monitor.failure.get() {
-                return Err(io::Error::other(reason.as_str()));
-            }
+            writer.check_reads()?;
             let now = Instant::now();
             if measure_at <= now {
                 measure_at = now + MEASURE_INTERVAL;

@@ -1,8 +1,8 @@
 //! What the stores of a member and its server tell each other.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::node::group::pulse::Pulse;
@@ -16,8 +16,6 @@ pub(crate) struct Monitor {
     /// Whether a flush waits for disk space.
     pub(super) is_full: AtomicBool,
     is_stopping: AtomicBool,
-    /// The first read of the live store that failed. The server stops for it.
-    pub(crate) failure: OnceLock<String>,
     /// The disk space of the live store.
     pub(crate) disk_bytes: AtomicU64,
     /// The hits and misses of the live store's cache.
@@ -36,7 +34,6 @@ impl Default for Monitor {
             pulse: Arc::default(),
             is_full: false.into(),
             is_stopping: false.into(),
-            failure: OnceLock::new(),
             disk_bytes: 0.into(),
             cache_reads: Default::default(),
             flushes: Times::new(Duration::from_millis(1), 14),

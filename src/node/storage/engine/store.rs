@@ -4,8 +4,8 @@
 //! entries.
 
 use std::cell::{Cell, OnceCell};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::{fmt, io, thread};
 
 use super::layer::change_bytes;
@@ -77,6 +77,8 @@ pub(super) struct Role {
     pub(super) is_live: AtomicBool,
     /// Whether its writer is gone. The directory may then belong to another process.
     pub(super) is_closed: AtomicBool,
+    /// The first read that failed. Clients may read a store before the flush thread has made it live.
+    pub(super) failure: OnceLock<String>,
 }
 
 impl Role {
@@ -127,9 +129,7 @@ impl Store {
 
     fn unreadable(&self, error: io::Error) -> EngineError {
         let reason = format!("cannot read {}: {error}. {REMEDY}", self.name());
-        if self.role.is_live() {
-            self.role.monitor.failure.get_or_init(|| reason.clone());
-        }
+        self.role.failure.get_or_init(|| reason.clone());
         EngineError { reason }
     }
 }

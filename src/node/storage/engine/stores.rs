@@ -3,8 +3,8 @@
 //! A store is named `store-NUMBER.redb` or `store-NUMBER.fjall`. Each new store gets a higher number.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use super::blocks::{Blocks, READERS};
 use super::btree::BTree;
@@ -58,8 +58,13 @@ impl Stores {
 
     pub(super) fn open(&self, name: &str, kind: EngineKind) -> io::Result<Arc<Store>> {
         let monitor = Arc::clone(&self.monitor);
-        let role =
-            Arc::new(Role { name: name.to_owned(), monitor, is_live: false.into(), is_closed: false.into() });
+        let role = Arc::new(Role {
+            name: name.to_owned(),
+            monitor,
+            is_live: false.into(),
+            is_closed: false.into(),
+            failure: OnceLock::new(),
+        });
         let tree: Box<dyn Tree> = if kind == EngineKind::Fjall {
             Box::new(Lsm::open(self.path_of(name)?, Arc::clone(&role), self.options.cache_bytes)?)
         } else {

@@ -72,6 +72,11 @@ impl Writer {
         self.store.role.is_live.store(true, Ordering::Relaxed);
     }
 
+    /// Returns the error of the first read of this store that failed. The server stops for it.
+    pub(crate) fn check_reads(&self) -> io::Result<()> {
+        self.store.role.failure.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.as_str())))
+    }
+
     /// Writes a flush atomically and durably, and returns its batch. Without `completes`, an incomplete store stays so.
     pub(crate) fn write(&mut self, Flush { layer, head }: Flush, completes: bool) -> io::Result<Vec<Write>> {
         let mut batch: Vec<Write> = layer.writes().collect();
@@ -230,6 +235,24 @@ mod tests {
                 None => old = writer.rewrite()?,
             }
         }
+    }
+
+    #[test]
+    fn damage_that_is_found_before_a_store_is_live_is_reported() {
+        let disk = SimulatedDisk::new();
+        let (_stores, StoredEngine { engine, writer, .. }) = open(&disk, &Durable::empty());
+        let (mut machine, mut writer) =
+            (Machine::<SharedEngine>::open(engine), writer.expect("it is on disk"));
+        for index in 1..=100 {
+            let put = Command::new(Op::Put(Put::new(vec![index as u8], vec![0; 2000])));
+            machine.apply(id(index), &to_bytes(&put).into()).expect("the disk works");
+        }
+        writer.flush(machine.engine_mut(), true).expect("the disk works");
+        writer.check_reads().expect("no read has failed");
+        disk.damage(writer.name(), |bytes| bytes.fill(1));
+        let found = machine.snapshot().expect_err("the cache is smaller than the store");
+        writer.go_live();
+        assert_eq!(writer.check_reads().expect_err("a read has failed").to_string(), found.reason);
     }
 
     #[test]
