@@ -1,19 +1,16 @@
 # shellcheck shell=bash
 # The step runner, and the checks that .ci/run and .ci/nightly run at different sizes.
-# The calling script changes to the repository's root and sets `seed`.
-: "${seed:?}"
+# The calling script changes to the repository's root and sets `seed`, and `server` to the folder of a profile.
+: "${seed:?}" "${server:?}"
 
-export CI=true CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
-# Build scripts and procedural macros compile faster without debug info.
-export CARGO_PROFILE_DEV_DEBUG=0
+export CI=true CARGO_TERM_COLOR=never
 export MIMALLOC_ALLOW_LARGE_OS_PAGES=1
 
 out=${CARGO_TARGET_DIR:-target}
 mkdir -p "$out"
 
-# The checks run the programs of the test build, which have all assertions enabled. They are slower than
-# release builds, which costs less than a second build.
-dkv() { "$out/debug/dkv" "$@"; }
+# These programs have all assertions enabled.
+dkv() { "$out/$server/dkv" "$@"; }
 model() { "$out/debug/dkv-models" "$@"; }
 conform() { "$out/debug/conform" "$@"; }
 

@@ -22,7 +22,7 @@ async fn put_all(member: &Channel) {
 
 #[tokio::test]
 async fn what_a_deletion_returns_comes_through_every_member() {
-    let up = Up::start("answers", 31_790);
+    let up = Up::start("answers");
     for endpoint in &up.endpoints {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("it is an address");
         let member = endpoint.connect().await.expect("it serves");

@@ -13,6 +13,11 @@ pub(crate) fn root() -> PathBuf {
     root.expect("the scenarios are in a folder above or beside").to_path_buf()
 }
 
+/// The size of a test: `long` with `DKV_LONG_TESTS=1`, and `short` otherwise.
+pub(crate) fn size<T>(short: T, long: T) -> T {
+    if std::env::var("DKV_LONG_TESTS").is_ok_and(|value| value == "1") { long } else { short }
+}
+
 /// So many cases, the same ones every time, unless `PROPTEST_CASES` and `PROPTEST_RNG_SEED` choose others.
 pub(crate) fn config(cases: u32) -> Config {
     let mut config = Config::default();

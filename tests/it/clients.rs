@@ -6,8 +6,10 @@ use std::{env, fs};
 
 use serde_json::{Value, json};
 
+use crate::cases::size;
 use crate::ports::skip;
-use crate::server::{Up, succeed};
+use crate::release::program::wait_while;
+use crate::server::{Up, cluster_ports, succeed};
 
 /// Runs a command with this on its standard input.
 fn with_input(command: &mut Command, input: &str) -> Output {
@@ -21,7 +23,7 @@ fn with_input(command: &mut Command, input: &str) -> Output {
 
 #[test]
 fn transactions_can_be_typed() {
-    let up = Up::start("txn", 26_790);
+    let up = Up::start("txn");
     let lock = ["txn", "if", "version(lock) = 0", "then", "put lock me", "else", "get lock"];
     assert_eq!(up.dkv(&lock), "SUCCESS\n\nOK\n");
     assert_eq!(up.dkv(&lock), "FAILURE\n\nlock\nme\n");
@@ -53,8 +55,8 @@ fn etcdctl_finds_every_member_by_one() {
         let mut etcdctl = Command::new("etcdctl");
         succeed(etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(arguments))
     };
-    let mut up = Up::start("members", 27_790);
-    for port in [27_890, 27_990] {
+    let mut up = Up::start("members");
+    for port in [cluster_ports(), cluster_ports()] {
         let mut places: Vec<_> = up.endpoints.iter().map(|endpoint| format!("http://{endpoint}")).collect();
         places.sort();
         // Each tells the others as soon as somebody leads.
@@ -66,9 +68,7 @@ fn etcdctl_finds_every_member_by_one() {
                 members.iter().filter_map(|member| member["clientURLs"][0].as_str().map(str::to_owned));
             urls.collect::<Vec<_>>()
         };
-        while listed() != places {
-            std::thread::yield_now();
-        }
+        wait_while(|| listed() != places);
         let status = etcdctl(&up.endpoints[0], &["endpoint", "status", "--cluster"]);
         let mut asked: Vec<_> = status.lines().filter_map(|line| line.split(',').next()).collect();
         asked.sort_unstable();
@@ -86,15 +86,12 @@ fn one_command_compares_dkv_with_etcd() {
     let mut compare = Command::new(env!("CARGO_BIN_EXE_dkv"));
     let plot = data.join("plot.svg");
     compare.args(["bench", "compare", "--seconds=1", "--rounds=1", "--keys=600", "--rate=100", "--json"]);
-    compare
-        .args(["--load=put,put-one,get,sget,txn,put-tls,kubernetes,put-rate", "--svg"])
-        .arg(&plot)
-        .arg("--data")
-        .arg(&data);
+    let names = size("put,sget", "put,put-one,get,sget,txn,put-tls,kubernetes,put-rate");
+    compare.args(["--load", names, "--svg"]).arg(&plot).arg("--data").arg(&data);
     let report: Value = serde_json::from_str(&succeed(&mut compare)).expect("it is JSON");
     crate::release::assert_keys_remain("bench-compare", &report);
     let loads = report["loads"].as_array().expect("there are some");
-    assert_eq!(loads.len(), 8);
+    assert_eq!(loads.len(), names.split(',').count());
     let drawing = fs::read_to_string(&plot).expect("the plot exists");
     for load in loads {
         let figure = |system: &str, name: &str| load[system][name].as_f64().expect("it is a number");

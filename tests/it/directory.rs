@@ -40,7 +40,16 @@ impl Scratch {
 }
 
 impl Drop for Scratch {
+    /// A test that fails prints the end of each log, since a rare failure may not recur.
     fn drop(&mut self) {
+        let paths = fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path());
+        for path in
+            paths.filter(|path| thread::panicking() && path.extension().is_some_and(|end| end == "log"))
+        {
+            let text = fs::read_to_string(&path).unwrap_or_default();
+            let lines: Vec<_> = text.lines().collect();
+            eprintln!("--- {}\n{}", path.display(), lines[lines.len().saturating_sub(20)..].join("\n"));
+        }
         drop(fs::remove_dir_all(&self.0));
     }
 }
@@ -287,7 +296,7 @@ fn a_torn_batch_is_cut_off_and_nothing_else() {
 /// A log that is read while it is written never looks damaged.
 #[test]
 fn a_log_is_read_beside_its_member() {
-    let up = Up::start("beside", 26_790);
+    let up = Up::start("beside");
     let place = up.data.join("n1");
     let place = place.to_str().expect("it is text");
     thread::scope(|scope| {

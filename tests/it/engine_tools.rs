@@ -200,11 +200,11 @@ fn up_gives_each_member_its_engine_and_converts() {
         };
         up.endpoints.iter().map(engine).collect::<Vec<_>>()
     };
-    let up =
-        Up::start_with("up-engines", 26_500, &["--engine", "fjall,memory,disk", "--cache-bytes", "1MiB"]);
+    let up = Up::start_with("up-engines", &["--engine", "fjall,memory,disk", "--cache-bytes", "1MiB"]);
     assert_eq!(engines(&up), ["fjall", "memory", "redb"]);
     up.dkv(&["put", "key", VALUE]);
-    let up = up.again(26_500);
+    let port = up.port;
+    let up = up.again(port);
     assert_eq!(engines(&up), ["memory"; 3]);
     assert!(up.dkv(&["get", "key"]).contains(VALUE));
 

@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
-use crate::server::{Up, succeed};
+use crate::server::{Up, free_port, succeed};
 
 /// How many connections are open at once, if the system lets a process have them.
 const CONNECTIONS: u64 = 10_000;
@@ -42,8 +42,8 @@ struct Victim {
 }
 
 impl Victim {
-    fn start(name: &str, port: u16, arguments: &[&str]) -> Victim {
-        let up = Up::start_with(name, port, arguments);
+    fn start(name: &str, arguments: &[&str]) -> Victim {
+        let up = Up::start_with(name, arguments);
         let clients: SocketAddr = up.endpoints[0].parse().expect("it is an address");
         let members = SocketAddr::new(clients.ip(), clients.port() + 1);
         Victim { up, clients, members }
@@ -146,7 +146,7 @@ fn spoilt(random: &mut Random, good: &[Vec<u8>]) -> Vec<u8> {
 
 #[test]
 fn nobody_can_harm_a_server_or_its_clients() {
-    let victim = Victim::start("hostile", 25_790, &[]);
+    let victim = Victim::start("hostile", &[]);
     victim.is_well("at first");
     let put =
         PutRequest { key: b"a".to_vec(), value: vec![b'v'; 100], ..PutRequest::default() }.encode_to_vec();
@@ -256,7 +256,7 @@ async fn hello(certificates: &Path) -> Vec<u8> {
 /// Whoever begins a handshake has a server do much more than he does himself.
 #[tokio::test]
 async fn handshakes_that_do_not_end_harm_nobody() {
-    let victim = Victim::start("hostile-tls", 35_790, &["--tls"]);
+    let victim = Victim::start("hostile-tls", &["--tls"]);
     let hello = hello(&victim.up.data.join("certs")).await;
     victim.is_well("at first");
     let mut random = Random::new(0);
@@ -272,7 +272,8 @@ async fn handshakes_that_do_not_end_harm_nobody() {
 #[test]
 fn a_member_survives_another_that_talks_nonsense() {
     let data = env::temp_dir().join(format!("dkv-nonsense-{}", process::id()));
-    let (clients, members) = ("127.0.0.1:28790", "127.0.0.1:28791");
+    let addresses = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let [clients, members] = addresses.each_ref().map(String::as_str);
     let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
     serve.args(["serve", "--until-input-ends", "--name=a", "--listen-client-urls", clients, "--data-dir"]);
     serve.arg(&data).args(["--initial-cluster", &format!("a={members},b=127.0.0.1:1")]);

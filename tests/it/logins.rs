@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::applications::has_program;
 use crate::applications::process::{Process, command, eventually, run};
 use crate::directory::Scratch;
-use crate::server::free_port;
+use crate::server::{cluster_ports, free_port};
 
 /// The password of all users. No output may contain it.
 const PASSWORD: &str = "hunter:2";
@@ -158,10 +158,11 @@ fn incomplete_credentials_are_refused_without_being_shown() {
 #[test]
 fn a_sharded_cluster_restarts_and_serves_its_users() {
     let Some(shell) = Shell::new("shards") else { return };
-    let (up, members) = shell.up("--shards 2 --ports 28179 --peer-transport quic");
+    let ports = format!("--ports {}", cluster_ports());
+    let (up, members) = shell.up(&format!("--shards 2 {ports} --peer-transport quic"));
     shell.enable(&members[0]);
     stop(up);
-    let (up, members) = shell.up("--ports 28179");
+    let (up, members) = shell.up(&ports);
     let [app, root] = ["app", "root"].map(|user| format!("--endpoints {} --user {user}", members[1]));
     shell.shows(&format!("shard list {root}"), "slots");
     // QUIC brings peer certificates.
@@ -178,7 +179,7 @@ fn a_sharded_cluster_restarts_and_serves_its_users() {
 #[test]
 fn links_log_in_to_the_other_cluster() {
     let Some(shell) = Shell::new("links") else { return };
-    let (up, eu) = shell.up("--ports 28279");
+    let (up, eu) = shell.up(&format!("--ports {}", cluster_ports()));
     let (server, us) = shell.serve("us", "--geo-user-file user --auth-token-ttl 2");
     shell.enable(&eu[0]);
     shell.enable(&us);
@@ -210,7 +211,7 @@ fn links_log_in_to_the_other_cluster() {
 #[test]
 fn regions_are_linked_again_after_a_restart() {
     let Some(shell) = Shell::new("regions") else { return };
-    let flags = "--regions eu,us --rtt eu-us=0 --nodes 1 --ports 28379";
+    let flags = &format!("--regions eu,us --rtt eu-us=0 --nodes 1 --ports {}", cluster_ports());
     let (up, members) = shell.up(flags);
     members.iter().for_each(|member| shell.enable(member));
     stop(up);

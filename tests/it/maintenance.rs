@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::directory::Scratch;
 use crate::ports::skip;
+use crate::release::program::wait_while;
 use crate::server::{Up, succeed};
 
 #[test]
@@ -14,7 +15,7 @@ fn etcdctl_looks_after_members() {
     if Command::new("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
         return skip("the test of etcd's client for operators needs `etcdctl`");
     }
-    let (up, scratch) = (Up::start("operator", 28_790), Scratch::new("operator-files"));
+    let (up, scratch) = (Up::start("operator"), Scratch::new("operator-files"));
     let says = |arguments: &[&str]| {
         let output = up.etcdctl(arguments);
         let [said, error] =
@@ -30,9 +31,7 @@ fn etcdctl_looks_after_members() {
         let all = says(&["endpoint", "hashkv"]);
         all.lines().filter_map(|line| line.split(", ").nth(1).map(str::to_owned)).collect::<Vec<_>>()
     };
-    while hashes().iter().any(|hash| *hash != hashes()[0]) {
-        std::thread::yield_now();
-    }
+    wait_while(|| hashes().iter().any(|hash| *hash != hashes()[0]));
     assert_eq!(hashes().len(), 3);
     let refused = up.etcdctl(&["endpoint", "hashkv", "--rev=99"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("future revision"), "{refused:?}");
@@ -77,7 +76,7 @@ fn etcdctl_looks_after_members() {
 /// A write is read from every member that is asked for its revision, and one that is to come is waited for.
 #[test]
 fn a_read_names_what_it_has_to_see() {
-    let up = Up::start("levels", 29_790);
+    let up = Up::start("levels");
     let get = |endpoint: &str, arguments: &[&str]| {
         let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
         let output =

@@ -476,16 +476,16 @@ fn a_member_reads_its_settings_from_a_file() {
     let file = scratch.0.join("dkv.toml");
     let arguments = ["--config-file", file.to_str().expect("it is text")];
     let settings = "name = \"m0\"\n\
-                    initial-cluster = \"m0=http://localhost:27799\"\n\
-                    initial-advertise-peer-urls = \"http://localhost:27799\"\n\
-                    listen-peer-urls = \"http://127.0.0.1:27799\"\n\
+                    initial-cluster = \"m0=http://localhost:PEER\"\n\
+                    initial-advertise-peer-urls = \"http://localhost:PEER\"\n\
+                    listen-peer-urls = \"http://127.0.0.1:PEER\"\n\
                     advertise-client-urls = [\"http://example.org:2379\"]\n\
                     initial-cluster-state = \"new\"\n\
                     heartbeat-interval = 50\n";
-    let directory = scratch.0.join("member");
+    let (directory, port) = (scratch.0.join("member"), free_port());
     let start = |text: &str| {
-        fs::write(&file, text).expect("there is room");
-        Serve::start(&directory, 27_798, &arguments)
+        fs::write(&file, text.replace("PEER", &(port + 1).to_string())).expect("there is room");
+        Serve::start(&directory, port, &arguments)
     };
     let member = start(settings).unwrap_or_else(|(_, said)| panic!("{said}"));
     assert_eq!(member.asked(&["put", "key", "value"]), (true, "OK\n".to_owned()));
@@ -587,7 +587,7 @@ fn recorded(name: &str, port: u16, file: &Path, arguments: &[&str]) -> String {
 #[test]
 fn a_recording_ends_where_it_must_and_the_member_goes_on() {
     let scratch = Scratch::new("short-recording");
-    let said = recorded("records-little", 27_810, &scratch.0.join("it"), &["--record-bytes", "1000000"]);
+    let said = recorded("limited", free_port(), &scratch.0.join("it"), &["--record-bytes", "1000000"]);
     assert!(said.contains("reached its size limit"), "{said}");
     let length = fs::metadata(scratch.0.join("it")).expect("it is there").len();
     assert!((500_000..1_000_100).contains(&length), "{length}");
@@ -595,6 +595,6 @@ fn a_recording_ends_where_it_must_and_the_member_goes_on() {
     let Some(disk) = SmallDisk::new(1) else {
         return skip("the test of a recording on a full disk needs to mount a small one: run it as root");
     };
-    let said = recorded("records-on-a-small-disk", 27_820, &disk.0.0.join("it"), &[]);
+    let said = recorded("records-on-a-small-disk", free_port(), &disk.0.0.join("it"), &[]);
     assert!(said.contains("disk was full or failed"), "{said}");
 }

@@ -15,6 +15,7 @@ use crate::directory::Scratch;
 use crate::etcd::call;
 use crate::member::Serve;
 use crate::ports::skip;
+use crate::release::program::{eventually, wait_while};
 use crate::server::free_port;
 use crate::server::succeed;
 
@@ -92,9 +93,7 @@ impl Cluster {
         let line = added["start"].as_str().expect("it is a line").to_owned();
         self.lines.insert(name.to_owned(), (line, clients));
         self.run(name);
-        while !self.list().iter().any(|member| member["name"] == name && member["learner"] == false) {
-            thread::yield_now();
-        }
+        wait_while(|| !self.list().iter().any(|member| member["name"] == name && member["learner"] == false));
     }
 
     /// What `dkv wal` says of what a member keeps.
@@ -192,9 +191,7 @@ fn all_members_are_replaced_one_by_one_under_load() {
     let load = thread::spawn(|| load(to_members));
     // What the first members keep of the log is not to reach back to its beginning, so that others need a snapshot.
     let is_whole = |name: &&str| cluster.log(name)["entries"][0].as_u64().is_none_or(|first| first == 1);
-    while ["a", "b", "c"].iter().any(is_whole) {
-        thread::yield_now();
-    }
+    wait_while(|| ["a", "b", "c"].iter().any(is_whole));
     for (old, new) in [("a", "d"), ("b", "e"), ("c", "f")] {
         cluster.join(new, &format!("127.0.0.1:{}", free_port()));
         assert!(cluster.log(new)["snapshot"]["index"].as_u64() > Some(0), "it began with a snapshot");
@@ -214,9 +211,7 @@ fn all_members_are_replaced_one_by_one_under_load() {
     // None of them was there in the beginning, and each is told of others that are gone when it starts.
     let names: Vec<_> = std::mem::take(&mut cluster.running).into_keys().collect();
     names.iter().for_each(|name| cluster.run(name));
-    while !cluster.running["d"].asked(&["get", "0"]).0 {
-        thread::yield_now();
-    }
+    wait_while(|| !cluster.running["d"].asked(&["get", "0"]).0);
     for member in cluster.running.values() {
         let of_writer = |writer: usize| {
             let (is_answered, found) = member.asked(&["get", &format!("{writer}-"), "--prefix"]);
@@ -284,9 +279,7 @@ fn etcdctl_changes_the_members() {
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && said.contains(reason), "{arguments:?}: {said}");
     };
-    while cluster.names() != ["a", "b", "c"] {
-        thread::yield_now();
-    }
+    wait_while(|| cluster.names() != ["a", "b", "c"]);
     let listed = says(&cluster, &["member", "list"]);
     assert!(listed.starts_with("1, started, a, http://127.0.0.1:"), "{listed}");
 
@@ -307,9 +300,7 @@ fn etcdctl_changes_the_members() {
 
     let member = cluster.serve_as_told(&added, clients);
     cluster.running.insert("d".to_owned(), member);
-    while !etcdctl(&cluster, &["member", "promote", "4"]).status.success() {
-        thread::yield_now();
-    }
+    wait_while(|| !etcdctl(&cluster, &["member", "promote", "4"]).status.success());
     let moved = says(&cluster, &["move-leader", "4"]);
     assert!(moved.starts_with("Leadership transferred from "), "{moved}");
     assert_eq!(cluster.dkv(&["member", "list"])["leader"], "4");
@@ -360,12 +351,7 @@ fn members_of_etcd_are_changed_as_well() {
         let one = &listed["members"][0];
         one["name"] == "one" && one["id"] == listed["leader"]
     };
-    let listed = loop {
-        if let Some(listed) = dkv(&["member", "list"]).filter(leads) {
-            break listed;
-        }
-        thread::yield_now();
-    };
+    let listed = eventually("the member leads", || dkv(&["member", "list"]).filter(leads));
     let added = dkv(&["member", "add", "two", "127.0.0.1:1", "--learner"]).expect("it is added");
     let id = added["member"]["id"].as_str().expect("it has one").to_owned();
     let updated = dkv(&["member", "update", &id, "127.0.0.1:2"]).expect("it is updated");
@@ -381,23 +367,17 @@ fn members_of_etcd_are_changed_as_well() {
 #[test]
 fn a_member_moves_to_another_address() {
     let mut cluster = Cluster::start("moved");
-    while cluster.names() != ["a", "b", "c"] {
-        thread::yield_now();
-    }
+    wait_while(|| cluster.names() != ["a", "b", "c"]);
     drop(cluster.running.remove("c"));
     let address = format!("127.0.0.1:{}", free_port());
     let update = ["member", "update", "c", &address];
     // It may have led.
-    while !cluster.running["a"].asked(&update).0 {
-        thread::yield_now();
-    }
+    wait_while(|| !cluster.running["a"].asked(&update).0);
     let (line, clients) = &cluster.lines["c"];
     let moved = (format!("{line} --listen-peer-urls {address}"), clients.clone());
     cluster.lines.insert("c".to_owned(), moved);
     cluster.run("c");
     // It can only answer once whoever leads has found it.
-    while !cluster.running["c"].asked(&["put", "moved", "yes"]).0 {
-        thread::yield_now();
-    }
+    wait_while(|| !cluster.running["c"].asked(&["put", "moved", "yes"]).0);
     assert_eq!(cluster.list()[2]["peer_urls"][0], format!("http://{address}"));
 }

@@ -72,7 +72,7 @@ impl Drop for Member {
 
 #[test]
 fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
-    let up = Up::start_with("tls", 33_790, &["--tls"]);
+    let up = Up::start_with("tls", &["--tls"]);
     assert_eq!(up.dkv(&["put", "secret", "1"]), "OK\n");
     assert_eq!(up.dkv(&["get", "secret"]), "secret\n1\n");
     let (member, authority) = (&up.endpoints[0], &up.credentials[..2]);
@@ -253,7 +253,7 @@ fn metrics(address: &str) -> BTreeMap<String, f64> {
 
 #[test]
 fn metrics_count_what_happens() {
-    let up = Up::start("metrics", 34_790);
+    let up = Up::start("metrics");
     let member = &up.endpoints[0];
     // Once somebody has written there is a leader, which this member knows.
     up.dkv(&["put", "a", "1"]);

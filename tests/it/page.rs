@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::browser::{Browser, Guest, request};
 use crate::ports::skip;
-use crate::server::Up;
+use crate::server::{Up, free_port};
 
 /// The elements of all members, for scripts.
 const MEMBERS: &str = "[...document.querySelectorAll('.member')]";
@@ -42,7 +42,7 @@ pub(crate) fn take_picture(browser: &Browser, variable: &str) {
 #[test]
 fn a_person_sees_a_minority_starve_and_all_become_equal() {
     let Some(browser) = Browser::start() else { return };
-    let up = Up::start_with("page", 25_790, &["--demo"]);
+    let up = Up::start_with("page", &["--demo"]);
     let screen = json!({ "width": 1240, "height": 640, "deviceScaleFactor": 1.5, "mobile": false });
     let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": screen });
     browser.call("POST", "goog/cdp/execute", &command);
@@ -100,10 +100,11 @@ fn status(port: u16, request: &str, fields: &str) -> u16 {
 
 #[test]
 fn nobody_else_breaks_the_cluster() {
-    let up = Up::start_with("buttons", 26_790, &["--demo", "--demo-port", "26789"]);
+    let port = free_port().to_string();
+    let up = Up::start_with("buttons", &["--demo", "--demo-port", &port]);
     let (address, secret) = up.page.split_once("/#").expect("the secret comes last");
     let host = address.strip_prefix("http://").expect("it is a URL");
-    assert_eq!(host, "127.0.0.1:26789", "it is where it was to be");
+    assert_eq!(host, format!("127.0.0.1:{port}"), "it is where it was to be");
     let port = host.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("it has a port");
     let own = format!("Host: {host}\r\n");
     let knows = format!("Authorization: Bearer {secret}\r\n");
@@ -136,7 +137,7 @@ fn one_member_tells_of_all_over_tls() {
     if Command::new("curl").arg("--version").stdout(Stdio::null()).status().is_err() {
         return skip("the test of the page over TLS needs `curl`");
     }
-    let up = Up::start_with("page-tls", 27_790, &["--tls"]);
+    let up = Up::start_with("page-tls", &["--tls"]);
     assert!(up.page.starts_with("https://"), "{}", up.page);
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--no-buffer"]).arg(format!("{}events", up.page)).args(&up.credentials);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::directory::{Scratch, copy};
 use crate::formats::read;
 use crate::member::Serve;
-use crate::release::program::eventually;
+use crate::release::program::{eventually, wait_while};
 use crate::server::{Up, free_port};
 
 /// Three machines, simulated by loopback addresses.
@@ -78,9 +78,7 @@ impl Machines {
         let joined = Serve::begin(&mut serve, format!("127.0.0.4:{}", self.clients));
         let joined = joined.unwrap_or_else(|(_, said)| panic!("{start}: {said}"));
         // The member publishes its name after it has joined.
-        while !member.asked(&["member", "list", "--json"]).1.contains(r#""name":"d""#) {
-            thread::yield_now();
-        }
+        wait_while(|| !member.asked(&["member", "list", "--json"]).1.contains(r#""name":"d""#));
         let (output, said) = self.run("remove");
         assert!(output.status.success(), "{said}");
         let (status, said) = joined.ended();
@@ -120,7 +118,7 @@ fn a_cluster_is_started_and_a_lost_member_is_replaced() {
 #[test]
 fn a_cluster_is_saved_restored_and_begun_anew_by_the_book() {
     let mut machines = Machines { scratch: Scratch::new("recipes"), clients: 0, peers: free_port() };
-    let up = Up::start("recipes-first", 30_790);
+    let up = Up::start("recipes-first");
     up.dkv(&["put", "key", "saved"]);
     up.dkv(&["get", "key"]);
     machines.clients = up.endpoints[0].rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");

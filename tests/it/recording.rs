@@ -26,6 +26,7 @@ use dkv::replica::{self, Replica, Request, SnapshotPolicy};
 
 use crate::directory::Scratch;
 use crate::formats::{self, dump};
+use crate::release::program::wait_while;
 use crate::server::{Up, succeed};
 
 // --- a recording of a few steps, in memory ------------------------------------------------------------
@@ -270,15 +271,17 @@ fn members_that_were_killed_under_load_are_replayed_and_other_rules_are_told() {
     let place = |name: &str| -> PathBuf { recordings.0.join(name) };
     let file = |name: &str| File::open(place(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
     let records = ["--record", recordings.0.to_str().expect("it is text")];
-    let mut up = Up::start_with("recorded-cluster", 28_790, &records);
+    let mut up = Up::start_with("recorded-cluster", &records);
     assert_eq!(up.dkv(&["put", "before", "it"]), "OK\n");
     // Requests to a member that is killed fail, and so does the command then.
     let mut load = Command::new(env!("CARGO_BIN_EXE_dkv"));
     load.args(["bench", "put", "--clients", "16", "--seconds", "1", "--endpoints", &up.endpoints.join(",")]);
     let mut load = load.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it was there before");
-    while fs::metadata(place("n1.rec")).is_ok_and(|file| file.len() < 100_000) {
-        std::thread::yield_now();
-    }
+    // On a slow machine the benchmark may end before the recording has that size.
+    wait_while(|| {
+        up.dkv(&["put", "during", &"v".repeat(2000)]);
+        fs::metadata(place("n1.rec")).is_ok_and(|file| file.len() < 100_000)
+    });
     succeed(Command::new("kill").arg("-KILL").arg(&up.members[0].process));
     load.wait().expect("it ends by itself");
     up.started();

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::directory::Scratch;
-use crate::server::succeed;
+use crate::server::{cluster_ports, succeed};
 
 fn dkv(line: &str) -> Command {
     let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
@@ -64,8 +64,8 @@ fn assert_refused(line: &str, data: &Path, code: i32, message: &str) {
 #[test]
 fn regions_replicate_stop_and_restart() {
     let scratch = Scratch::new("up-regions");
+    let line = &format!("up --regions eu,us-east --rtt us-east-eu=30 --nodes 1 --ports {}", cluster_ports());
     for run in ["first", "second"] {
-        let line = "up --regions eu,us-east --rtt us-east-eu=30 --nodes 1 --ports 25879";
         let mut up = Running::start(line, &scratch.0);
         let text = eventually("the instructions", || {
             assert!(matches!(up.0.try_wait(), Ok(None)), "{}", output(&scratch.0));

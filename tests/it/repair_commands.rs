@@ -106,7 +106,7 @@ fn a_setting_needs_feature_level_2() {
 
 #[test]
 fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
-    let mut up = Up::start_with("spares", 28_390, &["--spares", "1", "--peer-transport", "quic"]);
+    let mut up = Up::start_with("spares", &["--spares", "1", "--peer-transport", "quic"]);
     assert!(up.credentials.is_empty(), "the client ports are plain");
     if up.endpoints.len() < 4 {
         // A slow spare is announced later.
@@ -135,7 +135,7 @@ fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
 
     // The same command brings a new spare.
     up.stop();
-    up.begin_with(28_390, &["--spares", "1"]);
+    up.begin_with(up.port, &["--spares", "1"]);
     let is_complete = |line: &str| line.contains(", data in") && line.split(' ').nth(1) != Some("of");
     assert!(up.line(is_complete).starts_with("4 members including 1 spare,"));
     await_value(
@@ -148,7 +148,7 @@ fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
 #[test]
 fn the_demo_shows_a_spare_taking_the_vote_of_a_killed_member() {
     let Some(browser) = Browser::start() else { return };
-    let up = Up::start_with("replacement", 28_590, &["--demo"]);
+    let up = Up::start_with("replacement", &["--demo"]);
     browser.open(&up.page);
     browser.await_text("All 3 members have the same state.");
     browser.click("//li[.//h2[.='n2']]//button[.='Kill for good']");

@@ -15,6 +15,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use self::catalogue::scenario;
+use crate::cases::{config, size};
 
 // --- the command -------------------------------------------------------------------------------------
 
@@ -217,6 +218,8 @@ fn line() -> impl Strategy<Value = String> {
 }
 
 proptest! {
+    #![proptest_config(config(size(32, 256)))]
+
     #[test]
     fn arbitrary_text_is_harmless(text in "\\PC{0,200}") {
         let _ = Scenario::parse(&text);

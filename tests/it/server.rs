@@ -2,19 +2,23 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::{env, fs, process};
 
 use crate::ports::skip;
+use crate::release::program::{Program, initial_cluster, start, wait_while};
 
 /// `dkv up`, until it is dropped.
 pub(crate) struct Up {
     program: Child,
     said: BufReader<ChildStdout>,
     pub(crate) data: PathBuf,
+    /// The value of `--ports` at the first start.
+    pub(crate) port: u16,
     /// Where clients find the members.
     pub(crate) endpoints: Vec<String>,
     /// What clients must say besides.
@@ -31,14 +35,18 @@ pub(crate) struct Started {
 }
 
 impl Up {
-    /// Starts a cluster on ports from this one on, and waits until all members are there.
-    pub(crate) fn start(name: &str, port: u16) -> Up {
-        Up::start_with(name, port, &[])
+    /// Starts a cluster on free ports, and waits until all members are there.
+    pub(crate) fn start(name: &str) -> Up {
+        Up::start_with(name, &[])
     }
 
     /// The same with further arguments.
-    pub(crate) fn start_with(name: &str, port: u16, arguments: &[&str]) -> Up {
-        Up::start_in(env::temp_dir().join(format!("dkv-{name}-{}", process::id())), port, arguments)
+    pub(crate) fn start_with(name: &str, arguments: &[&str]) -> Up {
+        Up::start_in(
+            env::temp_dir().join(format!("dkv-{name}-{}", process::id())),
+            cluster_ports(),
+            arguments,
+        )
     }
 
     /// Stops the cluster, and starts it on other ports with what it keeps.
@@ -68,7 +76,7 @@ impl Up {
     fn start_in(data: PathBuf, port: u16, arguments: &[&str]) -> Up {
         let (program, said) = Up::spawn(&data, port, arguments);
         let (endpoints, credentials, members) = (Vec::new(), Vec::new(), Vec::new());
-        let mut up = Up { program, said, data, endpoints, credentials, members, page: String::new() };
+        let mut up = Up { program, said, data, port, endpoints, credentials, members, page: String::new() };
         up.all_start();
         up.page = up.line(|line| line.trim().starts_with("http")).trim().to_owned();
         let line = up.line(|line| line.contains("etcdctl --endpoints"));
@@ -140,21 +148,32 @@ impl Drop for Up {
     }
 }
 
-/// So many ports are there for tests, each with room behind it for what is put beside it. The system gives them to nobody who
-/// connects: such ports begin at 32768.
-const PORTS: u32 = 3_000;
-const PORTS_APART: u32 = 4;
+/// The ports of tests. The benchmarks use ports above them, and outgoing connections those from 32768 on.
+const PORTS: Range<u32> = 10_000..22_000;
 
-/// A port that nobody uses now, and that no other test of this process is given.
-pub(crate) fn free_port() -> u16 {
+/// The first of `count` ports that are unused, and that no other test of this process gets.
+fn free_ports(count: u32) -> u16 {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
+    // A listener would be the wrong probe: a process that another test is starting could inherit it for a moment.
+    let is_free = |port: u32| port < PORTS.end && TcpStream::connect(("127.0.0.1", port as u16)).is_err();
     loop {
-        let number = (process::id() + GIVEN.fetch_add(1, Ordering::Relaxed)) % PORTS;
-        let port = (11_000 + number * PORTS_APART) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
+        // Processes with adjacent ids start far apart.
+        let offset = process::id() * 997 + GIVEN.fetch_add(count, Ordering::Relaxed);
+        let first = PORTS.start + offset % (PORTS.end - PORTS.start);
+        if (first..first + count).all(is_free) {
+            return first as u16;
         }
     }
+}
+
+/// A free port. The next three are free too.
+pub(crate) fn free_port() -> u16 {
+    free_ports(4)
+}
+
+/// A value for `dkv up --ports`, with room for ten members.
+pub(crate) fn cluster_ports() -> u16 {
+    free_ports(100)
 }
 
 pub(crate) fn succeed(command: &mut Command) -> String {
@@ -165,7 +184,7 @@ pub(crate) fn succeed(command: &mut Command) -> String {
 
 #[test]
 fn what_was_acknowledged_survives_the_death_of_every_member() {
-    let mut up = Up::start("deaths", 23_790);
+    let mut up = Up::start("deaths");
     for round in 0..3 {
         let value = format!("before death {round}");
         assert_eq!(up.dkv(&["put", "life", &value]), "OK\n");
@@ -187,7 +206,7 @@ fn refused(data: &Path, arguments: &[&str]) -> String {
 
 #[test]
 fn a_cluster_on_one_machine_is_not_mistaken_for_another() {
-    let mut up = Up::start("mistaken", 25_790);
+    let mut up = Up::start("mistaken");
     assert!(refused(&up.data, &[]).contains("locked by another process"));
     assert_eq!(up.dkv(&["put", "key", "value"]), "OK\n");
     up.stop();
@@ -195,22 +214,23 @@ fn a_cluster_on_one_machine_is_not_mistaken_for_another() {
 
     // It has forgotten what it promised. The others do without it, and nobody waits for it.
     fs::remove_dir_all(up.data.join("n3")).expect("it is there");
-    up.begin(25_890);
+    let port = cluster_ports();
+    up.begin(port);
     assert!(up.line(|line| line.contains("members, data in")).starts_with("2 of 3 members"));
     let told = up.line(|line| line.contains("etcdctl"));
     assert!(
-        told.contains(" --endpoints 127.0.0.1:25890,127.0.0.1:25900 "),
+        told.contains(&format!(" --endpoints 127.0.0.1:{port},127.0.0.1:{} ", port + 10)),
         "only who serves is named: {told}"
     );
-    up.endpoints = vec!["127.0.0.1:25890".to_owned()];
+    up.endpoints = vec![format!("127.0.0.1:{port}")];
     assert_eq!(up.dkv(&["get", "key"]), "key\nvalue\n");
 
     // It is replaced, and stays who it is then.
     up.dkv(&["member", "remove", "n3"]);
-    up.dkv(&["member", "add", "n3", "127.0.0.1:25911"]);
+    up.dkv(&["member", "add", "n3", &format!("127.0.0.1:{}", port + 21)]);
     for _ in 0..2 {
         up.stop();
-        up.begin(25_890);
+        up.begin(port);
         assert!(up.line(|line| line.contains("members, data in")).starts_with("3 members"));
         assert_eq!(up.dkv(&["get", "key"]), "key\nvalue\n");
     }
@@ -221,7 +241,7 @@ fn etcdctl_works_as_it_is() {
     if Command::new("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
         return skip("the test of etcd's client needs `etcdctl`");
     }
-    let up = Up::start("etcdctl", 24_790);
+    let up = Up::start("etcdctl");
     let says = |arguments: &[&str], expected: &str| {
         let output = up.etcdctl(arguments);
         let error = String::from_utf8_lossy(&output.stderr);
@@ -269,4 +289,23 @@ fn a_supervised_member_reports_a_port_conflict_as_an_event() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let event: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is one event");
     assert_eq!(event, serde_json::json!({ "event": "listen_failed", "address": address }));
+}
+
+#[test]
+fn only_a_debug_build_warns_that_it_is_not_for_production() {
+    let (dkv, port) = (Program::current("build-warning"), free_port());
+    let warnings =
+        |text: &[u8]| String::from_utf8_lossy(text).matches("not for production or benchmarks").count();
+    let log = |name: &str| fs::read(dkv.path(name)).expect("the log exists");
+    let expected = usize::from(cfg!(debug_assertions));
+    let member = dkv.serve("a", &initial_cluster(&[("a", port)]), &[]);
+    wait_while(|| warnings(&log("a.log")) != expected);
+    let run = |line: &str| dkv.run(&format!("{line} --endpoints {}", member.endpoint())).stderr;
+    assert_eq!(warnings(&run("put key value")), 0);
+    assert_eq!(warnings(&run("bench put --clients 1 --seconds 1")), expected);
+
+    let mut up = dkv.command(&format!("up --data data --ports {}", cluster_ports()));
+    up.stderr(File::create(dkv.path("up.log")).expect("the log is writable"));
+    let _up = start(&mut up, "etcdctl").expect("the cluster starts");
+    assert_eq!(warnings(&log("up.log")), expected, "the members do not repeat the warning");
 }

@@ -60,7 +60,7 @@ mod replica_promises;
 #[path = "../it/store_values.rs"]
 mod store_values;
 #[cfg(feature = "thorough")]
-#[path = "../it/tree.rs"]
+#[path = "../../models/tests/it/tree.rs"]
 mod tree;
 #[path = "../it/values.rs"]
 mod values;

@@ -25,5 +25,5 @@ pub mod replica;
 mod cases;
 #[path = "../it/store_values.rs"]
 mod store_values;
-#[path = "../it/tree.rs"]
+#[path = "../../models/tests/it/tree.rs"]
 mod tree;

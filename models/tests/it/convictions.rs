@@ -12,6 +12,8 @@ use dkv::sim::{BriefSessions, Run};
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::support::guard::guarded;
 
+use crate::cases::size;
+
 /// Steps of one seed, before its calm.
 const STEPS: u64 = 2_000;
 
@@ -99,11 +101,12 @@ fn bugs_are_convicted() {
     let (accused, excused): (Vec<Bug>, Vec<Bug>) = Bug::ALL.iter().partition(|bug| excuse(bug).is_none());
     // An excuse that is not true any more is taken back.
     let harmless: Vec<Bug> = excused.into_iter().filter(|bug| excuse(bug) == Some(HARMLESS)).collect();
-    let harmful: Vec<_> = convict_all(&harmless, HARMLESS_SEEDS)
+    let harmful: Vec<_> = convict_all(&harmless, size(100, HARMLESS_SEEDS))
         .into_iter()
         .filter_map(|verdict| Some((verdict.bug, verdict.found?)))
         .collect();
     assert_eq!(harmful, [], "not harmless");
+    let accused: Vec<Bug> = accused.into_iter().step_by(size(8, 1)).collect();
     let verdicts = convict_all(&accused, SEEDS_MAX);
     let acquitted: Vec<&str> =
         verdicts.iter().filter(|verdict| verdict.found.is_none()).map(|verdict| verdict.bug.name()).collect();
@@ -124,7 +127,7 @@ fn a_bug_that_became_rare_is_convicted_by_its_seed() {
 /// The same seeds without a bug: what convicts is the bug.
 #[test]
 fn without_a_bug_the_same_seeds_are_clean() {
-    for seed in 0..SEEDS_MAX {
+    for seed in 0..size(300, SEEDS_MAX) {
         let report = Run::<Injected, BriefSessions<Injected>>::new(seed, STEPS).finish();
         assert_eq!(report.failure, None, "seed {seed}");
     }

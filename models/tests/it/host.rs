@@ -5,6 +5,8 @@ use dkv_models::host::SCENARIOS;
 use dkv_models::host::bugs::HostBug;
 use dkv_models::search::progress::Watch;
 
+use crate::cases::size;
+
 #[test]
 fn every_scenario_holds_with_its_pinned_counts() {
     for scenario in &SCENARIOS {
@@ -15,7 +17,7 @@ fn every_scenario_holds_with_its_pinned_counts() {
 
 #[test]
 fn every_bug_is_found() {
-    for bug in HostBug::ALL {
+    for bug in HostBug::ALL.iter().step_by(size(4, 1)) {
         assert!(bug.find(&Watch::default()).is_some(), "{}", bug.name());
     }
 }

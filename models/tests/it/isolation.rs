@@ -205,3 +205,16 @@ fn the_production_rules_pass_both_checkers_and_a_seed_repeats() {
         assert!(seed > 0 || report == simulate("", seed), "seed {seed} differs between two runs");
     }
 }
+
+#[test]
+fn a_few_seeds_reach_every_fault_and_situation() {
+    let reports: Vec<_> = (0..12).map(|seed| simulate("", seed)).collect();
+    reports.iter().for_each(|report| assert_eq!(report.violations, []));
+    let expected = "appends transfers audits cross_group_commits unknown_outcomes conflicts queued_readers \
+        killed_coordinators killed_movers_and_recoveries recoveries commits_found_by_asking moves added_groups \
+        removed_groups requests_at_the_wrong_group crashes_of_groups crashes_of_replicas partitions \
+        one_way_partitions lost_messages duplicated_requests";
+    for name in expected.split(' ') {
+        assert!(reports.iter().any(|report| report.counts.get(name) > Some(&0)), "no seed has {name}");
+    }
+}

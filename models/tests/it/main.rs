@@ -40,3 +40,4 @@ mod small_models;
 mod symmetry;
 mod trace_format;
 mod traces;
+mod tree;

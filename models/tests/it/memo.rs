@@ -15,6 +15,8 @@ use dkv_models::configurations::named;
 use dkv_models::direct::memo::Stepping;
 use dkv_models::support::interned::{Shared, Table};
 
+use crate::cases::size;
+
 /// Every kind of configuration, as small as there is one.
 const SMALL: [&str; 14] = [
     "quick",
@@ -45,7 +47,7 @@ fn essence(report: Report) -> impl PartialEq + std::fmt::Debug {
 
 #[test]
 fn remembered_steps_explore_what_computed_steps_explore() {
-    for name in SMALL {
+    for name in SMALL.into_iter().step_by(size(5, 1)) {
         let (memoised, plain) =
             (run::<Shipped>(name, Stepping::Memoised), run::<Shipped>(name, Stepping::Plain));
         assert_eq!(plain.memo.steps, 0, "{name}: plain steps are not remembered");

@@ -1,43 +1,86 @@
-//! Reruns the simulation seeds that once failed, which `tests/seeds/failed.txt` lists.
+//! Runs the simulators with fixed seeds: a range for each, and those in `tests/seeds/failed.txt`, which once failed.
 
 use std::fs;
-use std::thread;
 
-use dkv::sim::Run;
+use dkv::host::Shipped;
+use dkv::machine::ReferenceEngine;
+use dkv::sim::{Run, links, servers, shards};
 
-use crate::cases::root;
+use crate::cases::{caught, root, size};
 
-/// Seed, steps, and why it is there.
-fn failed() -> Vec<(u64, u64, String)> {
-    let path = root().join("tests/seeds/failed.txt");
-    let text = fs::read_to_string(path).expect("the seeds are there");
-    let lines = text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty());
-    let seeds = lines.map(|line| {
-        let mut words = line.splitn(3, ' ');
-        let mut number = || words.next().and_then(|word| word.parse().ok());
-        let (seed, steps) = (number(), number());
-        let why = words.next().map(str::trim).filter(|why| !why.is_empty());
-        match (seed, steps, why) {
-            (Some(seed), Some(steps), Some(why)) => (seed, steps, why.to_string()),
-            _ => panic!("a seed, its steps, and why it failed: {line:?}"),
+/// The tests of injected bugs run the seeds from 0 on.
+const FIRST_SEED: u64 = 1_000_000;
+
+/// Runs one seed as `dkv sim` does. The simulators of shards and links have a fixed length, and ignore `steps`.
+fn simulate(simulator: &str, seed: u64, steps: u64) {
+    match simulator {
+        "raft" => {
+            let report = <Run>::new(seed, steps).finish();
+            assert_eq!(report.failure, None);
+            assert!(report.steps >= steps, "it ran to its end");
         }
-    });
-    seeds.collect()
+        "servers" => {
+            let mut run = servers::Run::<_, Shipped>::new(seed, ReferenceEngine::default());
+            while run.report().steps < steps && run.round() {}
+            assert_eq!(run.report().violation, None);
+        }
+        "shards" => assert_eq!(shards::Run::<shards::SmallPages>::new(seed, false).run().violations, []),
+        "links" => assert_eq!(links::Run::new(seed, false).run().violations, []),
+        _ => panic!("there is no such simulator"),
+    }
+}
+
+fn assert_clean(simulator: &str, seed: u64, steps: u64) {
+    let Err(failure) = caught(|| simulate(simulator, seed, steps)) else { return };
+    let arguments = match simulator {
+        "raft" => format!("--replay {seed} --steps {steps}"),
+        "servers" => format!("servers --seed {seed} --steps {steps}"),
+        _ => format!("{simulator} --seed {seed}"),
+    };
+    panic!("{failure}\nTo see its steps, run: dkv sim {arguments} --trace");
+}
+
+fn assert_all_clean(simulator: &str, seeds: u64, steps: u64) {
+    (FIRST_SEED..FIRST_SEED + seeds).for_each(|seed| assert_clean(simulator, seed, steps));
+}
+
+#[test]
+fn short_runs_of_raft_are_clean() {
+    assert_all_clean("raft", size(100, 5000), 2000);
+}
+
+#[test]
+fn long_runs_of_raft_are_clean() {
+    assert_all_clean("raft", 2, size(50_000, 1_000_000));
+}
+
+#[test]
+fn runs_of_servers_are_clean() {
+    assert_all_clean("servers", size(100, 2000), 2000);
+}
+
+#[test]
+fn runs_of_shards_and_links_are_clean() {
+    assert_all_clean("shards", size(5, 50), 0);
+    assert_all_clean("links", size(5, 50), 0);
 }
 
 #[test]
 fn seeds_that_failed_are_clean() {
-    let seeds = failed();
-    assert!(!seeds.is_empty(), "some did");
-    thread::scope(|scope| {
-        for (seed, steps, why) in &seeds {
-            scope.spawn(move || {
-                let report = <Run>::new(*seed, *steps).finish();
-                assert_eq!(report.failure, None, "seed {seed}, which failed before: {why}");
-                assert!(report.steps >= *steps, "it ran to its end");
-            });
+    let text = fs::read_to_string(root().join("tests/seeds/failed.txt")).expect("the file exists");
+    let lines: Vec<_> =
+        text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()).collect();
+    assert!(!lines.is_empty());
+    for line in lines {
+        let [simulator, seed, steps, _cause, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            panic!("expected a simulator, a seed, its steps and the cause: {line:?}");
+        };
+        let [seed, steps] =
+            [seed, steps].map(|word| word.parse::<u64>().unwrap_or_else(|error| panic!("{error}: {line:?}")));
+        if steps <= size(100_000, u64::MAX) {
+            assert_clean(simulator, seed, steps);
         }
-    });
+    }
 }
 
 #[test]

@@ -21,7 +21,7 @@ use dkv::sim::world::Failure;
 use dkv::sim::{BriefSessions, Run};
 use dkv_models::bugs::{Bug, Injected, with_bug};
 
-use crate::cases::{caught, quietly};
+use crate::cases::{caught, quietly, size};
 
 /// Seeds that are searched for a failure, and how long each runs.
 const SEEDS_MAX: u64 = 1_000;
@@ -177,7 +177,8 @@ fn a_cluster_that_commits_nothing_shrinks() {
 fn runs_print_as_scenarios_that_replay_them() {
     let (mut printed, mut calms) = (0, 0);
     let mut verbs = BTreeSet::new();
-    for seed in 0..SCRIPTS {
+    let scripts = size(SCRIPTS / 4, SCRIPTS);
+    for seed in 0..scripts {
         let mut run = Run::<Shipped, BriefSessions>::recorded(seed, SCRIPT_STEPS);
         run.advance(SCRIPT_STEPS);
         assert_eq!(run.world().failure(), None, "seed {seed}");
@@ -205,7 +206,7 @@ fn runs_print_as_scenarios_that_replay_them() {
         assert_eq!(report.trace_hash, world.cluster().trace().hash(), "seed {seed}\n{text}");
         printed += 1;
     }
-    assert!(printed > SCRIPTS / 2, "only {printed} of {SCRIPTS} fit into the language");
-    assert!(calms > SCRIPTS, "only {calms} calms were played");
-    println!("{printed} of {SCRIPTS} runs were printed, with {verbs:?}");
+    assert!(printed > scripts / 2, "only {printed} of {scripts} fit into the language");
+    assert!(calms > scripts, "only {calms} calms were played");
+    println!("{printed} of {scripts} runs were printed, with {verbs:?}");
 }

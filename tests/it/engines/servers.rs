@@ -17,6 +17,7 @@ use dkv::raft::NodeId;
 use super::conformance::assert_same_backups;
 use super::running::{Running, Site, alone, assert_has, eventually, extras, settings};
 use super::{WORKS, names, scratch};
+use crate::cases::size;
 use crate::directory::Scratch;
 use crate::server::free_port;
 
@@ -131,7 +132,8 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
 
 #[test]
 fn a_follower_catches_up_with_a_leader_of_any_other_engine() {
-    followers_catch_up([Memory, Redb, Fjall], &[(0, 1), (1, 2), (2, 0), (0, 2), (2, 1), (1, 0)]);
+    let pairs = [(0, 1), (1, 2), (2, 0), (0, 2), (2, 1), (1, 0)];
+    followers_catch_up([Memory, Redb, Fjall], size(&pairs[..3], &pairs));
 }
 
 #[test]

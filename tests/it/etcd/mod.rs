@@ -43,10 +43,10 @@ use self::client::{Client, System, Version};
 use self::requests::{COMPACTED, NEGATIVE};
 pub(crate) use self::servers::call;
 use self::steps::{Step, case};
-use crate::cases::config;
+use crate::cases::{config, size};
 use crate::ports::skip;
 
-/// The default of `DIFFERENTIAL_OPERATIONS`. `.ci/nightly` runs 200,000.
+/// The steps of a long run. `.ci/nightly` runs 200,000.
 const OPERATIONS: usize = 20_000;
 
 /// A pair spends most of its time waiting for etcd to serve watchers from history.
@@ -167,8 +167,9 @@ fn compare_cases(etcd: Version, seed: u64, operations: usize) -> (usize, usize) 
 #[test]
 fn clients_cannot_tell_dkv_from_etcd() {
     let Some(etcd) = etcd_version() else { return };
-    let operations = env::var("DIFFERENTIAL_OPERATIONS")
-        .map_or(OPERATIONS, |text| text.parse().expect("DIFFERENTIAL_OPERATIONS is a number"));
+    let operations = env::var("DIFFERENTIAL_OPERATIONS").map_or(size(OPERATIONS / 10, OPERATIONS), |text| {
+        text.parse().expect("DIFFERENTIAL_OPERATIONS is a number")
+    });
     let RngSeed::Fixed(first_seed) = config(1).rng_seed else { unreachable!("the seed is fixed") };
     let pairs: Vec<_> = (first_seed..)
         .take(PAIRS)

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use super::servers::{Server, call};
 use super::{STACK_BYTES, requests, runtime};
-use crate::cases::config;
+use crate::cases::{config, size};
 use crate::release::program::Program;
 
 /// `.ci/nightly` runs 50,000.
@@ -107,8 +107,8 @@ async fn compare(operations: usize) {
 
 #[test]
 fn a_sharded_cluster_answers_like_an_unsharded_one() {
-    let operations =
-        env::var("SHARDED_OPERATIONS").map_or(OPERATIONS, |count| count.parse().expect("a number"));
+    let operations = env::var("SHARDED_OPERATIONS")
+        .map_or(size(OPERATIONS / 8, OPERATIONS), |count| count.parse().expect("a number"));
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let thread = thread.spawn(move || runtime().block_on(compare(operations))).expect("a thread can start");
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));

@@ -21,6 +21,7 @@ use porcupine_rs::{CheckResult, Model, check_operations, check_operations_timeou
 use super::drafts::call;
 use super::store::{Store, values_fit};
 use super::{STEPS_MAX, is_convicted};
+use crate::cases::size;
 
 /// Which histories.
 #[derive(Clone, Copy, Debug)]
@@ -297,9 +298,9 @@ fn both_checks_agree_with_porcupine_on_transactions() {
 
 /// The largest history that a simulation is likely to record.
 #[test]
-fn a_hundred_thousand_operations() {
+fn a_very_long_history_is_checked() {
     for (kinds, unknown_in_1000) in [(9, 0), (9, 20), (18, 0), (18, 20)] {
-        let shape = Shape { operations: 100_000, clients: 8, keys: 20, kinds, unknown_in_1000 };
+        let shape = Shape { operations: size(10_000, 100_000), clients: 8, keys: 20, kinds, unknown_in_1000 };
         let mut history = record(shape, 0);
         let begun = Instant::now();
         let by_revisions = check_revisions(&history, &Start::default());

@@ -109,6 +109,7 @@ pub(crate) fn initial_cluster(members: &[(&str, u16)]) -> String {
 }
 
 /// Polls until `attempt` returns a value.
+#[track_caller]
 pub(crate) fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
@@ -118,6 +119,12 @@ pub(crate) fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) 
         assert!(started.elapsed() < PATIENCE, "timed out: {what}");
         thread::sleep(Duration::from_millis(50));
     }
+}
+
+/// Polls until a condition no longer holds.
+#[track_caller]
+pub(crate) fn wait_while(mut holds: impl FnMut() -> bool) {
+    eventually("the condition still holds", || (!holds()).then_some(()));
 }
 
 pub(crate) fn connect(port: u16) -> TcpStream {

@@ -27,8 +27,9 @@ use self::wire::{Answer, Call, Fields};
 use super::client::Version;
 use super::servers::Server;
 use super::{etcd_version, runtime};
+use crate::cases::size;
 
-/// The default of `AUTH_OPERATIONS`. `.ci/nightly` runs 20,000.
+/// The calls of a long run. `.ci/nightly` runs 20,000.
 const OPERATIONS: u64 = 2000;
 
 const ROOT: &str = "root";
@@ -247,7 +248,8 @@ fn setting(name: &str, default: u64) -> u64 {
 #[test]
 fn requests_are_allowed_and_denied_as_in_etcd() {
     let Some(version) = etcd_version() else { return };
-    let (count, seed) = (setting("AUTH_OPERATIONS", OPERATIONS), setting("PROPTEST_RNG_SEED", 0));
+    let (count, seed) =
+        (setting("AUTH_OPERATIONS", size(OPERATIONS / 2, OPERATIONS)), setting("PROPTEST_RNG_SEED", 0));
     println!("etcd {version:?}, PROPTEST_RNG_SEED={seed}");
     runtime().block_on(async {
         let (mut pair, mut calls) = (Pair::start(version), Calls(Random::new(seed)));
