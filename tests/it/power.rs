@@ -7,7 +7,6 @@
 use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use dkv::cluster::random::Random;
@@ -18,6 +17,8 @@ use dkv::node::server::{Server, Settings};
 use dkv::node::transport::Hub;
 use dkv::raft::Raft;
 use dkv::replica::SnapshotPolicy;
+
+use crate::release::program::wait_while;
 
 /// Several snapshots' worth.
 const WRITES: usize = 12;
@@ -41,9 +42,7 @@ fn live<T>(disk: &Arc<SimulatedDisk>, usage: impl AsyncFnOnce(Client) -> T) -> s
     });
     drop(runtime);
     // Each of its threads has the disk until it ends.
-    while Arc::strong_count(disk) > 1 {
-        thread::yield_now();
-    }
+    wait_while(|| Arc::strong_count(disk) > 1);
     outcome
 }
 

@@ -1,6 +1,6 @@
 //! Short simulation runs for mutants. `SEEDS` sets their number.
 //!
-//! Long runs and the seeds that once failed are left to `cargo test`.
+//! Long runs and the seeds that once failed are left to `.ci/run`.
 
 use dkv::sim::Run;
 

@@ -85,8 +85,9 @@ fn a_sharded_run_checks_transactions_while_slots_move() {
 #[test]
 fn a_sharded_run_fails_if_it_ends_before_a_move_can_complete() {
     let scratch = Scratch::new("torture-too-short");
-    let arguments =
-        ["--minutes", "0.01", "--clients", "1", "--nodes", "1", "--shards", "2", "--faults", "slow"];
+    let arguments = "--seed 1 --minutes 0.01 --clients 1 --nodes 1 --shards 2 --faults slow"
+        .split(' ')
+        .collect::<Vec<_>>();
     let (status, summary) = torture(&scratch.0.join("out"), &arguments);
     assert_eq!(
         (status, &summary["findings"][0]["what"]),
