@@ -118,7 +118,28 @@ pub(super) fn later_frame(segment: &[u8], offset: usize, header: Header, batch: 
     let most = batch + (segment.len() / FRAME_HEADER_BYTES) as u64;
     let names_later =
         |at: &usize| batch_named_at(segment, *at).is_some_and(|number| number > batch && number <= most);
-    let candidates =
-        (offset.next_multiple_of(ALIGNMENT)..segment.len()).step_by(ALIGNMENT).filter(names_later);
+    // A frame begins with a length that is not zero, so none begins in the preallocated zeros at the end.
+    const ZEROS: [u8; 4096] = [0; 4096];
+    let zero_blocks = segment.rchunks(ZEROS.len()).take_while(|block| **block == ZEROS).count();
+    let end = segment.len() - zero_blocks * ZEROS.len();
+    let candidates = (offset.next_multiple_of(ALIGNMENT)..end).step_by(ALIGNMENT).filter(names_later);
     candidates.filter_map(|at| Some((at, frame_at(segment, at, header)?.batch))).next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_frame_is_found_between_zeros_even_if_it_ends_in_zeros() {
+        let header = Header { log: 1, number: 1, first_batch: 1 };
+        let mut frame = vec![0; FRAME_HEADER_BYTES + 5000];
+        seal(&mut frame, header.log, header.number, 3);
+        for at in (8160..8224).step_by(ALIGNMENT) {
+            let mut segment = vec![0; 5 * 4096];
+            assert_eq!(later_frame(&segment, 0, header, 2), None);
+            segment[at..][..frame.len()].copy_from_slice(&frame);
+            assert_eq!(later_frame(&segment, 0, header, 2), Some((at, 3)));
+        }
+    }
 }
