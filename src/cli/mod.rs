@@ -154,7 +154,7 @@ fn run_server(program: Program, flags: &[OsString]) -> ExitCode {
     }
 }
 
-/// What a build of the profile `dev` says when it starts a server or a benchmark.
+/// What a build with debug assertions says when it starts a server or a benchmark.
 fn build_warning() -> Option<&'static str> {
     cfg!(debug_assertions)
         .then_some("this is a debug build, not for production or benchmarks: build with --release for those")

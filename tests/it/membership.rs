@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
 use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
@@ -130,6 +131,9 @@ const LEADER_CHANGES: [&str; 3] = [
     "etcdserver: request timed out, possibly due to previous leader failure",
 ];
 
+/// How many puts of [`write`] have succeeded.
+static ACKNOWLEDGED: AtomicUsize = AtomicUsize::new(0);
+
 /// Puts one key after the other, at one member after the other, until there is none. Returns the keys that were acknowledged,
 /// and why the others were not: it may only be that somebody else leads, or that the member is gone.
 async fn write(writer: usize, members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
@@ -160,6 +164,7 @@ async fn write(writer: usize, members: Arc<Mutex<Vec<String>>>) -> (Vec<String>,
                 break;
             }
             written.push(key);
+            ACKNOWLEDGED.fetch_add(1, Ordering::Relaxed);
         }
     }
     (written, failures)
@@ -191,7 +196,10 @@ fn all_members_are_replaced_one_by_one_under_load() {
     let load = thread::spawn(|| load(to_members));
     // What the first members keep of the log is not to reach back to its beginning, so that others need a snapshot.
     let is_whole = |name: &&str| cluster.log(name)["entries"][0].as_u64().is_none_or(|first| first == 1);
-    wait_while(|| ["a", "b", "c"].iter().any(is_whole));
+    // That takes thousands of writes, so the deadline is on their progress.
+    for steps in (1..=100).take_while(|_| ["a", "b", "c"].iter().any(is_whole)) {
+        wait_while(|| ACKNOWLEDGED.load(Ordering::Relaxed) < 500 * steps);
+    }
     for (old, new) in [("a", "d"), ("b", "e"), ("c", "f")] {
         cluster.join(new, &format!("127.0.0.1:{}", free_port()));
         assert!(cluster.log(new)["snapshot"]["index"].as_u64() > Some(0), "it began with a snapshot");

@@ -21,7 +21,7 @@ use proptest::strategy::Strategy;
 use proptest::test_runner::TestRunner;
 
 use self::reference::IN_MEMORY;
-use crate::cases::config;
+use crate::cases::{config, size};
 use crate::engines::{SMALL_CACHE_BYTES, Stored};
 
 pub(crate) const TERM: Term = Term(2);
@@ -34,7 +34,7 @@ fn server() -> Machine<SharedEngine> {
 /// Checks a property with a new engine for each input. The engines on disk are slower, so they get fewer inputs.
 fn on_every_engine<S: Strategy>(inputs: &S, check: impl Fn(Stored, S::Value)) {
     for (kind, cases) in [(EngineKind::Memory, 200), (EngineKind::Redb, 40), (EngineKind::Fjall, 10)] {
-        let outcome = TestRunner::new(config(cases)).run(inputs, |input| {
+        let outcome = TestRunner::new(config(size(cases / 4, cases))).run(inputs, |input| {
             check(Stored::new(kind, SMALL_CACHE_BYTES), input);
             Ok(())
         });

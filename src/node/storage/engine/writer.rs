@@ -72,7 +72,8 @@ impl Writer {
         self.store.role.is_live.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the error of the first read of this store that failed. The server stops for it.
+    /// Returns the error of the first read of this store that failed. The server stops for it. A replaced
+    /// store is not checked, because the member no longer depends on it.
     pub(crate) fn check_reads(&self) -> io::Result<()> {
         self.store.role.failure.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.as_str())))
     }
