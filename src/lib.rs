@@ -27,8 +27,6 @@
 #![cfg_attr(not(feature = "std"), no_std)]
 
 extern crate alloc;
-#[cfg(threads)]
-extern crate std;
 
 #[cfg(feature = "std")]
 #[doc(hidden)]
@@ -46,7 +44,7 @@ pub mod codec;
 pub mod engine;
 #[doc(hidden)]
 pub mod geo;
-#[cfg(any(feature = "std", loom, shuttle, threads))]
+#[cfg(feature = "std")]
 #[doc(hidden)]
 pub mod handoff;
 #[doc(hidden)]

@@ -5,11 +5,10 @@
 //! because the question or the answer may be lost.
 
 use alloc::vec::Vec;
-use core::mem::take;
 use core::time::Duration;
 
 use super::requests::Key;
-use super::{Host, Leadership, Output, ReplicaInput, Rules};
+use super::{Host, Leadership, Output, ReadBatches, ReplicaInput, Rules};
 use crate::raft::RequestId;
 use crate::replica::{self, Request};
 
@@ -17,13 +16,6 @@ use crate::replica::{self, Request};
 pub(super) struct Reads {
     batches: ReadBatches<Key>,
     current: Option<ReadIndex>,
-}
-
-/// The readers that wait for the ReadIndex under way, and those that came later.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct ReadBatches<T> {
-    open: Option<Vec<T>>,
-    next: Vec<T>,
 }
 
 /// The ReadIndex of the open batch.
@@ -35,32 +27,6 @@ struct ReadIndex {
     /// When to check whether the request was lost.
     check_at: Duration,
     leadership: Leadership,
-}
-
-impl<T> Default for ReadBatches<T> {
-    fn default() -> ReadBatches<T> {
-        ReadBatches { open: None, next: Vec::new() }
-    }
-}
-
-impl<T> ReadBatches<T> {
-    /// Adds a reader. Only an injected bug sets `joins_open`.
-    pub(crate) fn join(&mut self, reader: T, joins_open: bool) {
-        self.open.as_mut().filter(|_| joins_open).unwrap_or(&mut self.next).push(reader);
-    }
-
-    /// Opens the next batch if readers wait and none is open. Returns whether it did.
-    pub(crate) fn begin(&mut self) -> bool {
-        let begins = self.open.is_none() && !self.next.is_empty();
-        if begins {
-            self.open = Some(take(&mut self.next));
-        }
-        begins
-    }
-
-    pub(crate) fn end(&mut self) -> Vec<T> {
-        self.open.take().unwrap_or_default()
-    }
 }
 
 impl Reads {

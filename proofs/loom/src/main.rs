@@ -1,8 +1,17 @@
 //! `explore`: checks the thread interleavings of `dkv::handoff`, and that each injected bug is detected.
 //!
-//! The build selects the engine: `--cfg loom`, `--cfg shuttle`, or real threads otherwise. `--cfg threads` builds
-//! real threads without the rest of the server. `cargo test -p dkv-proofs interleavings` runs all three engines.
+//! The build selects the engine: `--cfg loom`, `--cfg shuttle`, or real threads otherwise.
+//! `cargo test -p dkv-proofs interleavings` runs all three engines.
 //! Each case runs in its own process, because loom aborts on a deadlock. `explore CASE` runs one case directly.
+
+extern crate alloc;
+
+// The server's own source files. Linking `dkv` instead would compile the whole library once for each engine.
+#[path = "../../../src/handoff/mod.rs"]
+#[allow(dead_code, unused_imports, unreachable_pub, reason = "this is a part of a library")]
+mod handoff;
+#[path = "../../../src/host/read_batches.rs"]
+mod host;
 
 mod engine;
 mod mistakes;
@@ -18,9 +27,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 use std::{env, thread};
 
-use dkv::handoff::Strict;
-
 use engine::{BOUNDS, Load};
+use handoff::Strict;
 use mistakes::*;
 use parts::*;
 use server::*;

@@ -2,7 +2,7 @@
 
 use std::task::{Poll, Waker};
 
-use dkv::handoff::{Rules, Shared};
+use crate::handoff::{Rules, Shared};
 
 /// Looks and then leaves its waker, in two sections.
 pub(crate) struct SleepsLater;

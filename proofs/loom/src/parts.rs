@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use dkv::handoff::{Closed, Refused, Rules, answer_under, block_on, queue_under, watch_under};
-
 use crate::engine::{Load, thread};
+use crate::handoff::{Closed, Refused, Rules, answer_under, block_on, queue_under, watch_under};
 
 /// Everything that was taken arrives, once and in its producer's order; what was refused came back; never more wait
 /// than may; the consumer learns of the end and not before he has everything.
@@ -108,7 +107,7 @@ pub(crate) fn watch_lets_go<R: Rules>(load: Load) {
 pub(crate) fn watch_advances<R: Rules>(load: Load) {
     let last = load.each;
     let (mut publisher, watch) = watch_under::<_, _, R>(0, 0);
-    let look = move |watch: dkv::handoff::Watch<usize, usize, R>| {
+    let look = move |watch: crate::handoff::Watch<usize, usize, R>| {
         let mut before = watch.latest();
         for awaited in 1..=last {
             let view = block_on(watch.reached(awaited)).expect("all are published");

@@ -6,12 +6,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
-use dkv::handoff::{
+use crate::engine::{Load, thread};
+use crate::handoff::{
     Closed, Pending, Responder, Rounds, Rules, answer_under, block_on, commit_in_groups, queue_under,
     watch_under,
 };
-
-use crate::engine::{Load, thread};
 
 /// What happens to a consensus task.
 enum Event {

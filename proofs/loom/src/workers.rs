@@ -5,9 +5,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use dkv::handoff::{Rules, Wakeups, answer_under, block_on, pool, queue_under, relay};
-
 use crate::engine::{Load, thread};
+use crate::handoff::{Rules, Wakeups, answer_under, block_on, pool, queue_under, relay};
 
 /// Concurrent jobs are spread evenly, each arrives once, and a finished job frees its place.
 pub(crate) fn pool_balances<R: Rules>(load: Load) {

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Builds and runs `explore` with `--cfg ENGINE`.
+/// Builds and runs `explore` with `--cfg ENGINE`. Any name but `loom` and `shuttle` leaves it on real threads.
 fn explored_by(engine: &str) {
     let mut command = Command::new(env!("CARGO"));
     command
