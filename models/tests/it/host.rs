@@ -16,7 +16,7 @@ fn every_scenario_holds_with_its_pinned_counts() {
 }
 
 #[test]
-fn every_bug_is_found() {
+fn injected_bugs_are_found() {
     for bug in HostBug::ALL.iter().step_by(size(4, 1)) {
         assert!(bug.find(&Watch::default()).is_some(), "{}", bug.name());
     }

@@ -41,3 +41,7 @@ mod symmetry;
 mod trace_format;
 mod traces;
 mod tree;
+
+/// The tests search with the allocator of the checker's binary, which is faster than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
