@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use tonic::Code;
 
 use super::request::{RequestOptions, run};
+use super::warn;
 use crate::api::settings::{LIST, NamedValue, SET, SetResponse, SettingList, unknown_name};
 use crate::client::{ClientError, submit};
 
@@ -82,7 +83,7 @@ async fn set(name: &str, value: &str, options: &RequestOptions) -> Result<Vec<u8
         }
     };
     if let Some(note) = note {
-        eprintln!("dkv: {note}");
+        warn(&note);
     }
     Ok(options.output(&BTreeMap::from([(name, &value)]), format!("{name} is now {value}\n")))
 }

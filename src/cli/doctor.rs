@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use super::{FAILED, USAGE, fail, print};
 use crate::client::{ClientTls, Login};
 use crate::tools::doctor::{Diagnosis, Finding, examine};
-use crate::tools::json;
+use crate::tools::{escape, json};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -40,6 +40,7 @@ fn to_text(diagnosis: &Diagnosis) -> String {
     let Diagnosis { findings, directories, furthest, levels, engines, shards } = diagnosis;
     let mut text = String::new();
     for Finding { place, problem, reason, remedy } in findings {
+        let [place, reason, remedy] = [place, reason, remedy].map(escape::line);
         let harmless = match problem {
             _ if problem.is_warning() => " (warning)",
             _ if problem.is_harmless() => " (harmless)",
@@ -48,15 +49,15 @@ fn to_text(diagnosis: &Diagnosis) -> String {
         writeln!(text, "{place}: {problem}{harmless}\n  {reason}\n  What to do: {remedy}")
             .expect("writing to a string cannot fail");
     }
-    for directory in directories {
+    for directory in directories.iter().map(escape::line) {
         writeln!(text, "{directory}").expect("writing to a string cannot fail");
     }
-    if let Some(place) = furthest {
+    if let Some(place) = furthest.as_ref().map(escape::line) {
         let advice = "has the most up-to-date log. If quorum is permanently lost, run `dkv recover` on \
                       this directory";
         writeln!(text, "{place}: {advice}").expect("writing to a string cannot fail");
     }
-    text.extend(engines.iter().map(|engine| format!("{engine}\n")));
+    text.extend(engines.iter().map(|engine| escape::line(engine) + "\n"));
     text.extend(shards.as_ref().map(ToString::to_string));
     text.extend(levels.as_ref().map(ToString::to_string));
     if diagnosis.is_healthy() && !findings.iter().any(|finding| finding.problem.is_warning()) {

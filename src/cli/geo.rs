@@ -6,11 +6,13 @@ use prost::Message;
 use tonic::Code;
 
 use super::request::{RequestOptions, run};
+use super::warn;
 use crate::api::geo::messages::{
     ChangeResponse, FORGET, ForgetRequest, GeoStatus, GeoStatusRequest, LINK, LinkRequest, LinkStatus,
     STATUS, UNLINK, UnlinkRequest,
 };
 use crate::client::{ClientError, Endpoints, Reachable, call, submit};
+use crate::tools::escape;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -104,7 +106,7 @@ async fn change<I: Message + Clone + 'static>(
     options: &RequestOptions,
 ) -> Result<Vec<u8>, GeoError> {
     let response: ChangeResponse = submit::<I, _>(&options.endpoints, method, request).await?;
-    response.notes.iter().for_each(|note| eprintln!("dkv: {note}"));
+    response.notes.iter().for_each(|note| warn(&note));
     Ok(options.output(&response, format!("{done} {}\n", response.prefixes.join(" ").escape_debug())))
 }
 
@@ -144,11 +146,12 @@ pub(super) fn link_table(links: &[LinkStatus]) -> String {
     for LinkStatus { name, prefix, urls, state, problem, lag_ms, merged, conflicts, overwritten, .. } in links
     {
         let (prefix, urls) = (prefix.escape_debug().to_string(), urls.join(","));
+        let [name, state, urls] = [name, state, &urls].map(escape::line);
         let lag = lag_ms.map_or_else(|| "unknown".to_owned(), |lag| format!("{lag} ms"));
         text.push_str(&format!(
             "{name:<10} {prefix:<16} {state:<10} {lag:<10} {merged:<9} {conflicts:<9} {overwritten:<11} {urls}\n"
         ));
-        text.extend(problem.iter().map(|problem| format!("  {problem}\n")));
+        text.extend(problem.iter().map(|problem| format!("  {}\n", escape::line(problem))));
     }
     text
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use serde::Serialize;
 use tonic::Request;
 
-use super::request::{KeyValueJson, Keys, ShardOption, revision, run};
+use super::request::{KeyValueJson, Keys, ShardOption, key_value_lines, revision, run};
 use crate::api::LEAST_REVISION;
 use crate::api::messages::{RangeRequest, RangeResponse};
 use crate::client::{ClientError, submit};
@@ -50,7 +50,7 @@ pub(super) fn get(Get { keys, serializable, at_least, rev, shard }: &Get) -> Exi
         }
         let (members, request) = (&keys.options.endpoints, pinned(request, shard.group()));
         let found = submit::<RangeRequest, RangeResponse>(members, "/etcdserverpb.KV/Range", request).await?;
-        let lines = found.kvs.iter().flat_map(|kv| [&kv.key[..], b"\n", &kv.value, b"\n"]);
+        let lines = found.kvs.iter().map(key_value_lines);
         let kvs = found.kvs.iter().map(KeyValueJson::from).collect();
         let object = GetJson { kvs, revision: revision(found.header.as_ref()) };
         Ok::<_, ClientError>(keys.options.output(&object, lines.collect::<Vec<_>>().concat()))

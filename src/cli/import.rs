@@ -120,7 +120,9 @@ fn describe(progress: &Progress) -> String {
         Progress::CaughtUp { revision } => {
             format!("caught up at revision {revision}; to switch, stop the source's clients and press Ctrl-C")
         }
-        Progress::Reconnecting { side, reason } => format!("reconnecting to {side}: {reason}"),
+        Progress::Reconnecting { side, reason } => {
+            format!("reconnecting to {side}: {}", crate::tools::escape::line(reason))
+        }
         Progress::Compacted => {
             "the source has compacted a needed revision; comparing all keys again".to_owned()
         }

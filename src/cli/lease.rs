@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::request::{HexLease, RequestOptions, TextOrBytes, block_on, revision, run};
-use super::{FAILED, fail, print};
+use super::request::{HexLease, RequestOptions, TextOrBytes, block_on, key_line, revision, run};
+use super::{FAILED, fail, print, warn};
 use crate::api::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
@@ -126,7 +126,7 @@ async fn time_to_live(&One { id, ref options }: &One, with_keys: bool) -> Output
     let state =
         if ttl < 0 { "does not exist".to_owned() } else { format!("has {ttl} s of {granted_ttl} s left") };
     let mut text = format!("lease {id} {state}\n").into_bytes();
-    text.extend(keys.iter().flat_map(|key| key.iter().chain(b"\n")));
+    text.extend(keys.iter().flat_map(|key| key_line(key)));
     let keys = with_keys.then(|| keys.iter().map(|key| TextOrBytes::of(key)).collect());
     Ok(options.output(&TimeToLiveJson { id, ttl, granted_ttl, keys }, text))
 }
@@ -167,7 +167,7 @@ async fn keep_alive(&One { id, ref options }: &One, once: bool) -> ExitCode {
             }
             Err(error) => match failover.recover(error).await {
                 Ok(None) => {}
-                Ok(Some(error)) => eprintln!("dkv: {error}; reconnecting"),
+                Ok(Some(error)) => warn(&format_args!("{error}; reconnecting")),
                 Err(error) => return fail(FAILED, &error),
             },
         }

@@ -1,4 +1,4 @@
-//! A member's log: one timestamped line per event, as text or JSON.
+//! A member's log: one timestamped line per event, as text or JSON. Control characters are escaped here.
 //!
 //! Left out: rotation of log files.
 
@@ -22,7 +22,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use super::output::Output;
 use crate::node::metrics::DROPPED_LOG_LINES;
-use crate::tools::json;
+use crate::tools::{escape, json};
 
 /// How long an exiting process waits for its last log lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -146,9 +146,9 @@ where
         SystemTime.format_time(&mut Writer::new(&mut time))?;
         match self.format {
             Format::Text => {
-                write!(writer, "{time} dkv: {}: ", self.member)?;
-                context.format_fields(writer.by_ref(), event)?;
-                writeln!(writer)
+                let mut line = format!("{time} dkv: {}: ", self.member);
+                context.format_fields(Writer::new(&mut line), event)?;
+                writeln!(writer, "{}", escape::line(line))
             }
             Format::Json => {
                 let mut object = Fields(Map::new());

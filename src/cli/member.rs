@@ -20,7 +20,7 @@ use crate::api::messages::{
 };
 use crate::client::{ClientError, Endpoints, submit};
 use crate::node::{Address, Liveness};
-use crate::tools::json;
+use crate::tools::{escape, json};
 
 const LIST: &str = "/etcdserverpb.Cluster/MemberList";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
@@ -234,7 +234,7 @@ fn hex_id(member: &Member) -> String {
 }
 
 fn name(member: &Member) -> String {
-    if member.name.is_empty() { hex_id(member) } else { member.name.clone() }
+    if member.name.is_empty() { hex_id(member) } else { escape::line(&member.name) }
 }
 
 async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
@@ -283,6 +283,8 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
         let (id, role, liveness) = (hex_id(member), role(member), liveness(member));
         let (peers, clients) = (member.peer_urls.join(","), member.client_urls.join(","));
         let region = column(region(member).unwrap_or("-"));
+        let [unstarted, peers, clients, region, liveness] =
+            [unstarted, &peers, &clients, &region, liveness].map(escape::line);
         let remark = if answers(member) { "" } else { "  (does not answer)" };
         table.push_str(&format!(
             "{id:<16} {unstarted:<10} {role:<8} {peers:<24} {clients:<24} {region}{liveness}{remark}\n"
@@ -325,8 +327,9 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
     let others = added.members.iter().filter(|other| other.id != member.id && !other.name.is_empty());
     let places = others.flat_map(|other| other.peer_urls.iter().map(move |url| (&other.name, url)));
     let places = places.chain([(name, &peer_url)]).map(|(name, url)| format!("{name}={}", Address::of(url)));
-    let places = places.collect::<Vec<_>>().join(",");
+    let places = shell_word(&places.collect::<Vec<_>>().join(","));
     let clients = clients.clone().unwrap_or_else(|| beside(Address::of(&peer_url).as_str(), &running));
+    let clients = shell_word(&clients);
     let start = format!(
         "dkv serve --name {name} --data-dir {name}.dkv --initial-cluster-state existing --initial-cluster {places} \
          --listen-client-urls {clients}{for_clients}{for_members}"
@@ -338,6 +341,14 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
     };
     let sentence = format!("Added {name} as member {:x}. {then}. Start it with:\n\n  {start}", member.id);
     Ok(cluster.output(&OutputJson::Add { member: describe(&member), start }, &sentence))
+}
+
+/// Quotes an argument of a command that the operator will paste into a shell, if it needs quotes.
+fn shell_word(text: &str) -> String {
+    if text.chars().all(|character| character.is_alphanumeric() || "-_.,:=/[]%".contains(character)) {
+        return text.to_owned();
+    }
+    format!("'{}'", escape::line(text).replace('\'', r"'\''"))
 }
 
 /// Where clients find a member that the others find there: on the same machine, at the usual port unless another member is there,
@@ -381,7 +392,7 @@ async fn update(Update { member, address, cluster }: &Update) -> Result<Vec<u8>,
     let request = MemberUpdateRequest { id: found.id, peer_urls: vec![peer_url.clone()] };
     let _: MemberListResponse =
         submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberUpdate", request).await?;
-    let sentence = format!("the peer address of {} is now {address}", name(&found));
+    let sentence = format!("the peer address of {} is now {}", name(&found), escape::line(address));
     Ok(cluster.output(&OutputJson::Update { updated: hex_id(&found), peer_url }, &sentence))
 }
 

@@ -49,7 +49,7 @@ mod watch;
 mod workload;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -58,6 +58,7 @@ use sha2::{Digest, Sha256};
 
 pub use self::serve::serve_by;
 use self::settings::Program;
+use crate::tools::escape;
 
 /// A replicated key-value store whose consensus code is model-checked as it ships.
 #[derive(Parser, Debug)]
@@ -208,20 +209,32 @@ fn sha256(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Writes to standard output. Whoever closed it has seen enough; anything else that goes wrong there is a
-/// failure.
+/// Writes to standard output, with control characters escaped if it is a terminal. A closed pipe ends the command
+/// successfully, and any other error is a failure.
 fn print(text: &(impl AsRef<[u8]> + ?Sized)) -> Result<(), ExitCode> {
     let mut out = io::stdout().lock();
-    match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
+    let escaped = out.is_terminal().then(|| escape::lines(text.as_ref()));
+    match out.write_all(escaped.as_ref().map_or(text.as_ref(), String::as_bytes)).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(ExitCode::SUCCESS),
         Err(error) => Err(fail(FAILED, &format_args!("cannot write the output: {error}"))),
     }
 }
 
+/// Writes one line to standard error, with control characters escaped.
+fn warn(message: &dyn core::fmt::Display) {
+    drop(writeln!(io::stderr(), "dkv: {}", escape::line(message)));
+}
+
+/// As [`fail`], for the report of a test tool, which may have several lines.
+fn fail_with_report(status: u8, report: &dyn core::fmt::Display) -> ExitCode {
+    eprintln!("dkv: {}", escape::lines(report.to_string().as_bytes()));
+    ExitCode::from(status)
+}
+
 /// Says what went wrong, on standard error.
 fn fail(status: u8, message: &dyn core::fmt::Display) -> ExitCode {
-    eprintln!("dkv: {message}");
+    warn(message);
     ExitCode::from(status)
 }
 

@@ -1,16 +1,18 @@
 //! The arguments, runtime and output that the single-request commands share.
 
 use std::fmt::{self, Display};
+use std::io::{self, IsTerminal};
 use std::pin::{Pin, pin};
 use std::process::ExitCode;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 use serde::{Serialize, Serializer};
 
 use super::{FAILED, fail, print};
 use crate::api::messages::{KeyValue, ResponseHeader};
 use crate::client::{Endpoints, prefix_range};
-use crate::tools::json;
+use crate::tools::{escape, json};
 
 /// The endpoints and the output format.
 #[derive(clap::Args, Debug)]
@@ -52,6 +54,17 @@ impl ShardOption {
     pub(super) fn group(&self) -> Option<u32> {
         self.shard.map(u32::from)
     }
+}
+
+/// A key and a line feed. On a terminal a key takes one line, whatever it contains.
+pub(super) fn key_line(key: &[u8]) -> Vec<u8> {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    if *IS_TERMINAL { (escape::line(escape::lines(key)) + "\n").into_bytes() } else { [key, b"\n"].concat() }
+}
+
+/// A key and its value, as `etcdctl` prints them.
+pub(super) fn key_value_lines(kv: &KeyValue) -> Vec<u8> {
+    [&key_line(&kv.key)[..], &kv.value, b"\n"].concat()
 }
 
 /// A key with its value and metadata, for `--json`.

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use super::{FAILED, USAGE, fail, print};
+use super::{FAILED, USAGE, fail, fail_with_report, print};
 use crate::cluster::scenario::{ParseError, Report, SOURCE_BYTES_MAX, Scenario};
 
 #[derive(clap::Args, Debug)]
@@ -40,7 +40,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             return ended;
         }
         if let Some(failure) = &report.failure {
-            status = fail(FAILED, &format_args!("{}: {failure}", path.display()));
+            status = fail_with_report(FAILED, &format_args!("{}: {failure}", path.display()));
         }
     }
     status

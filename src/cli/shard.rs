@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::request::{RequestOptions, block_on, run};
-use super::{FAILED, fail, print};
+use super::{FAILED, fail, print, warn};
 use crate::api::sharded::admin::{
     Action, CHANGE, ChangeRequest, ChangeResponse, LIST, MoveReplica, MoveSlots,
 };
@@ -226,7 +226,7 @@ async fn wait(members: &Endpoints, mut version: u64, has_answered: bool) -> Resu
             }
             Err(error) => {
                 if let Some(error) = failover.recover(error).await? {
-                    drop(writeln!(io::stderr(), "dkv: {error}; reconnecting"));
+                    warn(&format_args!("{error}; reconnecting"));
                 }
                 continue;
             }

@@ -9,11 +9,12 @@ use serde::Serialize;
 use tokio::task::JoinError;
 
 use super::request::{RequestOptions, leader_id, run};
-use super::{FAILED, geo};
+use super::{FAILED, geo, warn};
 use crate::api::geo::messages::{GeoStatus, LinkStatus};
 use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::client::submit;
 use crate::node::shards::report::{ClusterReport, ReplicaState};
+use crate::tools::escape;
 use crate::tools::shards::list;
 
 /// One element of the `--json` output.
@@ -113,7 +114,7 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
                 }
                 Err(error) => {
                     has_failed = true;
-                    lines.push_str(&format!("{address:<22} {error}\n"));
+                    lines.push_str(&format!("{address:<22} {}\n", escape::line(&error)));
                     objects.push(StatusJson::Failed { endpoint: address, error: error.to_string() });
                 }
             }
@@ -125,7 +126,7 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
             && !error.is_denied()
         {
             has_failed = true;
-            eprintln!("dkv: cannot list the data groups: {error}");
+            warn(&format_args!("cannot list the data groups: {error}"));
         }
         Ok::<_, JoinError>(options.output(&objects, lines))
     });

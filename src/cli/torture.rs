@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::{FAILED, USAGE, engine_flags, fail, print};
+use super::{FAILED, USAGE, engine_flags, fail, fail_with_report, print};
 use crate::machine::Region;
 use crate::node::EngineKind;
 use crate::tools::json;
@@ -187,7 +187,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     };
     let summary = match torture::run(&options) {
         Ok(summary) => summary,
-        Err(error) => return fail(HARNESS, &format_args!("the harness failed: {error}")),
+        Err(error) => return fail_with_report(HARNESS, &format_args!("the harness failed: {error}")),
     };
     let output = if arguments.json { json::line(&summary) } else { text(&summary) };
     match print(&output) {

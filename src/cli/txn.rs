@@ -19,7 +19,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use super::request::{KeyValueJson, revision, run};
+use super::request::{KeyValueJson, key_value_lines, revision, run};
 use super::{USAGE, fail};
 use crate::api::messages::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp,
@@ -251,7 +251,7 @@ fn text(answer: &TxnResponse) -> Vec<u8> {
         text.push(b'\n');
         match response {
             Response::Range(found) => {
-                let lines = found.kvs.iter().flat_map(|kv| [&kv.key[..], b"\n", &kv.value, b"\n"]);
+                let lines = found.kvs.iter().map(key_value_lines);
                 lines.for_each(|part| text.extend(part));
             }
             Response::Put(_) => text.extend(b"OK\n"),

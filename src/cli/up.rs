@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::{FAILED, USAGE, engine_flags, fail, print};
+use super::{FAILED, USAGE, engine_flags, fail, print, warn};
 use crate::client::Login;
 use crate::node::EngineKind;
 use crate::shard::GROUPS_MAX;
@@ -107,41 +107,46 @@ fn show(scope: &str, notice: Notice<'_>) {
         Notice::Member { name, change } => match change {
             Change::Serving { message } => print(&format!("{scope}{message}\n")).unwrap_or(()),
             Change::Restarting(status) => {
-                eprintln!("dkv: {scope}{name} exited ({status}) and will be restarted")
+                warn(&format_args!("{scope}{name} exited ({status}) and will be restarted"))
             }
             Change::GivenUp(status) => {
-                eprintln!(
-                    "dkv: {scope}{name} exited ({status}) and will not be restarted: it keeps failing during startup"
-                );
+                warn(&format_args!(
+                    "{scope}{name} exited ({status}) and will not be restarted: it keeps failing during startup"
+                ));
             }
             Change::Added => {}
-            Change::NotAdded(reason) => eprintln!("dkv: cannot add the spare {scope}{name} yet: {reason}"),
+            Change::NotAdded(reason) => {
+                warn(&format_args!("cannot add the spare {scope}{name} yet: {reason}"))
+            }
             Change::Removed => {
                 print(&format!("{scope}{name} was removed from the cluster and will not be restarted\n"))
                     .unwrap_or(());
             }
-            Change::Failed(error) => eprintln!("dkv: {error}"),
+            Change::Failed(error) => warn(&error),
         },
         Notice::Converting { name, from, to } => {
-            eprintln!("dkv: {scope}{name} converts its data from {from} to {to}")
+            warn(&format_args!("{scope}{name} converts its data from {from} to {to}"))
         }
         Notice::StillStarting { names, elapsed } => {
-            eprintln!(
-                "dkv: still waiting for {scope}{} after {} s",
+            warn(&format_args!(
+                "still waiting for {scope}{} after {} s",
                 names.join(&format!(", {scope}")),
                 elapsed.as_secs()
-            );
+            ));
         }
         Notice::ClusterReplaced { data } => {
-            eprintln!("dkv: the cluster in {} has lost all its data; starting a new one", data.display());
+            warn(&format_args!(
+                "the cluster in {} has lost all its data; starting a new one",
+                data.display()
+            ));
         }
         Notice::PortChanged { name, usual, port } => {
             let last = usual.saturating_add(2);
-            eprintln!(
-                "dkv: {scope}{name} uses port {port} for this run, because a port from {usual} to {last} is in use"
-            );
+            warn(&format_args!(
+                "{scope}{name} uses port {port} for this run, because a port from {usual} to {last} is in use"
+            ));
         }
-        Notice::NotSaved(error) => eprintln!("dkv: cannot record the state of the members: {error}"),
+        Notice::NotSaved(error) => warn(&format_args!("cannot record the state of the members: {error}")),
     }
 }
 

@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use super::request::{KeyValueJson, Keys, ShardOption, block_on, revision};
-use super::{FAILED, fail, print};
+use super::request::{KeyValueJson, Keys, ShardOption, block_on, key_value_lines, revision};
+use super::{FAILED, fail, print, warn};
 use crate::api::proto::event::EventType;
 use crate::api::proto::watch_request::RequestUnion;
 use crate::api::proto::{Event, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -141,11 +141,11 @@ impl Watch {
         match self.follow(failover, &mut cursor).await {
             End::Exit(status) => return Some(status),
             End::NoGroup(_) if cursor.is_connected => {}
-            End::NoGroup(_) => eprintln!(
-                "dkv: group {group} was removed while the watch was not connected to it: its changes from \
+            End::NoGroup(_) => warn(&format_args!(
+                "group {group} was removed while the watch was not connected to it: its changes from \
                  revision {} on, if any, are missing",
                 cursor.next
-            ),
+            )),
         }
         None
     }
@@ -163,7 +163,7 @@ impl Watch {
             cursor.is_connected = false;
             match failover.recover(error).await {
                 Ok(None) => {}
-                Ok(Some(error)) => eprintln!("dkv: {error}; reconnecting to continue at {cursor}"),
+                Ok(Some(error)) => warn(&format_args!("{error}; reconnecting to continue at {cursor}")),
                 Err(error) => return End::Exit(fail(FAILED, &error)),
             }
         }
@@ -223,7 +223,7 @@ impl Watch {
         let r#type = if event.r#type() == EventType::Delete { "delete" } else { "put" };
         let mut text = format!("{}\n", r#type.to_uppercase()).into_bytes();
         for kv in prev_kv.into_iter().chain(kv) {
-            text.extend([&kv.key[..], b"\n", &kv.value, b"\n"].concat());
+            text.extend(key_value_lines(kv));
         }
         let object = EventJson { r#type, kv: kv.map(Into::into), prev_kv: prev_kv.map(Into::into), group };
         self.keys.options.output(&object, text)

@@ -185,7 +185,10 @@ fn read_rows(path: &Path, store: &impl Tables) -> io::Result<()> {
         if reported_at.elapsed() >= PROGRESS_INTERVAL {
             reported_at = Instant::now();
             let (done, total) = (read_bytes >> 20, store.usage().total_bytes() >> 20);
-            eprintln!("{}: verifying the store: {done} of at most {total} MiB", path.display());
+            eprintln!(
+                "{}: verifying the store: {done} of at most {total} MiB",
+                super::escape::line(path.display())
+            );
         }
     }
     Ok(())

@@ -2,11 +2,12 @@
 
 use serde::Serialize;
 
+use super::escape;
 use crate::raft::EntryId;
 
 /// Encodes `value` as one line, with the keys of each object in alphabetical order.
 pub(crate) fn line(value: &impl Serialize) -> String {
-    format!("{}\n", serde_json::to_value(value).expect("output types have only string keys"))
+    escape::line(serde_json::to_value(value).expect("output types have only string keys")) + "\n"
 }
 
 /// The position of a log entry.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::engine_flags;
-use super::{FAILED, fail, print};
+use super::{FAILED, fail, fail_with_report, print};
 use crate::client::Endpoints;
 use crate::node::EngineKind;
 use crate::tools::bench::catch_up::{self, CatchUp};
@@ -252,7 +252,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     });
     result.unwrap_or_else(|error| match error {
         Error::Interrupted => ExitCode::from(INTERRUPTED),
-        error => fail(FAILED, &error),
+        error => fail_with_report(FAILED, &error),
     })
 }
 

@@ -302,7 +302,7 @@ where
         service::notify_ready();
         let is_reported = Event::Serving { message: format!("{name} {begins}") }.report();
         if !is_reported && (!is_json || until_input_ends) {
-            print(&format!("{name} {begins}\n")).ok();
+            print(&(crate::tools::escape::line(format_args!("{name} {begins}")) + "\n")).ok();
         }
     });
     let (client, stop) = (server.client.clone(), watch::Sender::new(false));

@@ -248,7 +248,7 @@ impl Clients {
             if channels.is_empty() {
                 return Err(error);
             }
-            eprintln!("dkv: {error}; using the other endpoints");
+            eprintln!("dkv: {}; using the other endpoints", crate::tools::escape::line(error));
         }
         for channel in &channels {
             timeout(TIMEOUT, channel.log_in())

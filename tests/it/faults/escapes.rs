@@ -1,0 +1,58 @@
+//! Control characters in outside text reach neither a log nor a terminal.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+
+use super::settings::free_address;
+use crate::ports::skip;
+use crate::release::program::{Program, eventually};
+use crate::server::succeed;
+
+const TEXT: &str = "é\nforged\u{1b}[2J\u{9b}\u{202e}\u{2028}";
+const ESCAPED: &str = r"é\nforged\u001b[2J\u009b\u202e\u2028";
+
+#[track_caller]
+fn assert_escaped(output: &[u8]) {
+    let output = String::from_utf8_lossy(output);
+    let is_raw = output.contains("\nforged") || output.contains(['\u{1b}', '\u{9b}', '\u{202e}', '\u{2028}']);
+    assert!(output.contains(ESCAPED) && !is_raw, "{output:?}");
+}
+
+#[test]
+fn names_paths_and_errors_are_escaped() {
+    let dkv = Program::current("escaped-names");
+    let flags = format!("--name '{TEXT}' --initial-advertise-peer-urls {}", free_address());
+    for format in ["text", "json"] {
+        let member = dkv.serve(format, &flags, &[("DKV_LOG_FORMAT", format)]);
+        dkv.retry(&member, "put k v");
+        assert_escaped(&dkv.retry(&member, "member list"));
+        let json = dkv.retry(&member, "member list --json");
+        assert_escaped(&json);
+        assert_eq!(serde_json::from_slice::<Value>(&json).expect("it is JSON")["members"][0]["name"], TEXT);
+        let added = dkv.retry(&member, &format!("member add b {} --learner", free_address()));
+        assert!(String::from_utf8_lossy(&added).contains(&format!("--initial-cluster '{ESCAPED}=")));
+        assert_escaped(
+            &dkv.run(&format!("member remove 'x{TEXT}' --endpoints {}", member.endpoint())).stderr,
+        );
+        let log = dkv.path(&format!("{format}.log"));
+        assert_escaped(&eventually("a log line", || fs::read(&log).ok().filter(|log| !log.is_empty())));
+    }
+    fs::write(dkv.path(TEXT), "").expect("there is space");
+    assert_escaped(&dkv.run(&format!("doctor '{TEXT}'")).stdout);
+}
+
+#[test]
+fn keys_and_values_are_exact_in_a_pipe_and_escaped_on_a_terminal() {
+    let dkv = Program::current("escaped-values");
+    let member = dkv.serve("a", &format!("--initial-advertise-peer-urls {}", free_address()), &[]);
+    dkv.retry(&member, &format!("put '{TEXT}' 'one\ntwo\u{7}'"));
+    assert_eq!(dkv.retry(&member, "get é --prefix"), format!("{TEXT}\none\ntwo\u{7}\n").as_bytes());
+    if Command::new("script").arg("--version").output().is_err() {
+        return skip("the test of terminals needs `script` from util-linux");
+    }
+    let get = format!("'{}' get é --prefix --endpoints {}", env!("CARGO_BIN_EXE_dkv"), member.endpoint());
+    let shown = succeed(Command::new("script").args(["-qec", &get, "/dev/null"]).stdin(Stdio::null()));
+    assert_eq!(Vec::from_iter(shown.lines()), [ESCAPED, "one", r"two\u0007"]);
+}
