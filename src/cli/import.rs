@@ -19,16 +19,16 @@ const INTERRUPTED: u8 = 130;
 #[command(after_help = "Keys, values and leases are copied. Revisions, history, users and roles are not: \
                         `dkv snapshot restore` keeps them, and Kubernetes needs that.")]
 pub(super) struct Arguments {
-    /// Client addresses of the source cluster
+    /// Client addresses of the source cluster [env: DKV_FROM]
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', required = true)]
     from: Vec<String>,
-    /// CA of the source's certificates, in PEM; enables TLS
+    /// CA of the source's certificates, in PEM; enables TLS [env: DKV_FROM_CACERT]
     #[arg(long, value_name = "FILE")]
     from_cacert: Option<PathBuf>,
-    /// Client certificate for the source, in PEM
+    /// Client certificate for the source, in PEM [env: DKV_FROM_CERT]
     #[arg(long, value_name = "FILE", requires_all = ["from_key", "from_cacert"])]
     from_cert: Option<PathBuf>,
-    /// Private key of that certificate
+    /// Private key of that certificate [env: DKV_FROM_KEY]
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     from_key: Option<PathBuf>,
     /// User at the source, who must be allowed to read all keys [env: DKV_FROM_USER]

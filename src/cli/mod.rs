@@ -7,6 +7,7 @@ mod api_flags;
 mod auto_tls;
 mod bench;
 mod cert;
+mod client_variables;
 mod compact;
 mod completions;
 mod config;
@@ -138,7 +139,7 @@ pub fn run() -> ExitCode {
     match &line[..] {
         [program, flags @ ..] if Path::new(program).ends_with("etcd") => run_server(Program::Etcd, flags),
         [_, command, flags @ ..] if command == "serve" => run_server(Program::Dkv, flags),
-        _ => run_command(Arguments::parse().command),
+        _ => run_command(client_variables::parse::<Arguments>(line).command),
     }
 }
 

@@ -8,13 +8,13 @@ use super::EndpointError;
 
 #[derive(clap::Args, Debug, Clone, Default)]
 pub(crate) struct ClientTls {
-    /// CA of the members' certificates, in PEM; enables TLS
+    /// CA of the members' certificates, in PEM; enables TLS [env: DKV_CACERT]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// Client certificate, in PEM
+    /// Client certificate, in PEM [env: DKV_CERT]
     #[arg(long, value_name = "FILE", requires_all = ["client_key", "cacert"])]
     cert: Option<PathBuf>,
-    /// Private key of the client certificate
+    /// Private key of the client certificate [env: DKV_KEY]
     #[arg(long = "key", value_name = "FILE", requires = "cert")]
     client_key: Option<PathBuf>,
 }

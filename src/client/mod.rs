@@ -29,7 +29,7 @@ use crate::api::messages::{SnapshotRequest, SnapshotResponse, StatusRequest, Sta
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Endpoints {
-    /// Member addresses, tried in order until one answers
+    /// Member addresses, tried in order until one answers [env: DKV_ENDPOINTS]
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub(crate) endpoints: Vec<String>,
     #[command(flatten)]

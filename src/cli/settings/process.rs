@@ -4,10 +4,8 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 use super::{Found, SettingsError, Source};
+use crate::cli::client_variables;
 use crate::tools::supervisor::Event;
-
-/// The variables of the supervisor and of the client commands.
-const NOT_SETTINGS: [&str; 3] = [Event::VARIABLE, "DKV_USER", "DKV_PASSWORD"];
 
 /// Whether an argument names a flag. A negative number does not.
 fn is_flag(argument: &OsStr) -> bool {
@@ -31,18 +29,18 @@ pub(super) fn flags(arguments: &[OsString]) -> Result<Vec<Found>, SettingsError>
     Ok(found)
 }
 
-/// The `DKV_*` and `ETCD_*` variables that are not empty.
+/// The `DKV_*` and `ETCD_*` variables that are not empty, except those of the supervisor and the client commands.
 pub(super) fn variables(variables: Vec<(OsString, OsString)>) -> impl Iterator<Item = Found> {
     variables.into_iter().filter_map(|(variable, value)| {
         let place = variable.to_string_lossy().into_owned();
         let (source, name) = match place.split_once('_')? {
-            ("DKV", name) if !NOT_SETTINGS.contains(&place.as_str()) => (Source::DkvVariable, name),
+            ("DKV", name) if place != Event::VARIABLE && !client_variables::contains(&place) => {
+                (Source::DkvVariable, name)
+            }
             ("ETCD", name) => (Source::EtcdVariable, name),
             _ => return None,
         };
-        // An environment file that was saved on Windows leaves a carriage return.
-        let value = OsStr::from_bytes(value.as_bytes().strip_suffix(b"\r").unwrap_or(value.as_bytes()));
         let setting = name.replace('_', "-").to_lowercase();
-        (!value.is_empty()).then(|| Found { setting, value: Some(value.to_owned()), place, source })
+        Some(Found { setting, value: Some(client_variables::trimmed(&value)?), place, source })
     })
 }

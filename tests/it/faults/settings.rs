@@ -104,3 +104,54 @@ fn members_of_a_local_cluster_ignore_the_variables_of_another_server() {
     up.wait().expect("it is a child");
     assert!(serves);
 }
+
+#[test]
+fn client_variables_stand_in_for_flags_and_those_of_etcdctl_get_a_warning() {
+    let (scratch, clients, unused) = (Scratch::new("client-variables"), free_address(), free_address());
+    make_certificates(&scratch.0);
+    let shared = [
+        ("DKV_CERT_FILE", "certs/a.crt"),
+        ("DKV_KEY_FILE", "certs/a.key"),
+        ("DKV_TRUSTED_CA_FILE", "certs/ca.crt"),
+        ("DKV_ENDPOINTS", &clients),
+        ("DKV_CACERT", "certs/ca.crt\r"),
+        ("DKV_CERT", "certs/client.crt"),
+        ("DKV_KEY", "certs/client.key"),
+        ("DKV_FROM", &unused),
+        ("ETCDCTL_API", "3"),
+        ("ETCDCTL_ENDPOINTS", &clients),
+    ];
+    let member = start(serve(&scratch.0, &clients, &free_address()).env_clear().envs(shared), &clients);
+    let run = |line: &str, more: &[(&str, &str)]| {
+        let mut command = dkv();
+        command
+            .args(line.split(' '))
+            .current_dir(&scratch.0)
+            .env_clear()
+            .envs(shared)
+            .envs(more.iter().copied());
+        let output = command.output().expect("dkv runs");
+        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    // These stop before they connect, so a fault cannot send the later commands to the default address.
+    for (line, expected) in
+        [("get k", "--endpoints comes from DKV_ENDPOINTS"), ("import", "--from comes from DKV_FROM")]
+    {
+        let (code, error) = run(&format!("{line} --unknown"), &[]);
+        assert!(code == Some(2) && error.contains(expected), "{error}");
+    }
+    assert!(!run("shard move --unknown", &[]).1.contains("DKV_FROM"));
+    for line in ["get --serializable -- --endpoints", "status", "member list"] {
+        assert_eq!(run(line, &[]), (Some(0), String::new()), "{line}");
+    }
+    assert_eq!(run(&format!("get k --serializable --endpoints={unused}"), &[]).0, Some(1));
+    let warnings = "dkv: ignoring ETCDCTL_ENDPOINTS: dkv reads DKV_ENDPOINTS\n\
+                    dkv: ignoring ETCDCTL_HEX: dkv has no such variable\n";
+    assert_eq!(
+        run("status", &[("ETCDCTL_ENDPOINTS", &unused), ("ETCDCTL_HEX", "1")]),
+        (Some(0), warnings.to_owned())
+    );
+    member.signal("-TERM");
+    let (_, log) = member.ended();
+    assert!(!log.contains("ignoring"), "{log}");
+}
