@@ -89,3 +89,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The member will soon refuse connections. Raise its open-file limit.
+
+      - alert: DkvCertificateExpiring
+        expr: >-
+          dkv_tls_expiry_timestamp_seconds{job="dkv",kind!="crl"} < time() + 14 * 86400
+          or dkv_tls_expiry_timestamp_seconds{job="dkv",kind="crl"} < time()
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The file {{ $labels.file }} has expired, or expires within 14 days. Replace it.

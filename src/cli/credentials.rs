@@ -8,6 +8,7 @@ use clap::builder::BoolishValueParser;
 
 use super::auto_tls;
 use crate::api::geo::{LinkTls, RemoteError};
+use crate::tls::expiry::Kind;
 use crate::tls::suites::{Suites, SuitesError, Version, is_weak};
 use crate::tls::{self, AllowedNames, Credentials, CredentialsError, Files, Policy};
 
@@ -261,10 +262,10 @@ impl MemberTls {
         Suites::select(self.tls_min_version, self.tls_max_version, &self.cipher_suites)
     }
 
-    /// This member's own certificates.
-    pub(super) fn certificates(&self) -> impl Iterator<Item = &PathBuf> {
-        let outgoing = [&self.client_cert_file, &self.peer_client_cert_file, &self.geo_cert_file];
-        [&self.cert_file, &self.peer_cert_file].into_iter().chain(outgoing).flatten()
+    /// The certificate files of links.
+    pub(super) fn link_files(&self) -> Vec<(PathBuf, Kind)> {
+        let files = [(&self.geo_cert_file, Kind::Certificate), (&self.geo_trusted_ca_file, Kind::Authority)];
+        files.into_iter().filter_map(|(file, kind)| Some((file.clone()?, kind))).collect()
     }
 
     /// Whether clients on a TLS port need a certificate.

@@ -3,15 +3,25 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use super::CredentialsError;
+use super::expiry::{Kind, Validity};
 
 /// The largest file. It leaves room for a revocation list with 300,000 entries.
 const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// The inode, size and change time of a file, if it exists.
+pub(super) type Stamp = Option<(u64, u64, i64, i64)>;
+
+/// A value that changes when a file is written or replaced, even behind a symbolic link.
+pub(super) fn stamp(path: &Path) -> Stamp {
+    path.metadata().ok().map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+}
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
@@ -57,10 +67,13 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsErro
         .map_err(|_| CredentialsError::NoKey(path.to_owned()))
 }
 
-/// The serial numbers in a file of revocation lists, in PEM or DER.
+/// The serial numbers in a file of revocation lists, in PEM or DER. Adds the dates of the lists to `periods`.
 ///
 /// As in etcd, the file is trusted as it is. The check of rustls would refuse lists of version 1, which OpenSSL writes.
-pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, CredentialsError> {
+pub(super) fn revoked_serials(
+    path: &Path,
+    periods: &mut Vec<Validity>,
+) -> Result<BTreeSet<Vec<u8>>, CredentialsError> {
     let (bytes, invalid) = (content(path)?, || CredentialsError::NoRevocationList(path.to_owned()));
     let lists: Result<Vec<_>, _> =
         CertificateRevocationListDer::pem_slice_iter(text(&bytes).as_bytes()).collect();
@@ -70,6 +83,13 @@ pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, Credenti
     loop {
         let (after, list) = x509_parser::parse_x509_crl(rest).map_err(|_| invalid())?;
         serials.extend(list.iter_revoked_certificates().map(|revoked| revoked.serial().to_bytes_be()));
+        periods.extend(list.next_update().map(|end| Validity {
+            file: path.to_owned(),
+            kind: Kind::RevocationList,
+            subject: list.issuer().to_string(),
+            start: list.last_update(),
+            end,
+        }));
         if after.is_empty() {
             return Ok(serials);
         }

@@ -1,11 +1,12 @@
 //! TLS for clients and peers: this end's certificate, and the CAs that it trusts.
 //!
-//! Certificates and keys are PEM files. A thread reloads them periodically, so they can be replaced while a server runs
+//! Certificates and keys are PEM files. A thread reloads them when they change, so they can be replaced while a server runs
 //! and a stuck file delays no handshake.
 //!
 //! Left out: OCSP, and keys that are not in files.
 
 mod error;
+pub(crate) mod expiry;
 mod files;
 mod names;
 mod policy;
@@ -35,10 +36,10 @@ pub(crate) use self::policy::Policy;
 use self::refusals::Ends;
 use self::turns::in_turns;
 
-/// How often the revocation list is examined for a change.
-const REVOCATION_POLL: Duration = Duration::from_secs(1);
+/// How often the files are examined for a change.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often the files are reloaded.
+/// How often the files are reloaded even if their metadata shows no change.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The first byte of a connection on which TLS is spoken (RFC 8446 §5.1). Neither HTTP nor members begin with it.
@@ -85,9 +86,11 @@ pub(crate) struct Configs {
     pub(crate) verifies_clients: bool,
     /// Whether a peer may present a certificate that is for clients only.
     pub(crate) admits_client_only: bool,
+    /// Keeps the dates of these contents in the log and the metrics.
+    _periods: Arc<[expiry::Validity]>,
 }
 
-/// A certificate with its key, and the trusted CAs. The files are reloaded every minute. If a reload fails,
+/// A certificate with its key, and the trusted CAs. The files are reloaded when they change. If a reload fails,
 /// the previous contents stay in use.
 pub struct Credentials {
     certificate: PathBuf,
@@ -116,7 +119,7 @@ impl Credentials {
         Credentials::load_with(files, Policy::default(), protocols)
     }
 
-    /// Like [`Credentials::load`], with further settings. A changed revocation list causes a reload at once.
+    /// Like [`Credentials::load`], with further settings.
     pub(crate) fn load_with(
         files: Files,
         policy: Policy,
@@ -131,19 +134,19 @@ impl Credentials {
         policy: Policy,
         protocols: &'static [&'static [u8]],
     ) -> Result<Credentials, CredentialsError> {
-        let (mut stamp, mut read_at) = (policy.revocation_stamp(), Instant::now());
-        let poll = if policy.revocation_list.is_some() { REVOCATION_POLL } else { interval };
+        let (mut stamps, mut read_at) = (policy.stamps(&files), Instant::now());
         let loaded = Arc::new(Mutex::new((policy.read(&files, protocols)?, Instant::now())));
         let (certificate, shared, (stop, stopped)) =
             (files.certificate.clone(), Arc::clone(&loaded), mpsc::channel());
         let names_users = policy.names_users;
         let reload = move || {
-            while stopped.recv_timeout(poll) == Err(RecvTimeoutError::Timeout) {
-                let current = policy.revocation_stamp();
-                if current == stamp && read_at.elapsed() < interval {
+            while stopped.recv_timeout(POLL_INTERVAL.min(interval)) == Err(RecvTimeoutError::Timeout) {
+                let current = policy.stamps(&files);
+                let has_changed = current != stamps;
+                if !has_changed && read_at.elapsed() < interval {
                     continue;
                 }
-                (stamp, read_at) = (current, Instant::now());
+                (stamps, read_at) = (current, Instant::now());
                 let read = policy.read(&files, protocols);
                 let read =
                     read.inspect_err(|error| tracing::warn!("{error}; the previous files stay in use"));
@@ -151,6 +154,12 @@ impl Credentials {
                 loaded.1 = Instant::now();
                 if let Ok(configs) = read {
                     loaded.0 = configs;
+                    if has_changed {
+                        tracing::info!(
+                            "reloaded {} and the other TLS files of its port",
+                            files.certificate.display()
+                        );
+                    }
                 }
             }
         };

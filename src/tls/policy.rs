@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use sha2::{Digest, Sha256};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{self, ALL_VERSIONS, ClientConfig, RootCertStore, ServerConfig};
 
-use super::files::{certificates, key, revoked_serials};
+use super::expiry::{Kind, Validity, track};
+use super::files::{Stamp, certificates, key, revoked_serials, stamp};
 use super::suites::Suites;
 use super::verifier::{Incoming, Outgoing, Revoked};
 use super::{AllowedNames, Configs, CredentialsError, Files, is_for_servers};
@@ -36,10 +36,16 @@ fn invalid_pair(certificate: &Path, key: &Path) -> impl Fn(rustls::Error) -> Cre
 }
 
 impl Policy {
-    /// A value that changes when the revocation list does.
-    pub(super) fn revocation_stamp(&self) -> Option<(SystemTime, u64)> {
-        let metadata = self.revocation_list.as_ref()?.metadata().ok()?;
-        Some((metadata.modified().ok()?, metadata.len()))
+    /// A value that changes when any of the files does.
+    pub(super) fn stamps(&self, files: &Files) -> Vec<Stamp> {
+        let outgoing = self.client_pair.iter().flat_map(|(certificate, key)| [certificate, key]);
+        let optional = [&files.authorities, &self.revocation_list].into_iter().flatten();
+        [&files.certificate, &files.key]
+            .into_iter()
+            .chain(outgoing)
+            .chain(optional)
+            .map(|path| stamp(path))
+            .collect()
     }
 
     /// Reads all files. The new configurations resume no earlier session, so a revoked certificate cannot return by one.
@@ -47,7 +53,9 @@ impl Policy {
         let (chain, own_key) = (certificates(&files.certificate)?, key(&files.key)?);
         let secret =
             Sha256::new_with_prefix("dkv secret").chain_update(own_key.secret_der()).finalize().into();
-        let revoked = self.revocation_list.as_deref().map(revoked_serials).transpose()?;
+        let mut periods = Validity::of(&files.certificate, Kind::Certificate, &chain);
+        let revoked =
+            self.revocation_list.as_deref().map(|path| revoked_serials(path, &mut periods)).transpose()?;
         let revoked = Arc::new(Revoked(revoked.unwrap_or_default()));
         let (provider, mut versions) = (Arc::new(self.suites.provider()), ALL_VERSIONS.to_vec());
         versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
@@ -55,7 +63,9 @@ impl Policy {
         let (mut roots, mut incoming) = (RootCertStore::empty(), WebPkiClientVerifier::no_client_auth());
         if let Some(path) = &files.authorities {
             let invalid = |source| CredentialsError::InvalidAuthority { path: path.clone(), source };
-            for authority in certificates(path)? {
+            let authorities = certificates(path)?;
+            periods.extend(Validity::of(path, Kind::Authority, &authorities));
+            for authority in authorities {
                 roots.add(authority).map_err(|error| invalid(error.into()))?;
             }
             let chains =
@@ -78,6 +88,9 @@ impl Policy {
             Some((chain, own_key)) => (certificates(chain)?, key(own_key)?, invalid_pair(chain, own_key)),
             None => (chain, own_key, invalid_pair(&files.certificate, &files.key)),
         };
+        periods.extend(
+            self.client_pair.iter().flat_map(|(path, _)| Validity::of(path, Kind::Certificate, &chain)),
+        );
         let dials_as_client = self.client_pair.is_some() && !is_for_servers(&chain[0]);
         let roots = (!self.trusts_any_server).then(|| Arc::new(roots));
         let outgoing =
@@ -93,6 +106,7 @@ impl Policy {
             secret,
             verifies_clients: files.authorities.is_some(),
             admits_client_only: dials_as_client || self.names != AllowedNames::Any,
+            _periods: track(periods),
         })
     }
 }

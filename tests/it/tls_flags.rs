@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rcgen::{
     CertificateParams, CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams,
@@ -12,7 +13,7 @@ use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
 
 use crate::joining::{Process, spawn};
-use crate::release::program::{Member, Program, connect, eventually, initial_cluster};
+use crate::release::program::{Member, Program, connect, eventually, http, initial_cluster};
 use crate::server::free_port;
 
 const SELF_SIGNED: &str = "a/.auto-tls/client.crt";
@@ -251,4 +252,40 @@ fn a_setting_that_cannot_be_enforced_is_refused() {
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && error.contains(message), "{flags}: {error}");
     }
+}
+
+#[test]
+fn the_log_and_the_metrics_follow_the_expiry_of_the_files_in_use() {
+    let (dkv, port) = (with_certificates("tls-expiry"), free_port());
+    fs::write(dkv.path("crl"), revoking(&dkv, "c").der()).expect("there is space");
+    let flags = [files("", "a"), files("peer-", "b"), files("geo-", "c")].join(" ");
+    let _member = alone(&dkv, &format!("{flags} --peer-crl-file crl --listen-metrics-urls 127.0.0.1:{port}"));
+    let expiry = |file: &str, kind: &str| {
+        let name = format!("dkv_tls_expiry_timestamp_seconds{{file=\"{file}\",kind=\"{kind}\"}} ");
+        http(port, "GET /metrics", "", "").body.find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok())
+    };
+    assert_eq!(expiry("crl", "crl"), Some(4_733_510_400));
+    let replace = |name: &str, key: &str, end| {
+        let key = fs::read_to_string(dkv.path(&format!("certs/{key}.key"))).expect("it was issued");
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.not_after = (UNIX_EPOCH + Duration::from_secs(end)).into();
+        let issued =
+            params.self_signed(&KeyPair::from_pem(&key).expect("it is valid")).expect("the key can sign");
+        fs::write(dkv.path(&format!("certs/{name}.crt")), issued.pem()).expect("there is space");
+    };
+    let end = UNIX_EPOCH.elapsed().expect("the clock is set").as_secs() + 2;
+    let files = [("a", "certificate"), ("b", "certificate"), ("c", "certificate"), ("ca", "ca")];
+    files.iter().for_each(|(name, _)| replace(name, name, end));
+    for (name, kind) in files {
+        await_log(&dkv, "a", &format!("certs/{name}.crt: CN={name} expired on"));
+        assert_eq!(expiry(&format!("certs/{name}.crt"), kind), Some(end));
+    }
+    let later = end + 86_400;
+    replace("a", "b", later);
+    await_log(&dkv, "a", "cannot use certificate certs/a.crt");
+    assert_eq!(expiry("certs/a.crt", "certificate"), Some(end));
+    replace("a", "a", later);
+    eventually("the new date", || expiry("certs/a.crt", "certificate").filter(|date| *date == later));
+    await_log(&dkv, "a", "certs/a.crt: CN=a expires on");
 }

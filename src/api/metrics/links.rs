@@ -9,14 +9,14 @@ use crate::node::client::Client;
 use crate::node::monitor::links::LinkStatus;
 
 /// Percent-encodes unusual bytes, because the encoder does not escape label values.
-fn prefix_label(prefix: &[u8]) -> (&'static str, String) {
+pub(super) fn encoded_label(name: &'static str, value: &[u8]) -> (&'static str, String) {
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"\\%".contains(byte);
     let encode = |byte| if is_plain(byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
-    ("prefix", prefix.iter().map(encode).collect())
+    (name, value.iter().map(encode).collect())
 }
 
 fn labels(link: &LinkStatus) -> Labels {
-    vec![("link", link.name.clone()), prefix_label(link.prefix.as_bytes())]
+    vec![("link", link.name.clone()), encoded_label("prefix", link.prefix.as_bytes())]
 }
 
 pub(super) fn export(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
@@ -41,6 +41,7 @@ pub(super) fn export(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
     let lags = links.iter().filter_map(|link| Some((labels(link), link.lag_ms? as f64 / 1e3)));
     out.family(Gauge, "dkv_geo_lag_seconds", "How far this cluster is behind the other.", lags.collect())?;
     let spaces = client.geo().spaces;
-    let tombstones = spaces.iter().map(|space| (vec![prefix_label(&space.prefix)], space.tombstones));
+    let tombstones =
+        spaces.iter().map(|space| (vec![encoded_label("prefix", &space.prefix)], space.tombstones));
     out.family(Gauge, "dkv_geo_tombstones", "Deletes that are kept for other clusters.", tombstones.collect())
 }

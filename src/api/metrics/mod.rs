@@ -12,6 +12,7 @@
 //! Left out: request latencies, which the [request log](super::log) has.
 
 mod calls;
+mod certificates;
 mod groups;
 mod links;
 
@@ -177,6 +178,7 @@ impl Collector for MemberMetrics {
         self.leases(out)?;
         self.repair(out)?;
         self.quic(out)?;
+        certificates::export(out)?;
         links::export(out, &self.client)?;
         self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.standing().id))?;
         self.grpc(out)?;

@@ -44,8 +44,7 @@ use crate::node::wal::SEGMENT_BYTES;
 use crate::raft::Raft;
 use crate::replica::{Rules, SnapshotPolicy};
 use crate::shard::{ChangeError, GROUPS_MAX, Map};
-use crate::tls::Credentials;
-use crate::tools::doctor;
+use crate::tls::{Credentials, expiry};
 use crate::tools::supervisor::Event;
 pub(super) use crate::tools::up::DEFAULT_TOKEN;
 
@@ -221,6 +220,7 @@ struct Plan {
     /// What it needs to speak TLS with clients.
     credentials: Option<Arc<Credentials>>,
     link_tls: Option<LinkTls>,
+    link_files: Vec<(PathBuf, expiry::Kind)>,
     link_user: Option<UserFile>,
     /// What its operator should know before it runs.
     warnings: BTreeSet<String>,
@@ -280,6 +280,7 @@ where
     let outcome = runtime::new().map_err(ServeError::Runtime).and_then(|runtime| {
         let signals =
             Signals::install(plan.until_input_ends, grace, logger.clone()).map_err(ServeError::Runtime)?;
+        expiry::watch(plan.link_files.clone()).map_err(ServeError::Runtime)?;
         runtime::run(runtime, serve::<R, D>(plan, &signals, disk, place_consensus))
     });
     match outcome {
@@ -376,8 +377,6 @@ fn plan(program: Program, mut arguments: Arguments) -> Result<Plan, ConfigError>
              --advertise-client-urls"
         )
     });
-    let certificates =
-        arguments.credentials.certificates().flat_map(|path| doctor::certificate_warnings(path));
     let open = clients
         .iter()
         .chain(&http_clients)
@@ -387,8 +386,8 @@ fn plan(program: Program, mut arguments: Arguments) -> Result<Plan, ConfigError>
             "{url} serves clients in plain text and without client certificates: use https:// to require them"
         )
     });
-    let warnings = certificates
-        .chain(tls_warnings)
+    let warnings = tls_warnings
+        .into_iter()
         .chain(nowhere)
         .chain(open)
         .chain(unused)
@@ -424,6 +423,7 @@ fn plan(program: Program, mut arguments: Arguments) -> Result<Plan, ConfigError>
         watchers,
         credentials,
         link_user: arguments.geo_user_file.clone().map(UserFile::open).transpose()?,
+        link_files: arguments.credentials.link_files(),
         link_tls: arguments.credentials.for_links()?,
         warnings,
         log: arguments.log,

@@ -7,15 +7,13 @@ use x509_parser::pem::Pem;
 use x509_parser::time::ASN1Time;
 
 use super::{Finding, Problem};
+use crate::tls::expiry::SOON_DAYS;
 
 const DAY_SECONDS: i64 = 86_400;
 
-/// A certificate that expires within this many days gets a warning.
-const SOON_DAYS: i64 = 30;
-
 /// The remedy for an expired certificate.
 pub(super) const RENEW: &str =
-    "Replace the certificate file; members reload it within a minute. `dkv cert` can issue a new certificate";
+    "Replace the certificate file; members reload it at once. `dkv cert` can issue a new certificate";
 
 /// # Errors
 /// The file cannot be read.

@@ -248,13 +248,6 @@ impl Diagnosis {
     }
 }
 
-/// The warnings that a member logs at startup if its certificate is invalid or expires soon.
-pub(crate) fn certificate_warnings(path: &Path) -> Vec<String> {
-    // The member has already loaded the file, and reported any read error.
-    let findings = certificate::examine(path).unwrap_or_default().into_iter();
-    findings.map(|Finding { place, reason, remedy, .. }| format!("{place}: {reason}. {remedy}")).collect()
-}
-
 /// Examines directories, certificate files and member addresses.
 ///
 /// # Errors

@@ -39,8 +39,12 @@ tests:
       - { series: 'dkv_geo_link_up{job="dkv",instance="failing"}', values: 0+0x40 }
       - { series: 'process_open_fds{job="dkv",instance="failing"}', values: 90+0x40 }
       - { series: 'process_max_fds{job="dkv",instance="failing"}', values: 100+0x40 }
+      - { series: 'dkv_tls_expiry_timestamp_seconds{job="dkv",instance="healthy",kind="ca"}', values: 2000000+0x40 }
+      - { series: 'dkv_tls_expiry_timestamp_seconds{job="dkv",instance="healthy",kind="crl"}', values: 90000+0x40 }
+      - { series: 'dkv_tls_expiry_timestamp_seconds{job="dkv",instance="failing",kind="ca"}', values: 90000+0x40 }
+      - { series: 'dkv_tls_expiry_timestamp_seconds{job="dkv",instance="failing",kind="crl"}', values: 60+0x40 }
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples:
-          - { labels: '{instance="failing"}', value: 13 }
+          - { labels: '{instance="failing"}', value: 15 }
