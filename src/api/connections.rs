@@ -235,6 +235,9 @@ async fn open(
     // The buffer keeps the first byte. Later reads bypass it.
     let mut stream = Box::new(BufReader::with_capacity(1, stream));
     if *stream.fill_buf().await?.first().ok_or(io::ErrorKind::UnexpectedEof)? != tls::HANDSHAKE {
+        if credentials.allows_plain_text {
+            return Ok(Opened { stream, service, uses_tls: false, name: None });
+        }
         refusals::log_plain_text(ends);
         return Ok(Opened { stream, service: Service::Nothing, uses_tls: false, name: None });
     }

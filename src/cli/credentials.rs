@@ -36,10 +36,10 @@ pub(super) struct MemberTls {
     /// Private key of --peer-cert-file
     #[arg(long, value_name = "FILE")]
     peer_key_file: Option<PathBuf>,
-    /// CA for peer certificates
+    /// CA for peer certificates; setting it makes them mandatory
     #[arg(long, value_name = "FILE")]
     peer_trusted_ca_file: Option<PathBuf>,
-    /// Require peer certificates; --peer-cert-file implies this
+    /// Require peer certificates; --peer-trusted-ca-file implies this
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     peer_client_cert_auth: bool,
     /// Use a self-signed certificate on the client port, unless --cert-file is set
@@ -105,6 +105,8 @@ pub(super) enum TlsFlagsError {
         "--{prefix}client-cert-auth needs --{prefix}trusted-ca-file, the CA of the certificates to accept"
     )]
     MissingAuthority { prefix: &'static str },
+    #[error("--{prefix}{flag} needs TLS: set --{prefix}cert-file and --{prefix}key-file")]
+    MissingKeyPair { prefix: &'static str, flag: &'static str },
     #[error("TLS needs both --{prefix}cert-file and --{prefix}key-file")]
     IncompleteKeyPair { prefix: &'static str },
     #[error(transparent)]
@@ -146,6 +148,10 @@ fn files(
         }
         (Some(_), Some(_)) => Err(TlsFlagsError::MissingAuthority { prefix }),
         (None, None) if !requires_certificate && authorities.is_none() => Ok(None),
+        (None, None) => {
+            let flag = if requires_certificate { "client-cert-auth" } else { "trusted-ca-file" };
+            Err(TlsFlagsError::MissingKeyPair { prefix, flag })
+        }
         _ => Err(TlsFlagsError::IncompleteKeyPair { prefix }),
     }
 }
@@ -227,7 +233,10 @@ impl MemberTls {
             (peer_names, peer_ca),
             (peer_hosts, peer_ca),
             (("peer-crl-file", self.peer_crl_file.is_some()), peer_ca),
-            (("peer-client-cert-file", self.peer_client_cert_file.is_some()), peer_ca),
+            (
+                ("peer-client-cert-file", self.peer_client_cert_file.is_some()),
+                ("peer-cert-file", self.peer_cert_file.is_some()),
+            ),
         ] {
             if is_set && !is_present {
                 return Err(TlsFlagsError::Needs(flag, needed));
@@ -244,6 +253,10 @@ impl MemberTls {
             self.peer_auto_tls.then_some(
                 "--peer-auto-tls encrypts peer traffic but authenticates no peer: `dkv cert` issues certificates that do",
             ),
+            self.lacks_peer_authority().then_some(
+                "the peer port authenticates no peer, and this member connects only to peers with a certificate from \
+                 one of the system's CAs: set --peer-trusted-ca-file",
+            ),
             (allows_any && chain.is_some_and(|chain| !tls::is_for_servers(&chain[0]))).then_some(
                 "--peer-client-cert-file is for clients only, so every client certificate from the peer CA is \
                  accepted as a peer: set --peer-cert-allowed-cn",
@@ -256,6 +269,10 @@ impl MemberTls {
         let weak =
             weak.map(|name| format!("the cipher suite {name:?} stays off: it lacks forward secrecy or AEAD"));
         warnings.into_iter().flatten().map(str::to_owned).chain(weak)
+    }
+
+    fn lacks_peer_authority(&self) -> bool {
+        self.peer_cert_file.is_some() && self.peer_trusted_ca_file.is_none() && !self.peer_auto_tls
     }
 
     fn suites(&self) -> Result<Suites, SuitesError> {
@@ -283,6 +300,7 @@ impl MemberTls {
             names: allowed_hosts(&self.client_cert_allowed_hostname)?,
             revocation_list: self.client_crl_file.clone(),
             client_pair: outgoing.map(|pair| (pair.certificate, pair.key)),
+            server_authorities: None,
             trusts_any_server: false,
             names_users: client_cert_auth,
         };
@@ -307,7 +325,6 @@ impl MemberTls {
     pub(super) fn for_members(&self) -> Result<Option<Credentials>, TlsFlagsError> {
         let MemberTls { peer_cert_file, peer_key_file, peer_trusted_ca_file, peer_client_cert_auth, .. } =
             self.clone();
-        let requires_certificate = peer_client_cert_auth || peer_cert_file.is_some() && !self.peer_auto_tls;
         let (certificate, key) = (self.peer_client_cert_file.clone(), self.peer_client_key_file.clone());
         let outgoing = files("peer-client-", certificate, key, None, false)?;
         let policy = Policy {
@@ -319,10 +336,11 @@ impl MemberTls {
             revocation_list: self.peer_crl_file.clone(),
             client_pair: outgoing.map(|pair| (pair.certificate, pair.key)),
             names_users: false,
+            server_authorities: self.lacks_peer_authority().then(tls::system_authorities).flatten(),
             trusts_any_server: self.peer_auto_tls,
         };
         let files =
-            files("peer-", peer_cert_file, peer_key_file, peer_trusted_ca_file, requires_certificate)?;
+            files("peer-", peer_cert_file, peer_key_file, peer_trusted_ca_file, peer_client_cert_auth)?;
         Ok(files.map(|files| Credentials::load_with(files, policy, &[])).transpose()?)
     }
 }

@@ -26,7 +26,7 @@ pub(super) enum InitialClusterError {
     InvalidName(String),
     #[error("{0:?} has no name, and each member of a new cluster needs one")]
     MissingName(String),
-    #[error("{name} is at {url}, but --peer-cert-file is {}", if url.uses_tls { "not set" } else { "set, so peers use TLS" })]
+    #[error("{name} is at {url}, but {}", if url.uses_tls { "--peer-cert-file is not set" } else { "this member has a peer certificate, so peers use TLS" })]
     SchemeMismatch { name: String, url: Url },
     #[error("--listen-peer-urls {0} needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file")]
     MissingPeerCertificate(Url),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
@@ -60,6 +60,18 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
         .ok()
         .filter(|found| !found.is_empty())
         .ok_or_else(|| CredentialsError::NoCertificate(path.to_owned()))
+}
+
+/// The file with the CAs that the operating system trusts, if it has one.
+pub(crate) fn system_authorities() -> Option<PathBuf> {
+    let usual = [
+        "/etc/ssl/certs/ca-certificates.crt",
+        "/etc/pki/tls/certs/ca-bundle.crt",
+        "/etc/ssl/ca-bundle.pem",
+        "/etc/ssl/cert.pem",
+    ];
+    let chosen = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()).map(PathBuf::from);
+    chosen.or_else(|| usual.into_iter().map(PathBuf::from).find(|path| path.exists()))
 }
 
 pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {

@@ -30,7 +30,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub use self::error::{CredentialsError, EXPIRED, HandshakeError, explain};
-pub(crate) use self::files::{certificates, read_pem};
+pub(crate) use self::files::{certificates, read_pem, system_authorities};
 pub(crate) use self::names::{AllowedNames, ClientName, names_host};
 pub(crate) use self::policy::Policy;
 use self::refusals::Ends;
@@ -96,6 +96,8 @@ pub struct Credentials {
     certificate: PathBuf,
     /// See [`Policy::names_users`].
     pub(crate) names_users: bool,
+    /// Whether the port also serves clients that do not use TLS.
+    pub(crate) allows_plain_text: bool,
     /// The last valid content of the files, and when a reload last ended or was reported as stuck.
     loaded: Arc<Mutex<(Configs, Instant)>>,
     /// Dropping this ends the reloading thread.
@@ -167,7 +169,13 @@ impl Credentials {
             .name("certificates".to_owned())
             .spawn(reload)
             .map_err(CredentialsError::Thread)?;
-        Ok(Credentials { certificate, names_users, loaded, _stop: stop })
+        Ok(Credentials { certificate, names_users, allows_plain_text: false, loaded, _stop: stop })
+    }
+
+    /// The same credentials, for another port.
+    pub(crate) fn for_port(&self, allows_plain_text: bool) -> Credentials {
+        let (certificate, loaded) = (self.certificate.clone(), Arc::clone(&self.loaded));
+        Credentials { certificate, allows_plain_text, loaded, _stop: self._stop.clone(), ..*self }
     }
 
     /// The last valid content of the files.

@@ -21,6 +21,8 @@ pub(crate) struct Policy {
     pub(crate) revocation_list: Option<PathBuf>,
     /// The certificate and key for outgoing connections, if they have their own.
     pub(crate) client_pair: Option<(PathBuf, PathBuf)>,
+    /// CAs that only outgoing connections trust.
+    pub(crate) server_authorities: Option<PathBuf>,
     /// Whether outgoing connections accept every certificate.
     pub(crate) trusts_any_server: bool,
     /// Whether a client's certificate names its user, so that it needs no password.
@@ -39,7 +41,8 @@ impl Policy {
     /// A value that changes when any of the files does.
     pub(super) fn stamps(&self, files: &Files) -> Vec<Stamp> {
         let outgoing = self.client_pair.iter().flat_map(|(certificate, key)| [certificate, key]);
-        let optional = [&files.authorities, &self.revocation_list].into_iter().flatten();
+        let optional =
+            [&files.authorities, &self.server_authorities, &self.revocation_list].into_iter().flatten();
         [&files.certificate, &files.key]
             .into_iter()
             .chain(outgoing)
@@ -92,6 +95,9 @@ impl Policy {
             self.client_pair.iter().flat_map(|(path, _)| Validity::of(path, Kind::Certificate, &chain)),
         );
         let dials_as_client = self.client_pair.is_some() && !is_for_servers(&chain[0]);
+        if let Some(path) = &self.server_authorities {
+            roots.add_parsable_certificates(certificates(path)?);
+        }
         let roots = (!self.trusts_any_server).then(|| Arc::new(roots));
         let outgoing =
             Arc::new(Outgoing { roots, revoked, algorithms: provider.signature_verification_algorithms });

@@ -289,3 +289,30 @@ fn the_log_and_the_metrics_follow_the_expiry_of_the_files_in_use() {
     eventually("the new date", || expiry("certs/a.crt", "certificate").filter(|date| *date == later));
     await_log(&dkv, "a", "certs/a.crt: CN=a expires on");
 }
+
+#[test]
+fn peers_without_a_ca_trust_that_of_the_system_and_admit_no_newcomer() {
+    let (dkv, [a, b, c]) = (with_certificates("tls-system-ca"), ports());
+    let pair = "--peer-cert-file certs/a.crt --peer-key-file certs/a.key";
+    let flags = format!("{pair} {}", initial_cluster(&[("a", a), ("b", b)]));
+    let members = ["a", "b"].map(|name| dkv.serve(name, &flags, &[("SSL_CERT_FILE", "certs/ca.crt")]));
+    dkv.retry(&members[0], "put key value");
+    await_log(&dkv, "a", "the peer port authenticates no peer");
+    let _trusting = spawn(&dkv, "c", c, &format!("{} --join 127.0.0.1:{a}", files("peer-", "c")));
+    await_log(&dkv, "c", "dkv config set open-join on");
+    let _distrusting = spawn(&dkv, "d", free_port(), &format!("{pair} --join 127.0.0.1:{a}"));
+    await_log(&dkv, "d", "UnknownIssuer");
+}
+
+#[test]
+fn only_an_address_with_both_schemes_serves_both() {
+    let (dkv, both) = (with_certificates("tls-both-schemes"), format!("127.0.0.1:{}", free_port()));
+    let member =
+        alone(&dkv, &format!("{} --listen-client-urls http://{both},https://{both}", files("", "a")));
+    let serves =
+        |line: &str, address: &str| dkv.run(&format!("{line} --endpoints {address}")).status.success();
+    let plain = "get key --serializable";
+    assert!(serves(plain, &both) && serves(&read_as("b"), &both));
+    assert!(!serves(plain, &member.endpoint()) && !serves(&format!("{plain} --cacert certs/ca.crt"), &both));
+    await_log(&dkv, "a", "serves clients in plain text");
+}

@@ -49,7 +49,7 @@ pub(super) enum JoinFlagsError {
     LearnerWithoutJoin,
     #[error("the initial members of a cluster are voters: omit --learner and --spare, or --bootstrap-expect")]
     InitialLearner,
-    #[error("--join has {0}, but --peer-cert-file is {state}", state = if .0.uses_tls { "not set" } else { "set, so peers use TLS" })]
+    #[error("--join has {0}, but {state}", state = if .0.uses_tls { "--peer-cert-file is not set" } else { "this member has a peer certificate, so peers use TLS" })]
     SchemeMismatch(Url),
     #[error("with --join, a name can have at most {NAME_BYTES_MAX} bytes and a peer URL {URL_BYTES_MAX}")]
     TooLong,

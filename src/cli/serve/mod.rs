@@ -409,11 +409,18 @@ fn plan(program: Program, mut arguments: Arguments) -> Result<Plan, ConfigError>
     }
     let is_on_disk = extras.engine.is_on_disk();
     let founders = members.iter().enumerate().filter(|_| is_founder);
+    let peers: Vec<_> =
+        listen.iter().chain(listen.is_empty().then_some(own)).map(|url| url.address.clone()).collect();
+    peers.iter().for_each(|address| ports.plan(address, "peers"));
+    let [clients, http_clients, watchers] = [clients, http_clients, watchers].map(ClientUrl::merge);
+    for (urls, purpose) in [(&clients, "clients"), (&http_clients, "HTTP clients"), (&watchers, "metrics")] {
+        urls.iter().for_each(|url| ports.plan(&url.address, purpose));
+    }
     Ok(Plan {
         program,
         api: arguments.api,
         forces_new_cluster: arguments.force_new_cluster,
-        peers: listen.iter().chain(listen.is_empty().then_some(own)).map(|url| url.address.clone()).collect(),
+        peers,
         links: Links::new(peer_credentials),
         uses_quic,
         joining,

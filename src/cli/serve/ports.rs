@@ -13,7 +13,11 @@ const PEER_PORT: u16 = 2380;
 
 /// The listeners on the chosen addresses.
 #[derive(Default)]
-pub(super) struct Ports(BTreeMap<String, TcpListener>);
+pub(super) struct Ports {
+    held: BTreeMap<String, TcpListener>,
+    /// All addresses that the member listens on, each with its purpose.
+    planned: Vec<(String, &'static str)>,
+}
 
 fn resolve(address: &str) -> io::Result<SocketAddr> {
     // As a listener does, this prefers IPv4.
@@ -29,10 +33,38 @@ fn route_to(seeds: &[Url]) -> io::Result<IpAddr> {
     socket.connect(seed).and_then(|()| socket.local_addr()).map(|address| address.ip())
 }
 
+/// Whether two listeners would need the same port of the same interface.
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    one == other || one.port() == other.port() && (one.ip().is_unspecified() || other.ip().is_unspecified())
+}
+
 impl Ports {
+    /// Records that the member will listen on `address`.
+    pub(super) fn plan(&mut self, address: &str, purpose: &'static str) {
+        self.planned.push((address.to_owned(), purpose));
+    }
+
+    /// Adds the cause to the error of a listener, if the member's own addresses clash.
+    pub(super) fn explain(&self, address: &str, error: io::Error) -> io::Error {
+        if error.kind() != io::ErrorKind::AddrInUse {
+            return error;
+        }
+        let clashes = self.planned.iter().filter(|(other, _)| {
+            other == address
+                || resolve(address).is_ok_and(|own| resolve(other).is_ok_and(|other| overlap(own, other)))
+        });
+        let clashes = Vec::from_iter(clashes.map(|(address, purpose)| format!("{address} for {purpose}")));
+        if clashes.len() < 2 {
+            return error;
+        }
+        let cause =
+            format!("this member's own addresses overlap ({}): change or omit one", clashes.join(", "));
+        io::Error::new(error.kind(), cause)
+    }
+
     /// The listener on an address, if this has chosen it.
     pub(super) fn take(&mut self, address: &str) -> Option<io::Result<tokio::net::TcpListener>> {
-        let listener = self.0.remove(address)?;
+        let listener = self.held.remove(address)?;
         Some(listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener)))
     }
 
@@ -42,7 +74,7 @@ impl Ports {
             let wanted = resolve(&address).ok()?;
             let listener = TcpListener::bind(wanted).ok()?;
             let address = if wanted.port() == 0 { listener.local_addr().ok()?.to_string() } else { address };
-            self.0.insert(address.clone(), listener);
+            self.held.insert(address.clone(), listener);
             Some(address)
         })
     }

@@ -156,7 +156,7 @@ async fn listen(
     };
     listeners.map_err(|source| {
         Event::ListenFailed { address: address.to_owned() }.report();
-        ServeError::Listen { address: address.to_owned(), source }
+        ServeError::Listen { address: address.to_owned(), source: held.explain(address, source) }
     })
 }
 
@@ -210,9 +210,12 @@ where
         .collect();
     let (mut listeners, mut socket_files) = (Vec::new(), Vec::new());
     for (url, service) in urls {
-        let credentials = credentials.clone().filter(|_| url.uses_tls);
+        let credentials = url.credentials(credentials.as_deref());
         if url.is_unix {
-            let failed = |source| ServeError::Listen { address: url.to_string(), source };
+            let failed = |source| ServeError::Listen {
+                address: url.to_string(),
+                source: plan.ports.explain(&url.address, source),
+            };
             let (listener, file) = listen_unix(&url.address).await.map_err(failed)?;
             listeners.push((Listener::Unix(listener), credentials, service));
             socket_files.push(file);

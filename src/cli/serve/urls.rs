@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 
 use crate::cli::initial_cluster::{InitialClusterError, Url};
+use crate::tls::Credentials;
 
 /// An address for clients.
 #[derive(Clone)]
@@ -12,22 +14,48 @@ pub(super) struct ClientUrl {
     pub(super) address: String,
     pub(super) is_unix: bool,
     pub(super) uses_tls: bool,
+    /// Whether the address is listed both with and without TLS.
+    is_mixed: bool,
 }
 
 impl ClientUrl {
     /// `uses_tls` applies to the addresses without a scheme.
     pub(super) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<ClientUrl>, InitialClusterError> {
         let parse = |text: &String| match text.split_once("://") {
-            Some((scheme @ ("unix" | "unixs"), path)) if !path.is_empty() => {
-                Ok(ClientUrl { address: path.to_owned(), is_unix: true, uses_tls: scheme == "unixs" })
-            }
+            Some((scheme @ ("unix" | "unixs"), path)) if !path.is_empty() => Ok(ClientUrl {
+                address: path.to_owned(),
+                is_unix: true,
+                is_mixed: false,
+                uses_tls: scheme == "unixs",
+            }),
             _ => Url::parse(text, uses_tls).map(|Url { address, uses_tls }| ClientUrl {
                 address,
                 is_unix: false,
+                is_mixed: false,
                 uses_tls,
             }),
         };
         texts.iter().map(parse).collect()
+    }
+
+    /// Keeps one URL for each address. As in etcd, an address that is listed with both schemes serves both.
+    pub(super) fn merge(urls: Vec<ClientUrl>) -> Vec<ClientUrl> {
+        let mut merged: Vec<ClientUrl> = Vec::new();
+        for url in urls {
+            match merged.iter_mut().find(|first| first.address == url.address && first.is_unix == url.is_unix)
+            {
+                Some(first) => first.is_mixed |= first.uses_tls != url.uses_tls,
+                None => merged.push(url),
+            }
+        }
+        merged
+    }
+
+    /// The credentials for a listener on this address, if it serves TLS.
+    pub(super) fn credentials(&self, member: Option<&Credentials>) -> Option<Arc<Credentials>> {
+        member
+            .filter(|_| self.uses_tls || self.is_mixed)
+            .map(|member| Arc::new(member.for_port(self.is_mixed)))
     }
 
     pub(super) fn is_wildcard(&self) -> bool {

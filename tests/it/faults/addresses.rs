@@ -38,3 +38,21 @@ fn a_member_is_added_once_and_joins_under_another_spelling() {
     let second = start("b", [&format!("{cluster},b=127.0.0.1:{b}"), "--initial-cluster-state=existing"]);
     assert!((0..50).any(|_| second.asked(&["get", "key"]) == (true, "key\nvalue\n".to_owned())));
 }
+
+#[test]
+fn a_clash_among_the_addresses_of_one_member_is_named() {
+    let (scratch, port) = (Scratch::new("own-addresses"), free_port());
+    let peers = format!("--initial-advertise-peer-urls=127.0.0.1:{}", free_port());
+    for (kind, host, purpose) in [
+        ("peer", "localhost", "peers"),
+        ("metrics", "127.0.0.1", "metrics"),
+        ("client-http", "127.0.0.1", "HTTP clients"),
+    ] {
+        let flag = format!("--listen-{kind}-urls={host}:{port}");
+        let (_, log) = Serve::start(&scratch.0, port, &[&peers, &flag]).err().expect(&flag);
+        assert!(
+            log.contains("own addresses overlap") && log.contains(&format!("{port} for {purpose}")),
+            "{log}"
+        );
+    }
+}
