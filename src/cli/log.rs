@@ -30,11 +30,14 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct LogOptions {
     /// Log level; debug logs every request
-    #[arg(long, value_name = "LEVEL", default_value = "info")]
+    #[arg(long, value_name = "LEVEL", default_value = "info", ignore_case = true)]
     log_level: Level,
     /// Log format
-    #[arg(long, value_name = "FORMAT", default_value = "text")]
+    #[arg(long, value_name = "FORMAT", default_value = "text", default_value_if("logger", "zap", "json"))]
     log_format: Format,
+    /// etcd's logger; zap makes json the default of --log-format
+    #[arg(id = "logger", long = "logger", value_name = "LOGGER", value_parser = ["zap", "capnslog"])]
+    _logger: Option<String>,
     /// Where to write the log: stderr, stdout, or files to append to
     #[arg(long, value_name = "OUTPUT,…", value_delimiter = ',', default_value = "stderr")]
     log_outputs: Vec<String>,
@@ -154,7 +157,9 @@ where
                 let mut object = Fields(Map::new());
                 event.record(&mut object);
                 let level = event.metadata().level().as_str().to_lowercase();
-                let line = LineJson { fields: object.0, time, level, member: &self.member };
+                let msg = object.0.get("message").cloned().unwrap_or_else(|| "".into());
+                let line =
+                    LineJson { fields: object.0, time: &time, ts: &time, msg, level, member: &self.member };
                 writer.write_str(&json::line(&line))
             }
         }
@@ -165,7 +170,11 @@ where
 struct LineJson<'a> {
     #[serde(flatten)]
     fields: Map<String, Value>,
-    time: String,
+    time: &'a str,
+    /// etcd's name for `time`.
+    ts: &'a str,
+    /// etcd's name for `message`.
+    msg: Value,
     level: String,
     member: &'a str,
 }

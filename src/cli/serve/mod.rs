@@ -60,7 +60,7 @@ const LOG_BYTES_ON_DISK: u64 = 32 << 20;
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct Arguments {
     /// Name of this member; with --join, an unnamed one is called member-ID [default: default]
-    #[arg(long)]
+    #[arg(long, value_parser = member_name)]
     name: Option<String>,
     /// Region of this member, such as eu: 1 to 32 characters from a-z, 0-9 and -
     #[arg(long, value_name = "NAME")]
@@ -153,11 +153,17 @@ pub(super) struct Arguments {
     until_input_ends: bool,
 }
 
+fn member_name(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || text.contains('=') {
+        Err("a name cannot be empty or contain =")
+    } else {
+        Ok(text.to_owned())
+    }
+}
+
 /// Why the configuration is invalid. The exit status is [`USAGE`].
 #[derive(Debug, thiserror::Error)]
 enum ConfigError {
-    #[error(transparent)]
-    Settings(#[from] SettingsError),
     #[error(transparent)]
     InitialCluster(#[from] InitialClusterError),
     #[error(transparent)]
@@ -253,20 +259,24 @@ fn serve_as<R: Rules, D>(
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
-    let planned =
-        settings::complete(program, flags, std::env::vars_os().collect()).map_err(ConfigError::from);
-    let (plan, ignored) =
-        match planned.and_then(|(arguments, ignored)| Ok((plan(program, arguments)?, ignored))) {
-            Ok(planned) => planned,
-            Err(ConfigError::Settings(SettingsError::Arguments(error))) => {
+    let (arguments, ignored, origins) =
+        match settings::complete(program, flags, std::env::vars_os().collect()) {
+            Ok(completed) => completed,
+            Err(SettingsError::Arguments(error)) => {
                 error.print().ok();
                 return ExitCode::from(USAGE);
             }
             Err(error) => return fail(USAGE, &error),
         };
+    let plan = match plan(program, arguments) {
+        Ok(plan) => plan,
+        Err(error) => return fail(USAGE, &origins.locate(&error)),
+    };
     let logger = match plan.log.install(&plan.name) {
         Ok(logger) => logger,
-        Err(error) => return fail(FAILED, &format_args!("cannot start the logger: {error}")),
+        Err(error) => {
+            return fail(FAILED, &format_args!("cannot start the logger: {}", origins.locate(&error)));
+        }
     };
     // A supervisor warns once for all its members.
     if let Some(warning) = super::build_warning()
@@ -286,7 +296,8 @@ where
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
-            tracing::error!("{reason}");
+            let was_running = matches!(reason, ServeError::Stopped(_) | ServeError::GroupStopped(_));
+            tracing::error!("{}", if was_running { reason.to_string() } else { origins.locate(&reason) });
             ExitCode::from(FAILED)
         }
     }

@@ -51,7 +51,7 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
          experimental-compact-hash-check-enabled experimental-compact-hash-check-time feature-gates",
         Works,
     ),
-    ("log-level log-format log-outputs", Works),
+    ("log-level log-format log-outputs logger", Works),
     ("wal-dir", Ignored("the write-ahead log stays in the data directory")),
     (
         "max-snapshots max-wals",
@@ -97,7 +97,7 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
         Ignored("the system chooses the source address of peer connections"),
     ),
     ("metrics", Ignored("dkv always exports all its metrics")),
-    ("logger debug log-package-levels", Ignored("use --log-level and --log-format")),
+    ("debug log-package-levels log-output", Ignored("use --log-level and --log-outputs")),
     (
         "enable-log-rotation log-rotation-config-json",
         Ignored("dkv does not rotate log files; use journald, or logrotate with copytruncate"),
@@ -117,6 +117,12 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
          proxy-read-timeout",
         Ignored("dkv has no v2 API and no v2 proxy"),
     ),
+    ("enable-v2 experimental-enable-v2v3", Ignored("dkv has no v2 API, so clients must use v3")),
+    (
+        "cluster-active-size cluster-remove-delay cluster-sync-interval max-result-buffer max-retry-attempts \
+         peer-heartbeat-interval peer-election-timeout retry-interval",
+        Ignored("etcd ignores it too"),
+    ),
     (
         "discovery-fallback discovery-proxy discovery-srv-name discovery-dial-timeout discovery-request-timeout \
          discovery-keepalive-time discovery-keepalive-timeout",
@@ -126,10 +132,6 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
         "discovery discovery-srv discovery-token discovery-endpoints discovery-cert discovery-key discovery-cacert \
          discovery-user discovery-password discovery-insecure-transport discovery-insecure-skip-tls-verify",
         Refused { unless: None, advice: "list the members in --initial-cluster, or use --join" },
-    ),
-    (
-        "enable-v2 experimental-enable-v2v3",
-        Refused { unless: Some("false"), advice: "dkv has no v2 API; switch the clients to v3" },
     ),
     (
         "proxy",
@@ -155,6 +157,7 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
                      --peer-cert-allowed-hostname",
         },
     ),
+    ("client-cert-allowed-cn", Refused { unless: None, advice: "use --client-cert-allowed-hostname" }),
     (
         "ca-file peer-ca-file",
         Refused { unless: None, advice: "use --trusted-ca-file and --peer-trusted-ca-file" },

@@ -9,13 +9,16 @@ use toml::de::{DeTable, DeValue};
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::TScalarStyle;
 
-use super::{Found, SettingsError, Source};
+use super::{Found, SettingsError, Source, lookalikes};
 
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The keys of etcd's file whose values are mappings.
 const SECTIONS: [&str; 4] =
     ["client-transport-security", "peer-transport-security", "socket-options", "discovery-config"];
+
+/// The keys of etcd's file for which 0 asks for the default, and whose flags refuse 0.
+const ZERO_IS_DEFAULT: [&str; 2] = ["self-signed-cert-validity", "auth-token-ttl"];
 
 /// One key of a file.
 struct Entry {
@@ -31,8 +34,13 @@ pub(super) fn read(path: &Path) -> Result<Vec<Found>, SettingsError> {
     let text = load(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })?;
     let place = |line| format!("{}, line {line}", path.display());
     let invalid = |(line, reason)| SettingsError::Invalid { place: place(line), reason };
-    let (source, entries) =
-        if is_toml(&text) { (Source::Toml, toml(&text)) } else { (Source::Yaml, yaml(&text)) };
+    let is_toml = is_toml(&text);
+    if let Some(problem) =
+        (1..).zip(text.lines()).find_map(|(at, line)| Some((at, lookalikes::find(line, is_toml)?)))
+    {
+        return Err(invalid(problem));
+    }
+    let (source, entries) = if is_toml { (Source::Toml, toml(&text)) } else { (Source::Yaml, yaml(&text)) };
     let found = entries.map_err(invalid)?.into_iter().map(|Entry { line, setting, value }| {
         if value.contains(char::REPLACEMENT_CHARACTER) {
             return Err(invalid((
@@ -64,7 +72,8 @@ fn load(path: &Path) -> io::Result<String> {
     if text.contains('\0') {
         return Err(io::Error::other("the file contains a zero byte: save it as UTF-8"));
     }
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    // Files that were concatenated have byte order marks in the middle too.
+    Ok(text.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Whether the first setting has the form `key = value`, or is a table.
@@ -153,7 +162,8 @@ impl Yaml<'_> {
         loop {
             let (key, line) = match self.next()? {
                 (Event::MappingEnd, _) => return Ok(()),
-                (Event::Scalar(key, ..), line) => (key, line),
+                // etcd ignores the case of keys.
+                (Event::Scalar(key, ..), line) => (key.to_ascii_lowercase(), line),
                 (_, line) => return Err((line, "a key must be the name of a setting".to_owned())),
             };
             let is_section = section.is_empty() && SECTIONS.contains(&key.as_str());
@@ -166,7 +176,8 @@ impl Yaml<'_> {
                 Event::SequenceStart(..) => self.list(&key)?,
                 _ => return Err(wrong_type(line, &key)),
             };
-            if !value.is_empty() {
+            let is_default = value.is_empty() || value == "0" && ZERO_IS_DEFAULT.contains(&key.as_str());
+            if !is_default {
                 self.entries.push(Entry { line, setting: flag(section, &key), value });
             }
         }
@@ -195,5 +206,5 @@ fn flag(section: &str, key: &str) -> String {
         ("discovery-config", _) if !key.starts_with("discovery-") => "discovery-",
         _ => "",
     };
-    format!("{prefix}{key}")
+    format!("{prefix}{key}").replace("catch-up", "catchup").replace("keep-alive", "keepalive")
 }

@@ -6,6 +6,8 @@
 
 mod etcd;
 mod file;
+mod lookalikes;
+mod origins;
 mod process;
 
 use std::collections::BTreeMap;
@@ -17,6 +19,7 @@ use clap::builder::{BoolishValueParser, TypedValueParser};
 use clap::{Arg, Command};
 
 use self::etcd::Treatment;
+use self::origins::Origins;
 
 /// The setting that names the file.
 const FILE: &str = "config-file";
@@ -24,6 +27,12 @@ const FILE: &str = "config-file";
 /// An empty value unsets a flag of etcd, except for these. Their defaults could start the wrong cluster.
 const NEVER_UNSET: [&str; 5] =
     ["name", "data-dir", "initial-cluster", "initial-cluster-state", "initial-cluster-token"];
+
+/// An unknown gate or experimental flag with one of these in its name is not ignored.
+const SECURITY_WORDS: [&str; 12] = [
+    "allow", "auth", "ca-file", "cert", "cipher", "crl", "crypt", "password", "secur", "tls", "token",
+    "verif",
+];
 
 /// The name under which the program was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +52,8 @@ pub(super) enum SettingsError {
     NotAFlag(OsString),
     #[error("{place} is not supported: {advice}. Remove the setting to start without it")]
     Unsupported { place: String, advice: &'static str },
+    #[error("{0}")]
+    Conflict(String),
     #[error("{place}: {reason}")]
     Invalid { place: String, reason: String },
     #[error("{}: {source}", path.display())]
@@ -51,7 +62,13 @@ pub(super) enum SettingsError {
 
 /// A clap error without its prefix and its usage text.
 fn headline(error: &clap::Error) -> String {
-    error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
+    let text = error.to_string();
+    text.split("\n\n")
+        .next()
+        .unwrap_or_default()
+        .trim_start_matches("error: ")
+        .trim_end()
+        .replace("\n  ", " ")
 }
 
 /// Where a value comes from. A later source overrides an earlier one.
@@ -105,7 +122,7 @@ pub(super) fn complete<A: clap::Args>(
     program: Program,
     given: &[OsString],
     variables: Vec<(OsString, OsString)>,
-) -> Result<(A, Vec<String>), SettingsError> {
+) -> Result<(A, Vec<String>, Origins), SettingsError> {
     let command = A::augment_args(Command::new("dkv serve").no_binary_name(true));
     let mut merge = Merge { command: &command, program, values: BTreeMap::new(), notices: Vec::new() };
     process::flags(given)?
@@ -117,8 +134,14 @@ pub(super) fn complete<A: clap::Args>(
     {
         file::read(Path::new(&path))?.into_iter().try_for_each(|found| merge.add(found))?;
     }
-    let (arguments, notices) = merge.finish()?;
-    Ok((A::from_arg_matches(&command.try_get_matches_from(arguments)?)?, notices))
+    let (arguments, notices, origins) = merge.finish()?;
+    let matches = command.try_get_matches_from(arguments).map_err(|error| match error.kind() {
+        clap::error::ErrorKind::ArgumentConflict => {
+            SettingsError::Conflict(origins.locate(&headline(&error)))
+        }
+        _ => error.into(),
+    })?;
+    Ok((A::from_arg_matches(&matches)?, notices, origins))
 }
 
 /// The value that applies to each setting so far.
@@ -149,6 +172,11 @@ impl<'a> Merge<'a> {
         let flag = self.flag(&found);
         let is_known = flag.is_some() || etcd::treatment(&found.setting).is_some();
         match found.source {
+            Source::Yaml | Source::Toml | Source::Flag
+                if !is_known && found.setting.starts_with(etcd::EXPERIMENTAL) =>
+            {
+                return self.add_newer(&found.setting, found.place);
+            }
             Source::Yaml | Source::Toml if !is_known || found.setting == FILE => {
                 return Err(found.invalid("there is no such setting".to_owned()));
             }
@@ -182,24 +210,39 @@ impl<'a> Merge<'a> {
     /// Adds the flags that the feature gates stand for.
     fn add_gates(&mut self, found: &Found) -> Result<(), SettingsError> {
         for gate in items(&found.text()) {
-            let known = gate.split_once('=').and_then(|(name, value)| {
-                Some((etcd::GATES.iter().find(|(known, _)| *known == name.trim())?, value.trim()))
-            });
-            let Some(((name, setting), value)) = known else {
-                let names = Vec::from_iter(etcd::GATES.iter().map(|(name, _)| *name)).join(", ");
-                return Err(
-                    found.invalid(format!("{gate:?} is not GATE=true or GATE=false. The gates are {names}"))
-                );
+            let Some((name, value)) = gate.split_once('=').map(|(name, value)| (name.trim(), value.trim()))
+            else {
+                return Err(found.invalid(format!("{gate:?} is not GATE=true or GATE=false")));
             };
-            let (setting, place) = ((*setting).to_owned(), format!("{} {name}", found.place));
-            self.add(Found { setting, value: Some(value.into()), place, source: found.source })?;
+            let place = format!("{} {name}", found.place);
+            match etcd::GATES.iter().find(|(known, _)| *known == name) {
+                Some(&(_, flag)) => self.add(Found {
+                    setting: flag.to_owned(),
+                    value: Some(value.into()),
+                    place,
+                    source: found.source,
+                })?,
+                None => self.add_newer(name, place)?,
+            }
         }
         Ok(())
     }
 
-    /// Returns the command line and the notices. An overridden value is never checked: only etcd may accept it.
-    fn finish(mut self) -> Result<(Vec<OsString>, Vec<String>), SettingsError> {
-        let (mut arguments, mut parser) = (Vec::new(), self.command.clone());
+    /// Handles a gate or an experimental flag that a later etcd may have.
+    fn add_newer(&mut self, name: &str, place: String) -> Result<(), SettingsError> {
+        if SECURITY_WORDS.iter().any(|word| name.to_lowercase().contains(word)) {
+            return Err(SettingsError::Unsupported {
+                place,
+                advice: "it is unknown, and may be about security",
+            });
+        }
+        self.notices.push(format!("ignoring {place}: dkv has no such setting"));
+        Ok(())
+    }
+
+    /// Returns the command line, the notices and the origins. An overridden value is never checked: only etcd may accept it.
+    fn finish(mut self) -> Result<(Vec<OsString>, Vec<String>, Origins), SettingsError> {
+        let (mut arguments, mut origins, mut parser) = (Vec::new(), Origins::default(), self.command.clone());
         for found in self.values.into_values() {
             match etcd::treatment(&found.setting) {
                 Some(_) if found.is("") && !NEVER_UNSET.contains(&found.setting.as_str()) => {}
@@ -211,15 +254,16 @@ impl<'a> Merge<'a> {
                     return Err(SettingsError::Unsupported { place: found.place, advice });
                 }
                 Some(Treatment::Works) | None => {
+                    arguments.push(found.to_argument());
                     if found.source != Source::Flag {
                         let parsed = parser.try_get_matches_from_mut([found.to_argument()]);
                         parsed.map_err(|error| found.invalid(headline(&error)))?;
+                        origins.0.push(found);
                     }
-                    arguments.push(found.to_argument());
                 }
             }
         }
-        Ok((arguments, self.notices))
+        Ok((arguments, self.notices, origins))
     }
 }
 
@@ -261,7 +305,7 @@ mod tests {
     fn complete(given: &[&str], environment: &[(&str, &str)]) -> Result<Sample, SettingsError> {
         let variables = environment.iter().map(|(name, value)| (name.into(), value.into())).collect();
         super::complete(Program::Dkv, &Vec::from_iter(given.iter().map(OsString::from)), variables)
-            .map(|(sample, _)| sample)
+            .map(|(sample, ..)| sample)
     }
 
     #[test]

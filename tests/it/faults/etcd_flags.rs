@@ -123,7 +123,9 @@ fn a_refusal_is_the_same_for_a_flag_a_variable_and_a_key() {
         }
     }
     for (flag, expected) in [
-        ("--feature-gates=Other=true", "The gates are InitialCorruptCheck"),
+        ("--feature-gates=StrictTLS=true", "may be about security"),
+        ("--experimental-peer-auth", "may be about security"),
+        ("--feature-gates=Other", "is not GATE=true"),
         ("--max-request-bytes=10485761", "1..=10485760"),
         ("--max-txn-ops=16385", "1..=16384"),
         ("--certfile=a.crt", "--cert-file"),
@@ -154,7 +156,8 @@ fn the_sample_file_starts_a_member_however_it_was_saved() {
     for bytes in [[b"# caf\xe9\n", text.as_bytes()].concat(), text.into_bytes(), windows.into_bytes(), utf16]
     {
         fs::write(scratch.0.join("etcd.conf"), bytes).expect("there is space");
-        let member = start(as_etcd(&scratch.0).args(["--config-file", "etcd.conf"]), &clients);
+        let member =
+            start(as_etcd(&scratch.0).args(["--config-file", "etcd.conf", "--log-format=text"]), &clients);
         assert_eq!(answer(&member, "put k v"), "OK\n");
         member.signal("-TERM");
         let (_, log) = member.ended();
@@ -171,7 +174,7 @@ fn a_link_named_etcd_takes_the_spellings_of_etcd() {
     let line = format!(
         "-name x --name=a -listen-client-urls=http://127.0.0.1:{replaced} --listen-client-urls http://{clients} \
          --listen-client-http-urls http://127.0.0.1:{http} -initial-advertise-peer-urls {peers} -enable-pprof \
-         --enable-pprof=true --enable-v2=F --cert-file= --log-outputs log,stderr"
+         --enable-pprof=true --proxy=F --cert-file= --log-outputs log,stderr"
     );
     let mut command = as_etcd(&scratch.0);
     command.args(line.split(' ')).envs([("ETCD_ENABLE_PPROF", "1"), ("ETCD_ELECTION_TIMEOUT", "500\r")]);

@@ -3,6 +3,7 @@
 mod addresses;
 mod blocked_io;
 mod bursts;
+mod config_files;
 mod escapes;
 pub(crate) mod etcd_clients;
 mod etcd_flags;
