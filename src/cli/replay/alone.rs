@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use super::{Arguments, Panic, clock, guarded, source};
-use crate::cli::{FAILED, entries, fail};
+use crate::cli::{FAILED, entries, fail_with_report};
 use crate::raft::{Bytes, Durable, Raft};
 use crate::recording::Effects;
 use crate::recording::format::{End, Recording, Source, Start, Unreadable};
@@ -55,7 +55,7 @@ struct Outcome {
 }
 
 pub(super) fn run(arguments: &Arguments, file: &Path) -> ExitCode {
-    let failed = |error: &dyn Display| fail(FAILED, &format_args!("{}: {error}", file.display()));
+    let failed = |error: &dyn Display| fail_with_report(FAILED, &format_args!("{}: {error}", file.display()));
     let (start, disk, recording) = match source(file).map(Recording::open) {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) => return failed(&error),

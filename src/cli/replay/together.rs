@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use super::{Arguments, clock, guarded, source};
-use crate::cli::{FAILED, fail};
+use crate::cli::{FAILED, fail, fail_with_report};
 use crate::raft::{Index, NodeId, Raft, Term};
 use crate::recording::order::{Broken, Happening, Plan, Reels};
 use crate::recording::together::Together;
@@ -65,7 +65,9 @@ struct LeftOutJson {
 
 pub(super) fn run(arguments: &Arguments, files: &[PathBuf]) -> ExitCode {
     let open = |file: usize| source(&files[file]).map_err(|error| error.to_string());
-    let broken = |Broken { file, reason }| fail(FAILED, &format_args!("{}: {reason}", files[file].display()));
+    let broken = |Broken { file, reason }| {
+        fail_with_report(FAILED, &format_args!("{}: {reason}", files[file].display()))
+    };
     // Whoever panicked then panics now; the recording by itself says where.
     let plan = match guarded(|| Plan::of(files.len(), open)) {
         Ok(Ok(plan)) => plan,

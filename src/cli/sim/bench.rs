@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use crate::cli::{FAILED, fail, print};
+use crate::cli::{FAILED, fail_with_report, print};
 use crate::tools::campaign::bench::measure;
 
 #[derive(clap::Args, Debug)]
@@ -26,6 +26,6 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let Arguments { steps, seeds, repetitions, json } = *arguments;
     match measure(steps, seeds, repetitions, json) {
         Ok(output) => print(&output).map_or_else(|status| status, |()| ExitCode::SUCCESS),
-        Err(failure) => fail(FAILED, &failure),
+        Err(failure) => fail_with_report(FAILED, &failure),
     }
 }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use crate::cli::{FAILED, fail, print};
+use crate::cli::{FAILED, fail_with_report, print};
 use crate::tools::campaign::format::grouped;
 use crate::tools::campaign::interrupt;
 use crate::tools::campaign::progress::{Progress, ProgressReport};
@@ -86,7 +86,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         ))
     };
     match (failure, printed) {
-        (Some(failure), _) => fail(FAILED, &failure),
+        (Some(failure), _) => fail_with_report(FAILED, &failure),
         (None, _) if is_interrupted => ExitCode::from(interrupt::STATUS),
         (None, printed) => printed.map_or_else(|status| status, |()| ExitCode::SUCCESS),
     }

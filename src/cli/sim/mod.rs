@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::{fs, thread};
 
 use self::replay::Replay;
-use super::{FAILED, USAGE, fail, print};
+use super::{FAILED, USAGE, fail, fail_with_report, print};
 use crate::cluster::Shipped;
 use crate::sim::BriefSessions;
 use crate::sim::shard::Shard;
@@ -183,7 +183,7 @@ fn search(arguments: &Arguments) -> ExitCode {
     match (printed, findings.len(), &servers.failure) {
         _ if is_interrupted => ExitCode::from(interrupt::STATUS),
         (_, failures @ 1.., _) => fail(FAILED, &format_args!("failed seeds: {failures}")),
-        (_, 0, Some(failure)) => fail(FAILED, failure),
+        (_, 0, Some(failure)) => fail_with_report(FAILED, failure),
         (Err(status), 0, None) => status,
         (Ok(()), 0, None) => ExitCode::SUCCESS,
     }

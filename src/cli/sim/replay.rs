@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use crate::cli::{FAILED, fail, print};
+use crate::cli::{FAILED, fail_with_report, print};
 use crate::cluster::{Member, Policies, Shipped};
 use crate::kv;
 use crate::raft::NodeId;
@@ -78,7 +78,7 @@ impl Replay {
         match trial.failure() {
             _ if interrupt::is_requested() => Ok(ExitCode::from(interrupt::STATUS)),
             None => Ok(ExitCode::SUCCESS),
-            Some(failure) => Ok(fail(FAILED, &format_args!("seed {}: {failure}", self.seed))),
+            Some(failure) => Ok(fail_with_report(FAILED, &format_args!("seed {}: {failure}", self.seed))),
         }
     }
 

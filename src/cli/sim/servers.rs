@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use crate::cli::{FAILED, fail, print};
+use crate::cli::{FAILED, fail_with_report, print};
 use crate::tools::campaign::servers::{self, Totals};
 use crate::tools::campaign::{Campaign, interrupt};
 use crate::tools::json;
@@ -56,7 +56,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         format!("{}{totals}\n{}", if interrupted { "interrupted: " } else { "" }, totals.situations())
     };
     match (&totals.failure, printed.and_then(|()| print(&summary))) {
-        (Some(failure), _) => fail(FAILED, failure),
+        (Some(failure), _) => fail_with_report(FAILED, failure),
         (None, _) if interrupted => ExitCode::from(interrupt::STATUS),
         (None, printed) => printed.map_or_else(|status| status, |()| ExitCode::SUCCESS),
     }
