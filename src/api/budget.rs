@@ -5,6 +5,7 @@
 //! | small replies | until HTTP/2 has written them | the reply is sent like a large one |
 //! | pieces of large replies | until HTTP/2 has written them | each connection continues with one piece of its own |
 //! | reservations, for what must be built whole | until the reply is encoded | unread replies are cancelled |
+//! | long lines of the JSON gateway | until HTTP has written them | the line is sent in several chunks |
 //! | turns on other threads | while keys are counted or sorted | the request waits |
 //! | slots for [streams](super::stream), which have buffers of their own | until the stream ends | the stream is refused |
 //!
@@ -33,6 +34,8 @@ const MEMBER_RESERVED_BYTES: usize = 256 << 20;
 pub(super) const CONNECTION_RESERVED_BYTES: usize = 128 << 20;
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
 
+const MEMBER_LINE_BYTES: usize = 256 << 20;
+
 const MEMBER_TURNS: usize = 8;
 const CONNECTION_TURNS: usize = 2;
 
@@ -50,6 +53,7 @@ pub(super) async fn acquire(semaphore: &Arc<Semaphore>, permits: u32) -> OwnedSe
 /// What all replies of a member may use together.
 pub(super) struct Budget {
     small_bytes: Arc<Semaphore>,
+    line_bytes: Arc<Semaphore>,
     pieces: Arc<Semaphore>,
     reserved_bytes: Arc<Semaphore>,
     turns: Arc<Semaphore>,
@@ -70,12 +74,19 @@ impl Budget {
         Budget {
             record_bytes,
             small_bytes: semaphore(MEMBER_SMALL_BYTES),
+            line_bytes: semaphore(MEMBER_LINE_BYTES),
             pieces: semaphore(MEMBER_PIECES),
             reserved_bytes: semaphore(MEMBER_RESERVED_BYTES),
             turns: semaphore(MEMBER_TURNS),
             streams: semaphore(MEMBER_STREAMS),
             waiting: AtomicUsize::new(0),
         }
+    }
+
+    /// Waits for memory for a line of the JSON gateway. Returns `None` if the line would take more than half of all.
+    pub(super) async fn line(&self, bytes: usize) -> Option<Permit> {
+        let bytes = (bytes <= MEMBER_LINE_BYTES / 2).then_some(bytes as u32)?;
+        Some(Permit { _connection: None, _member: Some(acquire(&self.line_bytes, bytes).await) })
     }
 }
 

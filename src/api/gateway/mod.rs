@@ -9,10 +9,12 @@
 //! | [`routes`] | map a path to a method |
 //! | [`requests`] | split a body into JSON objects, and encode them |
 //! | [`responses`], [`printer`] | turn replies and errors into JSON, piece by piece |
+//! | [`lines`] | send each response of a stream as one HTTP chunk |
 //!
 //! Left out: streams over WebSocket.
 
 mod access;
+mod lines;
 mod printer;
 mod requests;
 mod responses;
@@ -104,7 +106,7 @@ impl Api {
         head.uri = uri.clone();
         to_metadata(&mut head.headers);
         let response = Box::pin(self.call(Request::from_parts(head, body))).await;
-        Ok(responses::to_json(response, method, failure).await)
+        Ok(responses::to_json(response, method, failure, &self.intake.budget).await)
     }
 }
 

@@ -27,6 +27,8 @@ pub(super) struct Printer {
     open: Vec<Object>,
     /// The unprinted length of the current `bytes` field.
     unprinted_bytes: Option<usize>,
+    /// The encoded length of the latest message.
+    pub(super) message_bytes: usize,
 }
 
 struct Object {
@@ -38,11 +40,18 @@ struct Object {
 
 impl Printer {
     pub(super) fn new(root: MessageDescriptor, is_stream: bool) -> Printer {
-        Printer { root, is_stream, pending: Vec::new(), open: Vec::new(), unprinted_bytes: None }
+        Printer {
+            root,
+            is_stream,
+            pending: Vec::new(),
+            open: Vec::new(),
+            unprinted_bytes: None,
+            message_bytes: 0,
+        }
     }
 
     /// Whether the output is a stream whose last line is complete.
-    pub(super) fn is_between_results(&self) -> bool {
+    fn is_between_results(&self) -> bool {
         self.is_stream && self.open.is_empty()
     }
 
@@ -76,7 +85,8 @@ impl Printer {
         if self.is_stream {
             out.push_str("{\"result\":");
         }
-        self.begin_object(self.root.clone(), u32::from_be_bytes(length) as usize, out);
+        self.message_bytes = u32::from_be_bytes(length) as usize;
+        self.begin_object(self.root.clone(), self.message_bytes, out);
         Ok(Some(PREFIX_BYTES))
     }
 

@@ -7,6 +7,7 @@
 //! of both.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
@@ -19,9 +20,11 @@ use serde_json::json;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::lines::Lines;
 use super::printer::Printer;
 use super::requests::Failure;
 use super::{METADATA_PREFIX, charged};
+use crate::api::budget::Budget;
 use crate::api::http::{JSON, text};
 
 /// Waits for the first reply or the end of the call, which decides the HTTP status.
@@ -29,6 +32,7 @@ pub(super) async fn to_json(
     response: Response<Body>,
     method: &MethodDescriptor,
     failure: Failure,
+    budget: &Arc<Budget>,
 ) -> Response<Body> {
     let (head, mut body) = response.into_parts();
     let is_stream = method.is_server_streaming();
@@ -43,7 +47,9 @@ pub(super) async fn to_json(
         Err(status) => return error(&status),
     };
     let printer = Printer::new(method.output(), is_stream);
-    let mut response = Response::new(Body::new(Replies { first, body: Some(body), printer, failure }));
+    let lines = is_stream.then(|| Lines::new(Arc::clone(budget)));
+    let replies = Replies { first, body, printer, json: Bytes::new(), lines, failure };
+    let mut response = Response::new(Body::new(Chunks(Some(Box::pin(replies.next())))));
     response.headers_mut().extend(head.headers.iter().filter_map(|(name, value)| {
         Some((HeaderName::try_from(format!("{METADATA_PREFIX}{name}")).ok()?, value.clone()))
     }));
@@ -62,34 +68,65 @@ fn piece(frame: Option<Result<Frame<Bytes>, Status>>, failure: &Failure) -> Resu
 
 struct Replies {
     first: Option<Bytes>,
-    /// `None` after the end of the call.
-    body: Option<Body>,
+    body: Body,
     printer: Printer,
+    /// What is printed and not yet passed on.
+    json: Bytes,
+    /// `None` for a call with one reply.
+    lines: Option<Lines>,
     failure: Failure,
 }
 
-impl hyper::body::Body for Replies {
+/// The next chunk, and the source of those after it.
+type Next = (Option<Result<Bytes, Status>>, Option<Replies>);
+
+impl Replies {
+    async fn next(mut self) -> Next {
+        match self.chunk().await {
+            Ok(chunk) => (Some(Ok(chunk)), Some(self)),
+            Err(status) if status.code() == Code::Ok => (None, None),
+            Err(status) if self.lines.is_some_and(|lines| !lines.is_split) => {
+                (Some(Ok(stream_error(&status).into())), None)
+            }
+            // An aborted response is the only way to take back half a message.
+            Err(status) => (Some(Err(status)), None),
+        }
+    }
+
+    async fn chunk(&mut self) -> Result<Bytes, Status> {
+        loop {
+            while self.json.is_empty() {
+                // The call sends its next piece only when the previous one is dropped.
+                self.json = Bytes::new();
+                let piece = match self.first.take() {
+                    Some(first) => first,
+                    None => piece(self.body.frame().await, &self.failure)?,
+                };
+                self.json = charged(self.printer.print(&piece)?.into_bytes(), piece);
+            }
+            let Some(lines) = &mut self.lines else { return Ok(std::mem::take(&mut self.json)) };
+            if let Some(chunk) = lines.take(&mut self.json, self.printer.message_bytes).await {
+                return Ok(chunk);
+            }
+        }
+    }
+}
+
+/// The body of a JSON response.
+struct Chunks(Option<Pin<Box<dyn Future<Output = Next> + Send>>>);
+
+impl hyper::body::Body for Chunks {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = self.get_mut();
-        let next = match (this.first.take(), &mut this.body) {
-            (Some(first), _) => Ok(first),
-            (None, Some(body)) => piece(ready!(Pin::new(body).poll_frame(cx)), &this.failure),
-            (None, None) => return Poll::Ready(None),
-        };
-        if next.is_err() {
-            this.body = None;
-        }
-        let json = match next {
-            Ok(piece) => this.printer.print(&piece).map(|json| charged(json.into_bytes(), piece)),
-            Err(status) if status.code() == Code::Ok => return Poll::Ready(None),
-            Err(status) if this.printer.is_between_results() => Ok(stream_error(&status).into()),
-            // An aborted response is the only way to take back half a message.
-            Err(status) => Err(status),
-        };
-        Poll::Ready(Some(json.map(Frame::data)))
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(next) = &mut self.0 else { return Poll::Ready(None) };
+        let (chunk, rest) = ready!(next.as_mut().poll(cx));
+        self.0 = rest.map(|rest| Box::pin(rest.next()) as _);
+        Poll::Ready(chunk.map(|chunk| chunk.map(Frame::data)))
     }
 }
 
