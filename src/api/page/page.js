@@ -66,6 +66,7 @@ function show(name) {
 function hear({ name, status = null, fault = '' }) {
   const member = members.get(name);
   Object.assign(member, { status: status ?? member.status, fault });
+  if (status?.is_hash_hidden) member.hashes.clear();
   if (status?.hash) {
     member.hashes.set(status.hash.applied, status.hash.keys);
     for (const position of member.hashes.keys()) {
@@ -141,7 +142,8 @@ function drawMember(member, lead) {
   member.state.classList.toggle('same', Boolean(compared) && !different);
   member.state.classList.toggle('different', different);
   const hash = (compared?.hash ?? status.hash?.keys)?.toString(16).padStart(8, '0') ?? '';
-  const verdict = !compared ? (status.is_too_large_to_hash ? 'too large to compare' : 'not compared yet')
+  const verdict = status.is_hash_hidden ? 'hidden by authentication'
+    : !compared ? (status.is_too_large_to_hash ? 'too large to compare' : 'not compared yet')
     : different ? `hash mismatch at index ${compared.position}`
       : `matches ${compared.same} ${compared.same === 1 ? 'peer' : 'peers'} at ${compared.position}`;
   say(member.state, `${hash} ${verdict}`.trim());

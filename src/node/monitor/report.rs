@@ -44,6 +44,7 @@ struct MemberStatus {
     is_corrupt: bool,
     hash: Option<StoreHash>,
     is_too_large_to_hash: bool,
+    is_hash_hidden: bool,
 }
 
 #[derive(Serialize)]
@@ -87,7 +88,9 @@ impl Reporter {
         let status = self.client.status().await?;
         let view = self.client.view();
         let position = view.position();
-        let (hashed, hash) = self.digests.latest(position.applied.index);
+        // Anyone may read the status, and could test guesses of a value against the hash.
+        let is_hash_hidden = self.client.accounts().is_enabled;
+        let digest = (!is_hash_hidden).then(|| self.digests.latest(position.applied.index));
         let followers = status.followers.iter().map(|(id, follower)| {
             let Follower { matched, heard, takes_snapshot } = *follower;
             (id.0, FollowerStatus { matched: matched.0, heard, takes_snapshot })
@@ -123,7 +126,8 @@ impl Reporter {
             is_corrupt: self.client.integrity().alarm().is_some(),
             has_room: self.client.has_room(),
             is_store_full: self.client.filling() == Filling::Full,
-            hash: hash.map(|keys| StoreHash { applied: hashed.0, keys }),
+            hash: digest.and_then(|(applied, keys)| Some(StoreHash { applied: applied.0, keys: keys? })),
+            is_hash_hidden,
         };
         Some(serde_json::to_value(report).expect("a status is valid JSON"))
     }
