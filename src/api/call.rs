@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::metrics::{Calls, Method};
+use super::retries::Retries;
 
 pub(super) struct Call {
     calls: Arc<Calls>,
@@ -18,6 +19,7 @@ pub(super) struct Call {
     /// The client's `grpc-timeout`.
     timeout: Option<Duration>,
     code: Option<Code>,
+    pub(super) retries: Retries,
 }
 
 impl Call {
@@ -25,15 +27,17 @@ impl Call {
         let method = calls.began(request.uri().path());
         let timeout = request.headers().get("grpc-timeout");
         let timeout = timeout.and_then(|value| parse_timeout(value.to_str().ok()?));
-        Call { calls: Arc::clone(calls), method, start: Instant::now(), timeout, code: None }
+        let retries = Retries::of(request.uri().path());
+        Call { retries, calls: Arc::clone(calls), method, start: Instant::now(), timeout, code: None }
     }
 
-    /// Runs `work` until the deadline.
+    /// Runs `work` until the deadline, and [rewords](Retries::reword) its error.
     pub(super) async fn run<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        match self.timeout {
+        let outcome = match self.timeout {
             Some(timeout) => timeout_at(self.start + timeout, work).await.map_err(|_| deadline_exceeded())?,
             None => work.await,
-        }
+        };
+        outcome.map_err(|status| self.retries.reword(status))
     }
 
     pub(super) fn check_deadline(&self) -> Result<(), Status> {

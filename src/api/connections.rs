@@ -192,6 +192,7 @@ pub(crate) async fn serve_on(
         Some(workers) => workers.spawn(job),
         None => drop(tokio::spawn(job)),
     };
+    api.await_first_leader();
     let linked = Arc::clone(&api);
     spawn(Box::pin(async move { linked.start_links() }));
     let server = Arc::new(http_server(api.intake.limits));

@@ -55,6 +55,16 @@ pub(super) fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
 }
 
+/// The member has not known a leader since its start.
+pub(super) fn starting() -> Status {
+    Status::unavailable("the member is starting, and has no leader")
+}
+
+/// The caller of a watch stream is no longer valid. Clients log in before they open the next stream.
+pub(super) fn login_outdated() -> Status {
+    Status::unavailable("the users have changed: log in again, and watch from the last revision received")
+}
+
 /// The member is stopping.
 pub(super) fn stopped() -> Status {
     Status::unavailable("etcdserver: server stopped")
@@ -65,9 +75,9 @@ pub(super) fn request_late() -> Status {
     Status::deadline_exceeded("timed out receiving the request")
 }
 
-/// The client has read nothing of a reply for too long.
+/// The client has read nothing of a reply for too long. After `DeadlineExceeded`, a Go client would repeat even a write.
 pub(super) fn reply_unread() -> Status {
-    Status::deadline_exceeded("the client has stopped reading the reply")
+    Status::unavailable("the client has stopped reading the reply")
 }
 
 /// The client has cancelled the call or disconnected.

@@ -26,6 +26,17 @@ impl Api {
         if let Ok(Some(_)) = timeout(wait, client.reached_level(Level::HISTORY)).await {
             return Ok(());
         }
+        let (levels, members) = (client.advertised_levels(), client.members());
+        let mut started = members.iter().filter(|member| !member.note.client_urls.is_empty());
+        if client.max_level() >= Level::HISTORY
+            && started.all(|member| levels.get(&member.id) >= Some(&Level::HISTORY))
+        {
+            return Err(Status::unavailable(format!(
+                "{feature} needs feature level {}, which the cluster reaches when all its members run at once: start the \
+                 others, or remove them",
+                Level::HISTORY
+            )));
+        }
         // Release 0.1.0 answers these calls with the same code.
         Err(Status::unimplemented(format!(
             "{feature} needs feature level {}, and the cluster is at level {}: the level rises when every member runs \

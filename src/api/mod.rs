@@ -10,6 +10,7 @@
 //! | `workers`, `cork` | the threads that serve connections; one write for many replies |
 //! | `floor` | the same stack without a store, for benchmarks |
 //! | `grpc`, `call`, [`messages`], [`proto`], `errors` | decode requests, enforce deadlines, map errors |
+//! | `retries`, `leadership` | keep clients trying through a start, an election or overload |
 //! | `stream` | run long-lived calls |
 //! | `watch`, `locks` | deliver events to watchers; serve locks and elections |
 //! | `kv`, `reads`, `range_stream`, `writes` | key-value requests, read consistency and compaction |
@@ -44,6 +45,7 @@ mod grpc;
 mod health;
 mod http;
 mod kv;
+mod leadership;
 mod lease;
 mod levels;
 mod locks;
@@ -59,6 +61,7 @@ mod reads;
 mod repeated;
 mod reply;
 mod request_limits;
+mod retries;
 mod sender;
 pub(crate) mod settings;
 pub(crate) mod sharded;
@@ -81,6 +84,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
+pub(crate) use self::auth::Jwt;
 use self::connections::Limits;
 pub use self::connections::{Port, serve};
 pub(crate) use self::connections::{Service, serve_on};
@@ -91,6 +95,7 @@ use self::page::Reporter;
 use self::page::events::Viewers;
 pub use self::reads::LEAST_REVISION;
 pub(crate) use self::request_limits::RequestLimits;
+use self::retries::Retries;
 pub(crate) use self::sockets::Listener;
 pub(crate) use self::workers::Workers;
 use crate::kv::{Revision, View};
@@ -99,8 +104,9 @@ use crate::node::links::Links;
 use crate::node::shards::Shards;
 use crate::tls::Credentials;
 
-/// The version of etcd whose API this is, as clients ask for it before they use what came later.
-pub(crate) const ETCD_VERSION: &str = "3.5.13";
+/// The version of etcd that dkv follows and reports. Kubernetes relies on progress requests from 3.5.13 on, and kubeadm
+/// accepts no version before 3.5.24.
+pub(crate) const ETCD_VERSION: &str = "3.5.30";
 
 /// The etcd API of one member.
 pub struct Api {
@@ -111,6 +117,8 @@ pub struct Api {
     connections: Limits,
     /// Whether nobody is served any more who connects.
     closing: tokio::sync::watch::Sender<bool>,
+    /// Whether the member has known a leader since its start.
+    had_leader: tokio::sync::watch::Sender<bool>,
     hub: watch::Hub,
     /// Has a receiver for each key of a lock or an election that a call may still have to give up.
     unsettled: tokio::sync::watch::Sender<()>,
@@ -118,7 +126,7 @@ pub struct Api {
     viewers: Viewers,
     renewals: lease::Renewals,
     passwords: auth::Passwords,
-    tokens: auth::Tokens,
+    tokens: Arc<auth::Tokens>,
     /// To ask other members as their client.
     credentials: Option<Arc<Credentials>>,
     /// Connects to the peer ports of other members.
@@ -149,12 +157,13 @@ impl Api {
             http_access: gateway::Access::default(),
             connections: Limits::of_process(None),
             closing,
+            had_leader: tokio::sync::watch::Sender::new(false),
             unsettled: tokio::sync::watch::Sender::new(()),
             reporter,
             viewers,
             renewals: lease::Renewals::default(),
             passwords: auth::Passwords::default(),
-            tokens: auth::Tokens::default(),
+            tokens: Arc::default(),
             credentials: None,
             links: None,
             shards: None,
@@ -214,11 +223,13 @@ impl Api {
                 if !self.client.integrity().is_serving()
                     && let Some(error) = Box::pin(self.corruption_error(method)).await =>
             {
-                Box::pin(grpc::drain(request.into_body())).await;
-                error.into_http()
+                Box::pin(refuse(request, Retries::of(method).reword(error))).await
             }
-            _ if health::requires_leader(request.headers()) && self.client.raft_status().leader.is_none() => {
-                Box::pin(health::refuse(request.into_body())).await
+            _ if leadership::requires_leader(request.headers())
+                && self.client.raft_status().leader.is_none()
+                && let Some(error) = Box::pin(self.leader_error()).await =>
+            {
+                Box::pin(refuse(request, error)).await
             }
             _ if let Some(shards) = &self.shards => Box::pin(self.call_sharded(shards, request)).await,
             "/etcdserverpb.KV/Range" => {
@@ -351,6 +362,11 @@ impl Api {
             db_size_quota: bytes(self.client.quota_bytes()),
         })
     }
+}
+
+async fn refuse(request: Request<RequestBody>, error: Status) -> Response<Body> {
+    grpc::drain(request.into_body()).await;
+    error.into_http()
 }
 
 fn is_grpc<B>(request: &Request<B>) -> bool {

@@ -89,12 +89,14 @@ pub(super) struct Sender {
     share: Arc<Share>,
     call: Call,
     reservation: Option<Permit>,
+    /// Whether only a part of a message has been sent.
+    is_inside_message: bool,
 }
 
 impl Sender {
     pub(super) fn new(share: Arc<Share>, call: Call, reservation: Option<Permit>) -> (Sender, Body) {
         let (channel, body) = Channel::new(1);
-        (Sender { channel, share, call, reservation }, Body::new(body))
+        (Sender { channel, share, call, reservation, is_inside_message: false }, Body::new(body))
     }
 
     /// Sends a framed reply.
@@ -104,6 +106,7 @@ impl Sender {
             let permit = wait(permit, &self.share, &self.call, self.reservation.is_some()).await?;
             self.send_piece(permit.attach(reply.next_piece()?)).await?;
         }
+        self.is_inside_message = false;
         Ok(())
     }
 
@@ -114,17 +117,34 @@ impl Sender {
         }
         self.call.count_sent(piece.len());
         let sent = wait(self.channel.send_data(piece), &self.share, &self.call, self.reservation.is_some());
-        sent.await?.map_err(|_| errors::request_cancelled())
+        sent.await?.map_err(|_| errors::request_cancelled())?;
+        self.is_inside_message = true;
+        Ok(())
     }
 
     /// Frees the reservation and sends the outcome, which waits until the client reads again or disconnects.
     pub(super) async fn end(self, outcome: Result<(), Status>) {
-        let Sender { mut channel, call, reservation, .. } = self;
+        let Sender { mut channel, call, reservation, is_inside_message, .. } = self;
         let status = outcome.err().unwrap_or_else(|| Status::ok(""));
         call.end(status.code());
         drop(reservation);
-        drop(channel.send_trailers(trailers(&status)).await);
+        if is_inside_message {
+            channel.abort(reset(status));
+        } else {
+            drop(channel.send_trailers(trailers(&status)).await);
+        }
     }
+}
+
+/// The error of a body that resets its stream. Trailers inside a message would make the reply look malformed.
+///
+/// Clients report `CANCEL` as their own deadline. Before that deadline, a Go client would take it as a reason to repeat a
+/// write and to end a watch.
+pub(super) fn reset(mut status: Status) -> Status {
+    let is_late = status.code() == tonic::Code::DeadlineExceeded;
+    let reason = if is_late { h2::Reason::CANCEL } else { h2::Reason::INTERNAL_ERROR };
+    status.set_source(Arc::new(h2::Error::from(reason)));
+    status
 }
 
 /// The trailers that end a call with `status`.

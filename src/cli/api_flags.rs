@@ -1,12 +1,13 @@
 //! The flags of `dkv serve` for requests: their threads, limits, tokens and the JSON gateway.
 
 use std::num::NonZeroU16;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ArgAction::Set;
 use clap::builder::{BoolishValueParser, RangedU64ValueParser};
 
-use crate::api::{Api, RequestLimits, Workers};
+use crate::api::{Api, Jwt, RequestLimits, Workers};
 use crate::kv::check::TXN_OPS_CEILING;
 
 const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
@@ -31,7 +32,10 @@ pub(super) struct ApiFlags {
     /// Close a connection that does not answer a ping within this time; 0 means never [default: 20s]
     #[arg(long, value_name = "DURATION", value_parser = keepalive)]
     grpc_keepalive_timeout: Option<Duration>,
-    /// Lifetime of an authentication token, in seconds
+    /// Kind of authentication tokens: simple, or jwt,sign-method=METHOD,priv-key=FILE
+    #[arg(long, value_name = "KIND", default_value = "simple", value_parser = token_kind)]
+    auth_token: TokenKind,
+    /// Lifetime of a simple authentication token, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     auth_token_ttl: u32,
     /// Serve the JSON gateway under /v3
@@ -43,6 +47,14 @@ pub(super) struct ApiFlags {
     /// Host names that HTTP requests may use [default: all names]
     #[arg(long, value_name = "HOST,…", value_delimiter = ',')]
     host_whitelist: Vec<String>,
+}
+
+/// `None` means simple tokens.
+#[derive(Debug, Clone)]
+struct TokenKind(Option<Arc<Jwt>>);
+
+fn token_kind(text: &str) -> Result<TokenKind, String> {
+    Jwt::parse(text).map(|jwt| TokenKind(jwt.map(Arc::new))).map_err(|error| error.to_string())
 }
 
 fn up_to(ceiling: usize) -> RangedU64ValueParser<usize> {
@@ -81,7 +93,7 @@ impl ApiFlags {
             keepalive_timeout: self.grpc_keepalive_timeout.unwrap_or(DEFAULT.keepalive_timeout),
         };
         api.with_limits(limits)
-            .with_token_ttl(Duration::from_secs(self.auth_token_ttl.into()))
+            .with_tokens(Duration::from_secs(self.auth_token_ttl.into()), self.auth_token.0)
             .with_gateway(self.enable_grpc_gateway)
             .with_cors(self.cors)
             .with_host_whitelist(self.host_whitelist)

@@ -81,6 +81,11 @@ impl Connection {
         session.token(&self.channel, Instant::now().checked_sub(STREAM_TOKEN_AGE)).await.map(drop)
     }
 
+    /// Makes the next call log in again.
+    pub(super) fn forget_token(&self) {
+        self.session.iter().for_each(|session| *session.latest() = None);
+    }
+
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {
         let mut client = Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         client.ready().await.map_err(|error| Status::from_error(error.into()))?;

@@ -16,7 +16,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after each endpoint has failed once.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-pub(crate) const NO_LEADER: &str = "etcdserver: no leader";
+/// The end of every error of a member without a leader.
+pub(crate) const NO_LEADER: &str = " no leader";
 
 /// The member that a command uses. It stays the same until it fails.
 pub(crate) struct Failover<'a> {
@@ -103,6 +104,8 @@ impl<'a> Failover<'a> {
             return Err(error);
         }
         let count = self.members.endpoints.len();
+        // The member may have ended a watch because its token was revoked.
+        self.channel.iter().for_each(Connection::forget_token);
         self.rotate();
         self.failures += 1;
         let Some(earlier) = &mut self.unreachable else {
@@ -111,7 +114,8 @@ impl<'a> Failover<'a> {
             }
             return Ok((self.failures == 1).then_some(error));
         };
-        let lacks_leader = matches!(&error, ClientError::Rejected(status) if status.message() == NO_LEADER);
+        let lacks_leader =
+            matches!(&error, ClientError::Rejected(status) if status.message().ends_with(NO_LEADER));
         if lacks_leader && Instant::now() < self.deadline {
             self.failures = 0;
             earlier.clear();

@@ -414,6 +414,15 @@ impl Client {
         async move { drop(status.reached(u64::MAX).await) }
     }
 
+    /// Waits until this member knows a leader. Returns `None` if the server stops.
+    pub(crate) async fn await_leader(&self) -> Option<NodeId> {
+        let mut seen = self.status.latest();
+        while seen.value.leader.is_none() {
+            seen = self.status.reached(seen.version + 1).await.ok()?;
+        }
+        seen.value.leader
+    }
+
     /// What this member is in its group.
     pub(crate) fn role(&self) -> Role {
         let RaftStatus { id, leader, configuration, .. } = self.standing();

@@ -30,7 +30,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub use self::error::{CredentialsError, EXPIRED, HandshakeError, explain};
-pub(crate) use self::files::{certificates, read_pem, system_authorities};
+pub(crate) use self::files::{certificates, read as read_file, read_pem, system_authorities};
 pub(crate) use self::names::{AllowedNames, ClientName, names_host};
 pub(crate) use self::policy::Policy;
 use self::refusals::Ends;

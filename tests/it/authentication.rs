@@ -15,22 +15,27 @@ use crate::leases::Cluster;
 use crate::release::program::{Member, eventually, http, initial_cluster};
 use crate::server::free_port;
 
-const PASSWORD: &str = "correct-horse";
+pub(crate) const PASSWORD: &str = "correct-horse";
 
-fn stream(member: &Member, token: &str, path: &str, body: &Value) -> impl Iterator<Item = Value> + use<> {
+pub(crate) fn stream(
+    member: &Member,
+    token: &str,
+    path: &str,
+    body: &Value,
+) -> impl Iterator<Item = Value> + use<> {
     let header = if token.is_empty() { String::new() } else { format!("Authorization: {token}\r\n") };
     let lines = http(member.port, &format!("POST /v3/{path}"), &header, &body.to_string()).body;
     lines.map(|line| serde_json::from_str(&line).unwrap_or_else(|_| panic!("not JSON: {line}")))
 }
 
 /// The reply to a call, or the message of its error.
-fn call(member: &Member, token: &str, path: &str, body: &Value) -> Result<Value, String> {
+pub(crate) fn call(member: &Member, token: &str, path: &str, body: &Value) -> Result<Value, String> {
     let reply = stream(member, token, path, body).next().expect("there is a reply");
     reply["message"].as_str().map(str::to_owned).map_or(Ok(reply), Err)
 }
 
 /// Makes a change as root. An attempt that timed out may have taken effect.
-fn change(member: &Member, token: &str, path: &str, body: Value) {
+pub(crate) fn change(member: &Member, token: &str, path: &str, body: Value) {
     eventually(path, || match call(member, token, &format!("auth/{path}"), &body) {
         Err(error)
             if !["already exists", "not granted", "user name is empty"]
@@ -43,19 +48,19 @@ fn change(member: &Member, token: &str, path: &str, body: Value) {
     });
 }
 
-fn login(member: &Member, name: &str) -> String {
+pub(crate) fn login(member: &Member, name: &str) -> String {
     let body = json!({ "name": name, "password": PASSWORD });
     eventually("a login", || {
         Some(call(member, "", "auth/authenticate", &body).ok()?["token"].as_str()?.to_owned())
     })
 }
 
-fn key(key: &str) -> Value {
+pub(crate) fn key(key: &str) -> Value {
     json!({ "key": BASE64_STANDARD.encode(key) })
 }
 
 /// Adds root, and the user `app` with the keys that begin with `a`. Returns their tokens.
-fn enable(member: &Member) -> [String; 2] {
+pub(crate) fn enable(member: &Member) -> [String; 2] {
     for name in ["root", "app"] {
         change(member, "", "user/add", json!({ "name": name, "password": PASSWORD }));
         change(member, "", "role/add", json!({ "name": name }));
@@ -69,7 +74,7 @@ fn enable(member: &Member) -> [String; 2] {
 
 /// Expects this error. A member that is not ready may give another one first.
 #[track_caller]
-fn denies(member: &Member, token: &str, path: &str, body: &Value, error: &str) {
+pub(crate) fn denies(member: &Member, token: &str, path: &str, body: &Value, error: &str) {
     let outcome = eventually(error, || {
         Some(call(member, token, path, body))
             .filter(|it| it.as_ref().err().is_none_or(|found| found.contains(error)))
@@ -119,6 +124,8 @@ fn every_member_enforces_the_accounts() {
     let tokens = enable(cluster.member(0));
     let [root, app] = &tokens;
     enforces_the_role(cluster.member(1), app);
+    assert!(call(cluster.member(1), app, "maintenance/status", &json!({})).is_ok());
+    denies(cluster.member(1), "", "maintenance/status", &json!({}), "user name is empty");
     for line in [
         "config get",
         "config set open-join on",
@@ -138,6 +145,8 @@ fn every_member_enforces_the_accounts() {
 
     let pages = ["metrics", "status"]
         .map(|page| String::from_iter(http(cluster.member(0).port, &format!("GET /{page}"), "", "").body));
+    let status: Value = serde_json::from_str(&pages[1]).expect("it is JSON");
+    assert_eq!([&status["hash"], &status["is_hash_hidden"]], [&Value::Null, &json!(true)]);
     cluster.members.truncate(1);
     cluster.text(0, &format!("snapshot save without-quorum --user root:{PASSWORD}"));
     cluster.members.clear();

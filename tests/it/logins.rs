@@ -118,7 +118,7 @@ fn commands_log_in_and_renew_their_tokens() {
     let mut watch = Process::start("watch", &mut shell.dkv(&format!("watch /app/a --rev 1 {app}")));
     watch.wait_for_lines(3);
 
-    shell.fails(&format!("status {app}"), "permission denied");
+    shell.shows(&format!("status {app}"), &at);
     shell.shows(&format!("member list {app}"), "one");
     for line in ["snapshot save backup", "config set dead-after 1h", "geo status", "compact 1"] {
         shell.fails(&format!("{line} {app}"), "permission denied");

@@ -25,6 +25,7 @@ mod history_commands;
 mod hostile;
 mod invariants;
 mod joining;
+mod jwt;
 mod leases;
 mod levels;
 mod linearizability;

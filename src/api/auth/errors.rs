@@ -42,7 +42,17 @@ pub(super) fn no_permission_given() -> Status {
 }
 
 pub(super) fn too_many_attempts() -> Status {
-    Status::resource_exhausted("too many failed logins for this user: try again in a second")
+    Status::unavailable("too many failed logins for this user: try again in a second")
+}
+
+pub(super) fn unconfirmed_password() -> Status {
+    Status::unavailable(
+        "the user ID or password is invalid, or newer than the state of this member, which has no leader",
+    )
+}
+
+pub(super) fn verify_only() -> Status {
+    Status::unknown("auth: token signing attempted with verify-only key")
 }
 
 pub(super) fn hashed_password() -> Status {

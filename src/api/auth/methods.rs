@@ -21,7 +21,7 @@ impl Audience {
             | ("/etcdserverpb.Auth", "UserGet" | "RoleGet")
             | ("/etcdserverpb.Cluster", "MemberList")
             | ("/dkv.Shards", "List")
-            | ("/etcdserverpb.Maintenance", "Alarm") => Audience::Users,
+            | ("/etcdserverpb.Maintenance", "Alarm" | "Status") => Audience::Users,
             ("/grpc.health.v1.Health", _) | ("/etcdserverpb.Auth", "Authenticate") => Audience::Anyone,
             ("/etcdserverpb.Auth" | "/etcdserverpb.Maintenance" | "/dkv.Diagnostics", _)
             | ("/dkv.Geo", "Status" | "Pull") => Audience::Root,

@@ -7,9 +7,10 @@
 //! | this one | the caller, and the check that follows the arrival of a request |
 //! | `methods` | who may call each method |
 //! | `service`, `errors` | etcd's `Auth` service, and its error texts |
-//! | `passwords`, `tokens` | check passwords within limits; sign and verify tokens |
+//! | `passwords`, `tokens`, `jwt` | check passwords within limits; sign and verify tokens |
 
 mod errors;
+mod jwt;
 mod methods;
 mod passwords;
 mod service;
@@ -22,6 +23,7 @@ use http::{Extensions, HeaderMap, header};
 use tokio::time::timeout;
 use tonic::Status;
 
+pub(crate) use self::jwt::Jwt;
 use self::methods::Audience;
 pub(super) use self::passwords::Passwords;
 pub(super) use self::service::SERVICE;
@@ -92,10 +94,10 @@ pub(super) async fn admit() -> Result<(), Status> {
 }
 
 impl Api {
-    /// Sets how long a token stays valid after its issue, or after its last use at a member. The default is 5 minutes.
+    /// Sets the kind of tokens. `ttl` is the lifetime of those that are not JWTs.
     #[must_use]
-    pub(crate) fn with_token_ttl(self, ttl: Duration) -> Api {
-        Api { tokens: Tokens::new(ttl), ..self }
+    pub(crate) fn with_tokens(self, ttl: Duration, jwt: Option<Arc<Jwt>>) -> Api {
+        Api { tokens: Arc::new(Tokens::new(ttl, jwt, self.cluster)), ..self }
     }
 
     /// Identifies the caller. As in etcd, a token takes precedence over a certificate.
@@ -118,15 +120,24 @@ impl Api {
 
     async fn verify(&self, token: &[u8]) -> Arc<Caller> {
         // Another member may have issued it from a state that this member has yet to apply.
-        if tokens::issued(token) > Some(self.client.accounts().version) {
+        if self.tokens.issued(token) > Some(self.client.accounts().version) {
             self.catch_up().await;
         }
         let Summary { token_key, .. } = self.client.accounts();
         self.tokens.verify(token, &token_key, now()).unwrap_or_else(|| Arc::new(Caller::InvalidToken))
     }
 
-    async fn catch_up(&self) {
-        drop(timeout(CATCH_UP_WAIT, self.client.read()).await);
+    /// Fails if this member may deny the caller only because it lags. Clients do not retry a denied watcher.
+    pub(super) async fn catch_up_with_caller(&self) -> Result<(), Status> {
+        let is_ahead =
+            matches!(*caller(), Caller::Token { issued, .. } if issued > self.client.accounts().version);
+        let is_in_doubt = is_ahead || require(&*self.client.latest(), Need::User).is_err();
+        if is_in_doubt { self.client.catch_up().await.map_err(super::errors::failed) } else { Ok(()) }
+    }
+
+    /// Returns whether the member has caught up.
+    async fn catch_up(&self) -> bool {
+        matches!(timeout(CATCH_UP_WAIT, self.client.catch_up()).await, Ok(Ok(())))
     }
 }
 

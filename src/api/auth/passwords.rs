@@ -1,6 +1,6 @@
 //! Hashes and checks passwords on a few blocking threads, and limits failed attempts.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -17,28 +17,37 @@ use crate::auth::Secret;
 /// How many hashes are computed at once. Each takes 19 MiB.
 const HASHES_MAX: usize = 2;
 
-/// How many calls may wait for their turn.
-const WAITING_MAX: usize = 256;
+/// How many calls may wait for their turn. After a restart all clients log in at once, and a new Go client does not retry.
+const WAITING_MAX: usize = 1 << 14;
 
 /// After this many failures in a row, a user name gets one attempt per [`ATTEMPT_INTERVAL`].
 const FREE_FAILURES: u32 = 10;
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The failures in a row and the time of the last, by a 16-bit hash of the user name. Unknown names count too, so that
-/// the limit does not reveal which users exist.
-type Failures = HashMap<u16, (u32, Instant)>;
+/// How many wrong passwords are remembered for a name.
+const WRONG_MAX: usize = 8;
+
+/// The failed logins with one user name.
+#[derive(Default)]
+struct Failures {
+    in_a_row: u32,
+    last: Option<Instant>,
+    /// Digests of the latest wrong passwords. A client that repeats one learns nothing, so that does not count as an attempt.
+    wrong: VecDeque<u64>,
+}
 
 pub(in crate::api) struct Passwords {
     running: Arc<Semaphore>,
     waiting: Semaphore,
-    names: RandomState,
-    failures: Arc<Mutex<Failures>>,
+    digests: RandomState,
+    /// By a 16-bit digest of the user name. Unknown names count too, so that the limit does not reveal which users exist.
+    failures: Arc<Mutex<HashMap<u16, Failures>>>,
 }
 
 impl Default for Passwords {
     fn default() -> Passwords {
         let (running, waiting) = (Arc::new(Semaphore::new(HASHES_MAX)), Semaphore::new(WAITING_MAX));
-        Passwords { running, waiting, names: RandomState::new(), failures: Arc::default() }
+        Passwords { running, waiting, digests: RandomState::new(), failures: Arc::default() }
     }
 }
 
@@ -81,11 +90,17 @@ impl Passwords {
         password: String,
         stored: Option<Secret>,
     ) -> Result<(), Status> {
-        let (name, failures) = (self.names.hash_one(user) as u16, Arc::clone(&self.failures));
+        let (name, failures) = (self.digests.hash_one(user) as u16, Arc::clone(&self.failures));
+        // A wrong password may be right after the next change.
+        let guess = self.digests.hash_one((user, &password, &stored));
         self.run(move || {
-            count_attempt(&mut failures.lock().expect("no holder panics"), name, Instant::now())?;
-            matches(&password, stored.as_ref()).then_some(()).ok_or_else(wrong_password)?;
-            failures.lock().expect("no holder panics").remove(&name);
+            let failures = || failures.lock().expect("no holder panics");
+            failures().entry(name).or_default().count_attempt(guess, Instant::now())?;
+            if !matches(&password, stored.as_ref()) {
+                failures().entry(name).or_default().remember(guess);
+                return Err(wrong_password());
+            }
+            failures().entry(name).or_default().in_a_row = 0;
             Ok(())
         })
         .await
@@ -105,14 +120,24 @@ impl Passwords {
     }
 }
 
-/// Counts an attempt as failed until it has succeeded, or refuses it.
-fn count_attempt(failures: &mut Failures, name: u16, now: Instant) -> Result<(), Status> {
-    let (count, last) = failures.entry(name).or_insert((0, now));
-    if *count >= FREE_FAILURES && now < *last + ATTEMPT_INTERVAL {
-        return Err(too_many_attempts());
+impl Failures {
+    /// Counts an attempt as failed until it has succeeded, or refuses it.
+    fn count_attempt(&mut self, guess: u64, now: Instant) -> Result<(), Status> {
+        if self.wrong.contains(&guess) {
+            return Err(wrong_password());
+        } else if self.in_a_row >= FREE_FAILURES
+            && self.last.is_some_and(|last| now < last + ATTEMPT_INTERVAL)
+        {
+            return Err(too_many_attempts());
+        }
+        (self.in_a_row, self.last) = (self.in_a_row.saturating_add(1), Some(now));
+        Ok(())
     }
-    (*count, *last) = (count.saturating_add(1), now);
-    Ok(())
+
+    fn remember(&mut self, wrong: u64) {
+        self.wrong.truncate(WRONG_MAX - 1);
+        self.wrong.push_front(wrong);
+    }
 }
 
 #[cfg(test)]
@@ -121,9 +146,12 @@ mod tests {
 
     #[test]
     fn a_name_gets_one_attempt_per_interval_after_its_free_failures() {
-        let (mut failures, now) = (Failures::new(), Instant::now());
-        let mut admitted =
-            |name, at| (0..99).filter(|_| count_attempt(&mut failures, name, at).is_ok()).count();
-        assert_eq!([admitted(1, now), admitted(1, now + ATTEMPT_INTERVAL), admitted(2, now)], [10, 1, 10]);
+        let (mut failures, now) = (Failures::default(), Instant::now());
+        let mut admitted = |at| (0..99).filter(|guess| failures.count_attempt(*guess, at).is_ok()).count();
+        assert_eq!([admitted(now), admitted(now + ATTEMPT_INTERVAL)], [10, 1]);
+        assert_eq!(
+            failures.count_attempt(0, now).map_err(|error| error.code()),
+            Err(tonic::Code::Unavailable)
+        );
     }
 }

@@ -1,10 +1,13 @@
 //! etcd's `Auth` service. Changes are log entries, and the other calls are linearizable reads.
 
-use http::{Request, Response};
-use tonic::Status;
-use tonic::body::Body;
+use std::sync::Arc;
 
-use super::errors::{hashed_password, no_permission_given, not_copied};
+use http::{Request, Response};
+use tokio::task::spawn_blocking;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use super::errors::{hashed_password, no_permission_given, not_copied, unconfirmed_password, verify_only};
 use super::passwords::random_bytes;
 use super::{caller, now, require};
 use crate::api::grpc::RequestBody;
@@ -12,11 +15,18 @@ use crate::api::messages::ResponseHeader;
 use crate::api::repeated::Bounded;
 use crate::api::{Api, errors, proto};
 use crate::auth::{Access, Accounts, AuthError, Change, Command, Need, Permission, Secret, Summary, User};
-use crate::kv::View;
+use crate::kv::{Revision, View};
 use crate::machine::Outcome;
 
 /// The start of the paths of all its methods.
 pub(in crate::api) const SERVICE: &str = "/etcdserverpb.Auth/";
+
+/// What a login depends on, from one view.
+struct LoginState {
+    summary: Summary,
+    password: Option<Secret>,
+    revision: Revision,
+}
 
 /// A request that is decoded later. One type for all methods keeps the generic code of a call from being repeated.
 #[derive(Default)]
@@ -108,19 +118,37 @@ impl Api {
         &self,
         request: proto::AuthenticateRequest,
     ) -> Result<proto::AuthenticateResponse, Status> {
-        self.catch_up().await;
-        self.create_token_key().await?;
+        let mut is_current = self.catch_up().await;
+        let (summary, revision) = loop {
+            self.create_token_key().await?;
+            let before = self.login_state(&request.name)?;
+            let checked =
+                self.passwords.check(&request.name, request.password.clone(), before.password.clone()).await;
+            if !is_current && checked.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument) {
+                self.client.catch_up().await.map_err(|_| unconfirmed_password())?;
+                is_current = true;
+            }
+            // The check takes long. A token that is revoked on arrival would end its client's watches.
+            let after = self.login_state(&request.name)?;
+            if after.password == before.password && !after.summary.token_key.bytes.is_empty() {
+                break checked.map(|()| (after.summary, after.revision))?;
+            }
+        };
+        let tokens = Arc::clone(&self.tokens);
+        // An RSA signature takes milliseconds.
+        let token = spawn_blocking(move || tokens.sign(&request.name, &summary, now()));
+        let token = token.await.map_err(|_| errors::stopped())?.ok_or_else(verify_only)?;
+        Ok(proto::AuthenticateResponse { header: Some(self.header(revision)), token })
+    }
+
+    fn login_state(&self, user: &str) -> Result<LoginState, Status> {
         let view = self.client.view();
-        let Summary { is_enabled, version, token_key, .. } = Summary::of(&view)?;
-        if !is_enabled {
+        let summary = Summary::of(&view)?;
+        if !summary.is_enabled {
             return Err(errors::auth_not_enabled());
         }
-        let (stored, revision) =
-            (User::get(&view, &request.name)?.and_then(|it| it.password), view.position().revision);
-        drop(view);
-        self.passwords.check(&request.name, request.password, stored).await?;
-        let token = self.tokens.sign(&request.name, version, &token_key, now());
-        Ok(proto::AuthenticateResponse { header: Some(self.header(revision)), token })
+        let password = User::get(&view, user)?.and_then(|user| user.password);
+        Ok(LoginState { summary, password, revision: view.position().revision })
     }
 
     /// Creates the key that signs tokens, if it is needed and missing.

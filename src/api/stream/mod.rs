@@ -9,7 +9,7 @@
 //! | the client's `grpc-timeout` passes | `DeadlineExceeded` |
 //! | the member stops | `etcdserver: server stopped` |
 //! | the client sent `hasleader`, and the member has had no leader for three election timeouts | `etcdserver: no leader` |
-//! | a request is malformed, too large or late | the error that a unary call gets |
+//! | a request is malformed or too large | the error that a unary call gets |
 //!
 //! A stream has buffers of its own, so it may be idle or stalled for any time without delaying other calls.
 //! The [budget](super::budget) limits the number of streams.
@@ -22,7 +22,6 @@ use std::sync::Arc;
 
 use http::{Request, Response};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::sleep;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -31,10 +30,7 @@ pub(super) use self::writer::Writer;
 use super::call::Call;
 use super::grpc::RequestBody;
 use super::repeated::Bounded;
-use super::{Api, errors, grpc, health};
-
-/// A stream that requires a leader ends after this many election timeouts without one, as in etcd.
-const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
+use super::{Api, errors, grpc, leadership};
 
 /// A running handler. It is boxed so that the task around it is compiled once.
 type Handler = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
@@ -104,9 +100,10 @@ impl Api {
         let (call, share) = (Call::begin(&self.intake.calls, &request), grpc::share(&request));
         let Some(slot) = share.stream() else {
             grpc::drain(request.into_body()).await;
-            return grpc::refused(call, errors::too_many());
+            let error = call.retries.reword(errors::too_many());
+            return grpc::refused(call, error);
         };
-        let requires_leader = health::requires_leader(request.headers());
+        let requires_leader = leadership::requires_leader(request.headers());
         let (writer, ending, body) = writer::new(share, slot, Arc::clone(&self.intake.calls));
         let handler = super::auth::inherit(run(Arc::clone(self), request.into_body(), writer));
         let api = Arc::clone(self);
@@ -116,7 +113,9 @@ impl Api {
                 biased;
                 () = ending.cancelled() => return,
                 _ = closing.wait_for(|closes| *closes) => Err(errors::stopped()),
-                alarm = api.client.integrity().alarmed() => Err(super::corruption::error(alarm)),
+                alarm = api.client.integrity().alarmed() => {
+                    Err(call.retries.reword(super::corruption::error(alarm)))
+                }
                 () = api.leader_lost(), if requires_leader => Err(errors::no_leader()),
                 outcome = call.run(handler) => outcome,
             };
@@ -126,15 +125,5 @@ impl Api {
             ending.send(status).await;
         });
         grpc::answered(Body::new(body))
-    }
-
-    /// Returns when the member has had no leader for [`LEADERLESS_TIMEOUTS_MAX`] election timeouts.
-    async fn leader_lost(&self) {
-        const SAMPLES_PER_TIMEOUT: u32 = 2;
-        let mut leaderless = 0;
-        while leaderless <= LEADERLESS_TIMEOUTS_MAX * SAMPLES_PER_TIMEOUT {
-            sleep(self.client.timeouts().election / SAMPLES_PER_TIMEOUT).await;
-            leaderless = if self.client.standing().leader.is_some() { 0 } else { leaderless + 1 };
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Queues the replies of a stream and hands them to HTTP/2, one piece at a time.
 //!
-//! Only whole messages are queued, so the final status cuts a message short only if the client has stopped
-//! reading. Small messages that queue up while a piece is being written share the next piece.
+//! Only whole messages are queued, so a message is cut short only if the client has stopped reading. The stream is then
+//! reset. Small messages that queue up while a piece is being written share the next piece.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -40,7 +40,8 @@ enum Item {
 
 pub(super) fn new(share: Arc<Share>, slot: Permit, calls: Arc<Calls>) -> (Writer, Ending, Outbox) {
     let (sender, queue) = mpsc::unbounded_channel();
-    let unsent = Arc::new(Mutex::new(Unsent { queue, current: None, sent_bytes: 0 }));
+    let unsent =
+        Arc::new(Mutex::new(Unsent { queue, current: None, sent_bytes: 0, is_inside_message: false }));
     let ending = Ending { queue: sender, unsent: Arc::downgrade(&unsent) };
     let writer = Writer { ending: ending.clone(), space: Arc::new(Semaphore::new(QUEUE_BYTES)), share };
     (writer, ending, Outbox { unsent, written: None, calls, _slot: slot })
@@ -145,6 +146,8 @@ struct Unsent {
     /// An item that has left the queue and is not completely sent.
     current: Option<Item>,
     sent_bytes: u64,
+    /// Whether only a part of a reply has been sent.
+    is_inside_message: bool,
 }
 
 fn lock(unsent: &Mutex<Unsent>) -> MutexGuard<'_, Unsent> {
@@ -175,7 +178,8 @@ impl Unsent {
             } else {
                 break;
             }
-            if reply.remaining() > 0 {
+            self.is_inside_message = reply.remaining() > 0;
+            if self.is_inside_message {
                 break;
             }
             self.current = self.queue.try_recv().ok();
@@ -208,6 +212,9 @@ impl Body for Outbox {
                 let (_written, receiver) = oneshot::channel();
                 self.written = Some(receiver);
                 Frame::data(Bytes::from_owner(Piece { bytes, _written }))
+            }
+            Err(status) if lock(&self.unsent).is_inside_message => {
+                return Poll::Ready(Some(Err(sender::reset(status))));
             }
             Err(status) => Frame::trailers(sender::trailers(&status)),
         };
@@ -303,7 +310,7 @@ mod tests {
         assert!(frame(&mut outbox).is_some() && !message.is_unique());
         writer.abort(errors::stopped());
         assert!(message.is_unique());
-        assert!(frame(&mut outbox).is_some_and(|frame| frame.is_trailers()));
+        assert!(matches!(now(outbox.frame()), Some(Some(Err(_)))), "half a message ends with a reset");
     }
 
     #[test]

@@ -16,6 +16,7 @@ use crate::api::messages::ResponseHeader;
 use crate::api::proto::event::EventType;
 use crate::api::proto::{self, WatchResponse};
 use crate::api::reply::{Field, PREFIX_BYTES, REPLY_BYTES_MAX, field_len, put_head};
+use crate::auth::AuthError;
 use crate::kv::{KeyValue, LeaseId, Record, Revision};
 use crate::machine::Event;
 use crate::machine::watch::{Body, Message, Rejection};
@@ -62,6 +63,7 @@ impl Encoder<'_> {
             }
             Body::Progress => {}
             Body::Cancelled => response.canceled = true,
+            Body::Denied(error) if is_cured_by_login(*error) => return Err(errors::login_outdated()),
             Body::Denied(error) => {
                 (response.canceled, response.cancel_reason) = (true, reason(Rejection::Denied(*error)))
             }
@@ -87,13 +89,18 @@ impl Encoder<'_> {
     }
 }
 
+/// Whether a denial is about the stream's token, and not about the rights of its user.
+pub(super) fn is_cured_by_login(error: AuthError) -> bool {
+    matches!(error, AuthError::InvalidToken | AuthError::NoUserName)
+}
+
 fn reason(rejection: Rejection) -> String {
     match rejection {
         Rejection::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream".to_owned(),
         Rejection::EmptyRange => "mvcc: watcher range is empty".to_owned(),
         Rejection::NegativeStart => errors::compacted().message().to_owned(),
         Rejection::Denied(error) => {
-            // Go clients compare this whole text, and log in again after an invalid token.
+            // Some clients compare this whole text, and log in again after an invalid token.
             let status = Status::from(error);
             format!("rpc error: code = {} desc = {}", errors::code_name(status.code()), status.message())
         }

@@ -20,7 +20,7 @@ use tonic::Status;
 
 use super::WatchStats;
 use super::backlog::{Backlog, Charge};
-use super::encode::Encoder;
+use super::encode::{Encoder, is_cured_by_login};
 use crate::api::auth;
 use crate::api::errors;
 use crate::api::messages::ResponseHeader;
@@ -206,6 +206,8 @@ struct Stream {
     credit_max: usize,
     /// What the stream gets at the end of this round.
     batch: Option<Batch>,
+    /// Whether its caller has been allowed a watcher.
+    was_admitted: bool,
 }
 
 struct Worker {
@@ -285,7 +287,8 @@ impl Worker {
                 if let Sink::Once(watchers, _) = &mut sink {
                     watchers.drain(..).try_for_each(|create| self.create(id, create, view))?;
                 }
-                self.streams.insert(id, Stream { sink, credit_max: CREDIT_BYTES, batch: None });
+                self.streams
+                    .insert(id, Stream { sink, credit_max: CREDIT_BYTES, batch: None, was_admitted: false });
             }
             Command::Request { request, turn, .. } => {
                 let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
@@ -336,12 +339,29 @@ impl Worker {
     async fn encode_within_backlog(&mut self) {
         let backlog = self.backlog.clone();
         let mut encoder = Encoder::new(self.header(), &backlog);
-        for message in std::mem::take(&mut self.unencoded) {
+        for mut message in std::mem::take(&mut self.unencoded) {
             while backlog.is_full() {
                 self.deliver();
                 sleep(BACKLOG_POLL).await;
             }
+            self.end_if_outdated(&mut message);
             self.route(&message, &mut encoder);
+        }
+    }
+
+    /// A rejected watcher is lost for good. If its stream's token has been valid, the stream ends instead.
+    fn end_if_outdated(&mut self, message: &mut Message) {
+        match message.body {
+            Body::Created if let Some(stream) = self.streams.get_mut(&message.stream) => {
+                stream.was_admitted = true
+            }
+            Body::Rejected(Rejection::Denied(error))
+                if is_cured_by_login(error)
+                    && self.streams.get(&message.stream).is_some_and(|stream| stream.was_admitted) =>
+            {
+                message.body = Body::Denied(error)
+            }
+            _ => {}
         }
     }
 

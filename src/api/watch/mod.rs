@@ -12,7 +12,7 @@
 //!
 //! Its stream runs out of credit, so its watchers fall behind and later continue from the history. Its requests are
 //! no longer read once [`UNANSWERED_MAX`] replies are unsent. If all unsent batches together fill the backlog, the
-//! stalled streams end with `Unavailable`, and their clients resume from the last revision that they received.
+//! stalled streams end, and their clients resume from the last revision that they received.
 
 mod backlog;
 mod encode;
@@ -87,6 +87,7 @@ impl Api {
         writer: Writer,
     ) -> Result<(), Status> {
         self.require_history("Watch").await?;
+        self.catch_up_with_caller().await?;
         let (sink, batches) = mpsc::unbounded_channel();
         let subscription = self.hub.subscribe(Sink::Client(sink)).await?;
         tokio::select! {

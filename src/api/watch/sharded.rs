@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::backlog::Backlog;
-use super::encode::Encoder;
+use super::encode::{Encoder, is_cured_by_login};
 use super::hub::Request;
 use crate::api::auth;
 use crate::api::proto::watch_request::RequestUnion;
@@ -198,6 +198,9 @@ impl Stream {
         let watcher = Watcher { shards: Arc::clone(&self.shards), caller: auth::caller(), create, origin };
         let next = match watcher.poll(None, self.shards.retry_time()).await? {
             Polled::Events(_, next) | Polled::Compacted(next) => next,
+            Polled::Denied(error) if is_cured_by_login(error) && self.created > 0 => {
+                return Err(errors::login_outdated());
+            }
             Polled::Denied(error) => return self.reject(Rejection::Denied(error)).await,
         };
         self.send(&message(Some(id), Revision(next.0 - 1), Body::Created)).await?;

@@ -45,7 +45,7 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
         Works,
     ),
     ("self-signed-cert-validity cipher-suites tls-min-version tls-max-version", Works),
-    ("auth-token-ttl enable-grpc-gateway cors host-whitelist", Works),
+    ("auth-token auth-token-ttl enable-grpc-gateway cors host-whitelist", Works),
     (
         "experimental-initial-corrupt-check experimental-corrupt-check-time \
          experimental-compact-hash-check-enabled experimental-compact-hash-check-time feature-gates",
@@ -136,14 +136,6 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
     (
         "proxy",
         Refused { unless: Some("off"), advice: "connect the clients to the members, or use a TCP proxy" },
-    ),
-    (
-        "auth-token",
-        Refused {
-            unless: Some("simple"),
-            advice: "dkv signs tokens with its own key, and every member accepts them; --auth-token-ttl sets their \
-                     lifetime",
-        },
     ),
     (
         "bcrypt-cost",

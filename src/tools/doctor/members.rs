@@ -221,7 +221,10 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
     let channel = members.login.over(address, channel);
     // A server listens, but it uses another protocol or rejects this client.
     let refused = |status: Status| {
-        if is_denied(&status) || status.code() == Code::ResourceExhausted || status.message() == NO_LEADER {
+        if is_denied(&status)
+            || status.message().contains("too many")
+            || status.message().ends_with(NO_LEADER)
+        {
             return Unreachable::Denied(status);
         }
         Unreachable::Closed { may_need_certificate: members.credentials.may_need_certificate() }
@@ -439,7 +442,7 @@ fn no_answers(answers: &Answers) -> Finding {
         (Problem::ExpiredCertificate, RENEW)
     } else if causes
         .clone()
-        .any(|cause| matches!(cause, Unreachable::Denied(status) if status.message() == NO_LEADER))
+        .any(|cause| matches!(cause, Unreachable::Denied(status) if status.message().ends_with(NO_LEADER)))
     {
         (
             Problem::LostQuorum,

@@ -242,9 +242,7 @@ async fn stalled_replies_give_up_their_reservations() {
         stalled.push(begin(member.connect().await, http_request("KV/Txn", &large)).await);
     }
     assert!(ask(&channel, "KV/Txn", &large).await.expect("it gets their memory") > 60 * MIB);
-    member
-        .wait_for_metric(&["grpc_server_handled_total", "\"Txn\"", "DeadlineExceeded"], |count| count > 0)
-        .await;
+    member.wait_for_metric(&["grpc_server_handled_total", "\"Txn\"", "Unavailable"], |count| count > 0).await;
 }
 
 #[tokio::test]

@@ -61,7 +61,7 @@ fn what_cannot_be_honoured_stops_the_start() {
         ("ETCD_CIPHER_SUITES", "TLS_RSA_WITH_RC4_128_SHA", "has no supported suite"),
         ("DKV_CLIENT_CRL_FILE", "revoked.pem", "--client-crl-file"),
         ("ETCD_PEER_CERT_ALLOWED_CN", "etcd", "--peer-trusted-ca-file"),
-        ("ETCD_AUTH_TOKEN", "jwt", "ETCD_AUTH_TOKEN is not supported"),
+        ("ETCD_AUTH_TOKEN", "jwt", "sign-method must be"),
         ("ETCD_DISCOVERY_SRV", "example.org", "initial-cluster"),
         ("ETCD_CLIENT_CERT_AUTH", "true", "--cert-file"),
         ("ETCD_HEARTBEAT_INTERVAL", "soon", "ETCD_HEARTBEAT_INTERVAL: invalid value"),

@@ -57,6 +57,18 @@ pub(crate) fn assert_fails<T>(outcome: Result<T, Status>, code: Code, text: &str
     assert!(status.code() == code && status.message().contains(text), "{status}");
 }
 
+/// Expects that the member has reset the stream with this code of HTTP/2.
+#[track_caller]
+pub(crate) fn assert_reset<T>(outcome: Result<T, Status>, reason: h2::Reason) {
+    let status = outcome.err().expect("the call fails");
+    let mut causes = std::iter::successors(std::error::Error::source(&status), |error| error.source());
+    assert_eq!(
+        causes.find_map(|error| error.downcast_ref::<h2::Error>()?.reason()),
+        Some(reason),
+        "{status}"
+    );
+}
+
 /// One connection. An unread stream stalls after 64 KiB.
 #[derive(Clone)]
 pub(crate) struct Connection {

@@ -254,7 +254,8 @@ async fn stalled_streams_end_when_they_fill_the_backlog() {
     let growth = metric(&member, MEMORY).saturating_sub(before);
     assert!(growth < 600 * MIB as u64, "the member grew by {growth} bytes");
     assert!(streams[0].next().await.created);
-    assert_fails(streams[0].try_next().await, Code::Unavailable, "too slowly");
+    // The stream has half a message, so it is reset.
+    client::assert_reset(streams[0].try_next().await, h2::Reason::INTERNAL_ERROR);
     let mut resumed = connection.watch().await;
     resumed.create(prefix(18)).await;
     assert_eq!(resumed.next().await.events.len(), 16);

@@ -1,0 +1,158 @@
+//! A condition that passes gets an answer that etcd's Go client retries.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::time::Duration;
+
+use dkv::api::messages::RangeRequest;
+use dkv::api::proto::watch_request::RequestUnion::CreateRequest;
+use dkv::api::proto::{WatchCreateRequest, WatchResponse};
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tonic::{Code, Status};
+
+use super::replies::{begin, drain, http_request};
+use crate::authentication::{PASSWORD, call, change, denies, enable, key, login, stream};
+use crate::browser::Guest;
+use crate::release::program::eventually;
+use crate::watch::client::{Connection, assert_reset, await_metric, single_member};
+use crate::{doctor, leases};
+
+const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
+
+#[track_caller]
+fn assert_retried<T>(outcome: Result<T, Status>) {
+    let status = outcome.err().expect("the call fails");
+    assert!(status.code() == Code::Unavailable && !status.message().starts_with("etcdserver"), "{status}");
+}
+
+async fn watch(connection: &Connection) -> Result<WatchResponse, Status> {
+    let mut stream = connection.watch().await;
+    stream.request(CreateRequest(WatchCreateRequest { key: b"a".to_vec(), ..Default::default() })).await;
+    stream.try_next().await
+}
+
+#[tokio::test]
+async fn a_watch_outlasts_the_start_of_a_cluster() {
+    let cluster = doctor::Cluster::new("passing-start");
+    let a = cluster.starts(0, &[0, 1, 2]);
+    let lenient = Connection::to(&a).await;
+    let strict = lenient.with("hasleader", "true");
+    let local = RangeRequest { key: b"a".to_vec(), serializable: true, ..RangeRequest::default() };
+    lenient.call::<()>("/etcdserverpb.KV/Range", local).await.expect("it needs no leader");
+    let (first, second, login) = tokio::join!(watch(&strict), watch(&lenient), strict.call::<()>(LOGIN, ()));
+    assert_retried(first);
+    assert_retried(second);
+    assert_retried(login);
+
+    let _b = cluster.starts(1, &[0, 1, 2]);
+    lenient.put("a", "").await;
+    let waiting = watch(&lenient).await.expect_err("the level cannot rise without the third member");
+    assert_eq!(waiting.code(), Code::Unavailable, "{waiting}");
+    let _c = cluster.starts(2, &[0, 1, 2]);
+    await_metric(&a, "dkv_feature_level", |level| level >= 2).await;
+    assert!(watch(&lenient).await.expect("the cluster is complete").created);
+}
+
+#[tokio::test]
+async fn a_stream_over_the_limit_is_retried() {
+    let (_cluster, member) = single_member("passing-streams", &[]);
+    let (connection, mut streams) = (Connection::to(&member).await, Vec::new());
+    connection.put("a", "").await;
+    for _ in 0..2048 {
+        streams.push(connection.watch().await);
+    }
+    await_metric(&member, "etcd_debugging_mvcc_watch_stream_total", |count| count == 2048).await;
+    assert_retried(watch(&connection).await);
+}
+
+#[tokio::test]
+async fn a_deadline_inside_a_message_resets_the_stream() {
+    let (_cluster, member) = single_member("passing-deadline", &[]);
+    let connection = Connection::to(&member).await;
+    for key in 0..8 {
+        connection.put(&format!("a{key}"), vec![7; 1 << 20]).await;
+    }
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", member.clients));
+    let endpoint = endpoint.expect("the URL is valid").initial_stream_window_size(64 << 10);
+    let (channel, mut calls) = (endpoint.connect().await.expect("the member listens"), JoinSet::new());
+    for method in ["KV/Range", "KV/RangeStream"] {
+        let mut request = http_request(
+            method,
+            &RangeRequest { key: b"a".to_vec(), range_end: b"b".to_vec(), ..RangeRequest::default() },
+        );
+        request.headers_mut().insert("grpc-timeout", "4S".parse().expect("it is text"));
+        let response = begin(channel.clone(), request).await;
+        calls.spawn(async move {
+            sleep(Duration::from_secs(10)).await;
+            assert_reset(drain(response).await, h2::Reason::CANCEL);
+        });
+    }
+    calls.join_all().await;
+}
+
+#[test]
+fn only_new_guesses_count_against_a_user() {
+    let cluster = leases::Cluster::start("passing-guesses", 1, "");
+    let member = cluster.member(0);
+    let [root, _] = enable(member);
+    let attempt = |password: &str| {
+        let reply =
+            stream(member, "", "auth/authenticate", &json!({ "name": "app", "password": password })).next();
+        Code::from_i32(reply.expect("there is a reply")["code"].as_i64().unwrap_or(0) as i32)
+    };
+    assert_eq!([(); 30].map(|()| attempt("other")), [Code::InvalidArgument; 30]);
+    assert_eq!(attempt(PASSWORD), Code::Ok);
+    change(member, &root, "user/changepw", json!({ "name": "app", "password": "other" }));
+    assert_eq!(attempt("other"), Code::Ok, "the wrong password has become right");
+    let codes = std::thread::scope(|scope| {
+        let guesses = Vec::from_iter((0..30).map(|guess| scope.spawn(move || attempt(&guess.to_string()))));
+        Vec::from_iter(guesses.into_iter().map(|guess| guess.join().expect("it gets a reply")))
+    });
+    assert!(codes.contains(&Code::Unavailable), "{codes:?}");
+}
+
+fn a_revoked_token_ends_only_the_stream(name: &str, flags: &str) {
+    let cluster = leases::Cluster::start(name, 1, flags);
+    let member = cluster.member(0);
+    let create = json!({ "create_request": key("a") });
+    let open = |token: &str| {
+        let mut watch = stream(member, token, "watch", &create);
+        let created = watch.next().expect("there is an answer");
+        (created["result"]["created"] == true && created["result"]["canceled"].is_null()).then_some(watch)
+    };
+    let mut anonymous = eventually("a watch", || open(""));
+    let command = format!("watch a --rev 1 --user app:{PASSWORD} {}", cluster.endpoints());
+    let follower = cluster.dkv.command(&command).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    let mut follower = Guest(follower.expect("dkv starts"));
+    let lines = BufReader::new(follower.0.stdout.take().expect("it is piped")).lines();
+    let mut puts = lines.map_while(Result::ok).filter(|line| line == "PUT");
+    let mut put = |token: &str| {
+        eventually("a put", || call(member, token, "kv/put", &key("a")).ok());
+        assert!(puts.next().is_some(), "dkv watch has ended");
+    };
+    put("");
+    assert!(anonymous.next().is_some_and(|line| line["result"]["events"].is_array()));
+
+    let [root, app] = enable(member);
+    put(&root);
+    let mut outdated = open(&app).expect("the user may watch");
+    change(member, &root, "user/changepw", json!({ "name": "app", "password": PASSWORD }));
+    put(&root);
+    for last in [anonymous.next(), outdated.next()] {
+        assert_eq!(last.expect("it ends with an error")["error"]["code"], Code::Unavailable as i32);
+    }
+    assert!(open("").is_none() && open(&app).is_none() && open(&login(member, "app")).is_some());
+    denies(member, &app, "kv/range", &key("a"), "invalid auth token");
+}
+
+#[test]
+fn a_watch_resumes_after_a_change_of_users() {
+    a_revoked_token_ends_only_the_stream("passing-users", "");
+}
+
+#[test]
+fn a_sharded_watch_resumes_after_a_change_of_users() {
+    a_revoked_token_ends_only_the_stream("passing-users-sharded", "--shards 2");
+}
