@@ -132,7 +132,11 @@ pub(super) fn complete<A: clap::Args>(
     if let Some(path) =
         merge.values.get(FILE).and_then(|found| found.value.clone()).filter(|it| !it.is_empty())
     {
-        file::read(Path::new(&path))?.into_iter().try_for_each(|found| merge.add(found))?;
+        let settings = file::read(Path::new(&path))?;
+        if settings.is_empty() {
+            merge.notices.push(format!("the configuration file {} has no settings", path.display()));
+        }
+        settings.into_iter().try_for_each(|found| merge.add(found))?;
     }
     let (arguments, notices, origins) = merge.finish()?;
     let matches = command.try_get_matches_from(arguments).map_err(|error| match error.kind() {

@@ -61,3 +61,14 @@ fn an_error_has_its_line_and_its_cause() {
         assert!(log.contains("file, line 2") && log.contains(cause), "{text}: {log}");
     }
 }
+
+#[test]
+fn an_empty_file_gets_a_warning() {
+    let dkv = Program::current("empty-settings");
+    let _member = dkv.serve(
+        "a",
+        &format!("--config-file /dev/null --initial-advertise-peer-urls {}", free_address()),
+        &[],
+    );
+    await_log(&dkv, "a", "/dev/null has no settings");
+}
