@@ -5,6 +5,7 @@
 
 export CI=true CARGO_TERM_COLOR=never
 export MIMALLOC_ALLOW_LARGE_OS_PAGES=1
+export PATH=$PWD/.tools/etcd/bin:$PATH
 
 out=${CARGO_TARGET_DIR:-target}
 mkdir -p "$out"

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cases::size;
 use crate::ports::skip;
+use crate::programs::on_path;
 use crate::release::program::wait_while;
 use crate::server::{Up, cluster_ports, succeed};
 
@@ -48,11 +49,11 @@ fn transactions_can_be_typed() {
 /// Members know where clients find the others, also after they came back elsewhere.
 #[test]
 fn etcdctl_finds_every_member_by_one() {
-    if Command::new("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
+    if on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
         return skip("the test of clusters that etcd's client finds needs `etcdctl`");
     }
     let etcdctl = |endpoint: &str, arguments: &[&str]| {
-        let mut etcdctl = Command::new("etcdctl");
+        let mut etcdctl = on_path("etcdctl");
         succeed(etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(arguments))
     };
     let mut up = Up::start("members");
@@ -79,11 +80,11 @@ fn etcdctl_finds_every_member_by_one() {
 
 #[test]
 fn one_command_compares_dkv_with_etcd() {
-    if Command::new("etcd").arg("--version").stdout(Stdio::null()).status().is_err() {
+    if on_path("etcd").arg("--version").stdout(Stdio::null()).status().is_err() {
         return skip("the test of the comparison with etcd needs `etcd`");
     }
     let data = env::temp_dir().join(format!("dkv-compare-{}", process::id()));
-    let mut compare = Command::new(env!("CARGO_BIN_EXE_dkv"));
+    let mut compare = on_path(env!("CARGO_BIN_EXE_dkv"));
     let plot = data.join("plot.svg");
     compare.args(["bench", "compare", "--seconds=1", "--rounds=1", "--keys=600", "--rate=100", "--json"]);
     let names = size("put,sget", "put,put-one,get,sget,txn,put-tls,kubernetes,put-rate");

@@ -4,10 +4,11 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::browser::Guest;
 use crate::joining::Process;
+use crate::programs::on_path;
 use crate::release::program::{Program, eventually, http, initial_cluster};
 use crate::tls_flags::{await_log, ports, trio};
 
@@ -100,13 +101,13 @@ fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
     let doctor = dkv.run(&format!("doctor 127.0.0.1:{}", c.client));
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("alarm CORRUPT"), "{doctor:?}");
 
-    if Command::new("etcdctl").arg("version").output().is_err() {
+    if on_path("etcdctl").arg("version").output().is_err() {
         return crate::ports::skip("etcdctl is not installed");
     }
     let endpoints = format!("--endpoints=127.0.0.1:{},127.0.0.1:{}", a.client, b.client);
     let await_output = |arguments: [&str; 2], text| {
         eventually(text, || {
-            let output = Command::new("etcdctl").arg(&endpoints).args(arguments).output().ok()?;
+            let output = on_path("etcdctl").arg(&endpoints).args(arguments).output().ok()?;
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains(text).then_some(())
         });
     };

@@ -15,6 +15,7 @@ use crate::browser::request;
 use crate::directory::{Scratch, batches, change, copy, write_committed};
 use crate::member::{PATIENT, Serve, SmallDisk};
 use crate::ports::skip;
+use crate::programs::on_path;
 use crate::release::program::eventually;
 use crate::server::{free_port, succeed};
 
@@ -304,7 +305,7 @@ fn one_full_disk_of_three_stops_nobody() {
     members.iter().for_each(put);
     assert!(!members[1].asked(&["move-leader", "a"]).0, "it could write nothing");
     members.iter().for_each(put);
-    let mut etcdctl = Command::new("etcdctl");
+    let mut etcdctl = on_path("etcdctl");
     etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &members[1].clients, "alarm", "list"]);
     match etcdctl.output() {
         Ok(listed) => assert_eq!(String::from_utf8_lossy(&listed.stdout).trim(), "memberID:1 alarm:NOSPACE"),

@@ -44,6 +44,7 @@ mod page;
 mod paper;
 mod ports;
 mod power;
+mod programs;
 mod proto;
 mod recipes;
 mod recording;

@@ -7,12 +7,13 @@ use serde_json::Value;
 
 use crate::directory::Scratch;
 use crate::ports::skip;
+use crate::programs::on_path;
 use crate::release::program::wait_while;
 use crate::server::{Up, succeed};
 
 #[test]
 fn etcdctl_looks_after_members() {
-    if Command::new("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
+    if on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
         return skip("the test of etcd's client for operators needs `etcdctl`");
     }
     let (up, scratch) = (Up::start("operator"), Scratch::new("operator-files"));
@@ -50,7 +51,7 @@ fn etcdctl_looks_after_members() {
 
     let file = scratch.0.join("backup");
     let path = file.to_str().expect("it is text");
-    let mut etcdctl = Command::new("etcdctl");
+    let mut etcdctl = on_path("etcdctl");
     let saved =
         etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &up.endpoints[1], "snapshot", "save", path]);
     let saved = saved.output().expect("it runs");

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::etcd::servers::{new_directory, wait_for, wait_for_line};
 use crate::ports::skip;
+use crate::programs::on_path;
 use crate::server::free_port;
 use crate::server::{Up, succeed};
 
@@ -95,7 +96,7 @@ fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
         assert_eq!(succeed(&mut curl(&up.credentials)), "ok\n");
         refused(&mut curl(authority), "curl: ");
     }
-    if Command::new("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
+    if on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
         return skip("the test of etcd's client over TLS needs `etcdctl`");
     }
     let output = up.etcdctl(&["get", "secret"]);

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::{env, fs, process};
 
 use crate::ports::skip;
+use crate::programs::on_path;
 use crate::release::program::{Program, initial_cluster, start, wait_while};
 
 /// `dkv up`, until it is dropped.
@@ -134,7 +135,7 @@ impl Up {
     }
 
     pub(crate) fn etcdctl(&self, arguments: &[&str]) -> Output {
-        let mut etcdctl = Command::new("etcdctl");
+        let mut etcdctl = on_path("etcdctl");
         etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &self.endpoints.join(",")]);
         etcdctl.args(&self.credentials).args(arguments);
         etcdctl.output().unwrap_or_else(|error| panic!("etcdctl: {error}"))
@@ -238,7 +239,7 @@ fn a_cluster_on_one_machine_is_not_mistaken_for_another() {
 
 #[test]
 fn etcdctl_works_as_it_is() {
-    if Command::new("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
+    if on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
         return skip("the test of etcd's client needs `etcdctl`");
     }
     let up = Up::start("etcdctl");
@@ -262,7 +263,7 @@ fn etcdctl_works_as_it_is() {
     says(&["role", "add", "app"], "Role app created\n");
     says(&["role", "list"], "app\n");
 
-    let mut txn = Command::new("etcdctl");
+    let mut txn = on_path("etcdctl");
     txn.env("ETCDCTL_API", "3").args(["--endpoints", &up.endpoints[2], "txn"]);
     let mut txn =
         txn.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap_or_else(|error| panic!("{error}"));

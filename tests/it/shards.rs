@@ -14,11 +14,12 @@ use crate::browser::Guest;
 use crate::etcd::call;
 use crate::leases::Cluster;
 use crate::ports::skip;
+use crate::programs::on_path;
 use crate::release::program::{Member, Program, eventually, initial_cluster};
 use crate::server::free_port;
 
 fn etcdctl(member: &Member, line: &str) -> Command {
-    let mut command = Command::new("etcdctl");
+    let mut command = on_path("etcdctl");
     command.env("ETCDCTL_API", "3").args(["--endpoints", &member.endpoint(), "--command-timeout=60s"]);
     command.args(line.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
@@ -35,7 +36,7 @@ fn words(member: &Member, line: &str, input: &str) -> Result<String, String> {
 
 #[test]
 fn etcdctl_works_across_groups_and_is_told_what_does_not() {
-    if Command::new("etcdctl").arg("--help").output().is_err() {
+    if on_path("etcdctl").arg("--help").output().is_err() {
         return skip("this test needs `etcdctl`");
     }
     let cluster = Cluster::start("shards-etcdctl", 1, "--shards 4");

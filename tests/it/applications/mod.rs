@@ -1,4 +1,4 @@
-//! Runs unmodified etcd applications against dkv: Kubernetes, `etcdctl` and two client libraries.
+//! Runs unmodified etcd applications against dkv: Kubernetes, `etcdctl` and client libraries.
 //!
 //! `.ci/install` puts Kubernetes and the libraries into `.tools`.
 
@@ -13,9 +13,9 @@ mod migration;
 pub(crate) mod process;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use crate::ports::skip;
+use crate::programs::on_path;
 
 /// The directory of a tool that `.ci/install` has installed. Reports a skipped test if the tool is missing.
 fn installed(tool: &str) -> Option<PathBuf> {
@@ -29,7 +29,7 @@ fn installed(tool: &str) -> Option<PathBuf> {
 
 /// Whether a program is on the path. Reports a skipped test if it is not.
 pub(crate) fn has_program(program: &str) -> bool {
-    let found = Command::new(program).arg("--help").output().is_ok();
+    let found = on_path(program).arg("--help").output().is_ok();
     if !found {
         skip(&format!("an application test needs `{program}`: run .ci/install"));
     }

@@ -5,8 +5,10 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{env, thread};
+
+use crate::programs::search_path;
 
 /// How long a test waits for one condition. Only a failing test waits this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
@@ -34,7 +36,7 @@ pub(crate) fn eventually<T>(goal: &str, mut attempt: impl FnMut() -> Result<T, S
 pub(crate) fn command(program: impl AsRef<OsStr>, directory: &Path) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL"]).arg(program).current_dir(directory).stdin(Stdio::null());
-    command.env_clear().env("PATH", env::var_os("PATH").unwrap_or_default());
+    command.env_clear().env("PATH", search_path());
     command
 }
 

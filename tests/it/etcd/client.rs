@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::answers::{Answer, ShallowTxn, anonymize, text};
-use super::requests::{NEGATIVE, Revisions, resolve};
+use super::requests::{Revisions, resolve};
 use super::servers::{Server, next, responses, unary};
 use super::steps::{Candidate, Claim, Step};
 use super::watches::{Watches, kv};
@@ -24,9 +24,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A lease with a shorter TTL could expire during a case, so it is revoked at once.
 const SAFE_TTL: i64 = 600;
-
-/// The version of etcd: major, minor and patch.
-pub(super) type Version = [u32; 3];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum System {
@@ -48,8 +45,6 @@ macro_rules! call {
 pub(super) struct Client {
     system: System,
     server: Server,
-    /// Both clients skip the steps that meet a bug of this version.
-    etcd: Version,
     pub(super) revisions: Revisions,
     /// Every revision that the store was compacted at.
     compactions: BTreeSet<i64>,
@@ -60,11 +55,11 @@ pub(super) struct Client {
 
 impl Client {
     /// Starts a server with a new store.
-    pub(super) async fn start(system: System, etcd: Version) -> Client {
+    pub(super) async fn start(system: System) -> Client {
         let server = if system == System::Etcd { Server::etcd(&[]) } else { Server::dkv(&[]) };
         let watches = Watches::open(&server.channel).await.expect("the server accepts watchers");
         let revisions = Revisions { compacted: -1, current: 1 };
-        Client { system, server, etcd, revisions, compactions: BTreeSet::new(), watches, events: 0 }
+        Client { system, server, revisions, compactions: BTreeSet::new(), watches, events: 0 }
     }
 
     /// Removes all leases and keys.
@@ -105,21 +100,16 @@ impl Client {
                 !self.holders(candidate.name).await?.is_empty()
             }
             Step::Observe { name } => self.holders(name).await?.is_empty(),
-            // etcd 3.4 refuses the compacted revision. etcd 3.5 answers from the hashes that recent compactions have
-            // left, as soon as they have ended.
+            // etcd answers from the hashes that recent compactions have left, as soon as they have ended.
             Step::HashKv { revision } => self.compactions.contains(&revisions.resolve(*revision)),
-            // etcd 3.4 creates such a watcher and then ends it. Later versions refuse it.
-            Step::Watch(request) if request.start_revision == NEGATIVE => self.etcd < [3, 5, 0],
             Step::Watch(request) if revisions.resolve(request.start_revision) == revisions.compacted => {
                 let events = self.watches.events_at(revisions.compacted, revisions).await?;
-                // A compaction removes the deletes of its own revision (etcd issues 18089 and 19179). It also keeps
-                // only the last change of each key.
-                let deletes = events.iter().any(|event| event.r#type() == EventType::Delete);
+                // etcd's compaction keeps only the last change of each key in its own revision.
                 let keys: BTreeSet<_> = events.iter().map(|event| &kv(event).key).collect();
-                deletes && self.etcd < [3, 5, 18] || keys.len() < events.len()
+                keys.len() < events.len()
             }
             // etcd 3.5.30 loses a key that the compacted revision deletes and then puts, and exits when it is read.
-            Step::Compact { revision, .. } if self.etcd > [3, 4, 23] => {
+            Step::Compact { revision, .. } => {
                 let events = self.watches.events_at(revisions.resolve(*revision), revisions).await?;
                 let mut deleted = BTreeSet::new();
                 events.iter().any(|event| match event.r#type() {
@@ -127,7 +117,7 @@ impl Client {
                     EventType::Put => deleted.contains(&kv(event).key),
                 })
             }
-            // etcd 3.4 replies at once (etcd issue 15220). Later versions drop the request.
+            // etcd drops a request that it cannot answer at once.
             Step::Progress => !self.watches.can_report_progress(revisions),
             _ => false,
         })
@@ -184,7 +174,7 @@ impl Client {
             }
             Step::EmptyWatchRequest => self.watch_request(None).await,
             Step::Progress => {
-                // etcd's reply can overtake events (etcd issue 15220). dkv must send the same events before its reply.
+                // etcd drops the request while a watcher is behind. dkv must send the same events before its reply.
                 if self.system == System::Etcd {
                     self.watches.settle(revisions).await?;
                 }

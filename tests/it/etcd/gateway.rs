@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
-use super::etcd_version;
+use super::comparable_etcd;
 use super::servers::Server;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -22,7 +22,7 @@ const KEY: &str = r#"{"key":"YQ=="}"#;
 
 type Headers<'a> = &'a [(&'static str, &'a str)];
 
-struct Answer {
+pub(super) struct Answer {
     status: u16,
     headers: HeaderMap,
     body: Incoming,
@@ -44,7 +44,7 @@ impl Answer {
         String::from_utf8(self.unread.drain(..length).collect()).expect("the body is text")
     }
 
-    async fn json(&mut self) -> Value {
+    pub(super) async fn json(&mut self) -> Value {
         let line = self.line().await;
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line:.300}"))
     }
@@ -69,12 +69,12 @@ async fn send(server: &Server, method: &str, path: &str, headers: Headers<'_>, b
     Answer { status: head.status.as_u16(), headers: head.headers, body, unread: Vec::new() }
 }
 
-async fn post(server: &Server, path: &str, headers: Headers<'_>, body: &str) -> Answer {
+pub(super) async fn post(server: &Server, path: &str, headers: Headers<'_>, body: &str) -> Answer {
     send(server, "POST", &format!("/v3/{path}"), headers, Body::new(body.to_owned())).await
 }
 
 /// Starts dkv, and waits for the feature level that has leases.
-async fn dkv(flags: &[&str]) -> Server {
+pub(super) async fn dkv(flags: &[&str]) -> Server {
     let server = Server::dkv(flags);
     let ready = async {
         while post(&server, "lease/leases", &[], "").await.status != 200 {
@@ -104,7 +104,7 @@ fn mask(value: &mut Value) {
 }
 
 /// Each line has a path, the number of replies to compare, and the body. With 0 only the status is compared: the reply
-/// depends on the server, or lacks its header in etcd 3.4.
+/// depends on the server.
 const SCRIPT: &str = r#"kv/put 1 {"key":"YQ==","value":"+/8=","unknown":[{"a":"}\"\\"}]}
 kv/put 1 {"key":"YQ==","prevKv":true,"lease":null} ignored
 lease/grant 1 {"ID":"9007199254740993","TTL":600}
@@ -139,8 +139,8 @@ election/observe 1 {"name":"ZQ=="}
 election/resign 1 {"leader":{"name":"ZQ==","key":"ZS83","rev":11,"lease":7}}
 kv/compaction 1 {"revision":4}
 watch 2 {"create_request":{"key":"YQ==","start_revision":2}}
-maintenance/alarm 0 {"action":"GET"}
-maintenance/defragment 0
+maintenance/alarm 1 {"action":"GET"}
+maintenance/defragment 1
 maintenance/hash 0
 maintenance/snapshot 0
 maintenance/transfer-leadership 1 {"targetID":99}
@@ -173,7 +173,7 @@ kv/put 1 {"key":"YQ=="}"#;
 async fn outcome(server: &Server, line: &str) -> Value {
     let words: Vec<_> = line.splitn(3, ' ').collect();
     let mut answer = post(server, words[0], &[], words.get(2).unwrap_or(&"")).await;
-    // Old versions of grpc-gateway map FailedPrecondition to 412.
+    // Some builds of etcd have an old grpc-gateway, which maps FailedPrecondition to 412.
     let mut outcome = vec![json!(if answer.status == 412 { 400 } else { answer.status })];
     for _ in 0..words[1].parse().expect("it is a count") {
         let mut reply = answer.json().await;
@@ -184,7 +184,7 @@ async fn outcome(server: &Server, line: &str) -> Value {
 }
 
 async fn compare(script: &str) -> Option<[Server; 2]> {
-    etcd_version()?;
+    comparable_etcd()?;
     let (etcd, dkv, mut differences) = (Server::etcd(&[]), dkv(&[]).await, String::new());
     for line in script.lines() {
         let (expected, actual) = (outcome(&etcd, line).await, outcome(&dkv, line).await);

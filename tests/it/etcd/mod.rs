@@ -3,24 +3,21 @@
 //! A case is a sequence of about a hundred [steps](steps) that use keys, history, leases, watchers, locks and elections.
 //! Several pairs of [servers](servers) run cases in parallel. Each case starts from a cleared and compacted store, so a
 //! failing case can be rerun and shrunk. `DIFFERENTIAL_OPERATIONS` sets the number of steps, and `PROPTEST_RNG_SEED`
-//! selects other ones. The test uses the `etcd` on the `PATH` (Debian: `etcd-server`), of version 3.4 or 3.5.
+//! selects other ones.
 //!
 //! Not compared:
 //!
 //! - Cluster, member and assigned lease ids, terms, hashes, remaining TTLs and the batching of events.
 //! - The order of ties in a sorted response of more than twelve keys, of leases, and of a lease's keys.
-//! - Unknown sort and compare targets. dkv rejects them, while etcd 3.4 guesses or exits.
 //! - Whatever depends on time: expiry, periodic progress notifications and contended locks.
-//! - The id of a watcher that a compaction has ended. dkv frees it at once, and etcd when the client cancels it.
-//! - A repeated `Lock` or `Campaign` by the holder. dkv writes the key again, so that the cleanup of an earlier,
-//!   cancelled call cannot delete it.
-//! - Negative revisions in transactions. dkv reads the current revision, and etcd refuses them as compacted.
+//! - The deliberate [differences](differences), which have tests of their own.
 //! - Steps that meet a known bug of etcd. `Client::skips` lists them.
 
 mod answers;
 mod auth;
 mod benchmarks;
 mod client;
+mod differences;
 mod gateway;
 mod requests;
 pub(crate) mod servers;
@@ -30,7 +27,7 @@ mod watches;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::process::Command;
+use std::io::{self, Write};
 use std::{env, thread};
 
 use dkv::api::messages::{DeleteRangeRequest, PutRequest, RangeRequest, Request};
@@ -39,12 +36,13 @@ use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, RngSeed, TestCaseError, TestError, TestRunner};
 use tonic::Status;
 
-use self::client::{Client, System, Version};
+use self::client::{Client, System};
 use self::requests::{COMPACTED, NEGATIVE};
 pub(crate) use self::servers::call;
 use self::steps::{Step, case};
 use crate::cases::{config, size};
 use crate::ports::skip;
+use crate::programs::on_path;
 
 /// The steps of a long run. `.ci/nightly` runs 200,000.
 const OPERATIONS: usize = 20_000;
@@ -55,15 +53,38 @@ const PAIRS: usize = 4;
 /// Enough for the deepest transactions in an unoptimised build.
 const STACK_BYTES: usize = 32 << 20;
 
+/// The version of etcd: major, minor and patch.
+type Version = [u32; 3];
+
+/// The release whose differences from dkv the tests assert. A later patch release may have fewer.
+pub(crate) const REFERENCE: Version = [3, 5, 30];
+
 /// The version of the installed etcd. Skips the test if there is none.
-fn etcd_version() -> Option<Version> {
-    let Ok(output) = Command::new("etcd").arg("--version").output() else {
+pub(crate) fn etcd_version() -> Option<Version> {
+    let Ok(output) = on_path("etcd").arg("--version").output() else {
         skip("the comparison with etcd needs `etcd`");
         return None;
     };
     let text = String::from_utf8_lossy(&output.stdout);
     let mut numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok());
     Some([(); 3].map(|()| numbers.next().unwrap_or_else(|| panic!("no version in {text:?}"))))
+}
+
+/// Like [`etcd_version`], and also skips the test unless etcd is the [`REFERENCE`] or a later patch release.
+pub(crate) fn comparable_etcd() -> Option<Version> {
+    let version = etcd_version()?;
+    if version >= REFERENCE && version[..2] == REFERENCE[..2] {
+        return Some(version);
+    }
+    // Not every system can install it, so CI may lack it too.
+    let [found, needed] =
+        [version, REFERENCE].map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
+    writeln!(
+        io::stderr(),
+        "SKIPPED: a comparison needs etcd {needed} or a later patch, not {found}: run .ci/install"
+    )
+    .expect("standard error is open");
+    None
 }
 
 /// How many steps of one kind had equal responses, had equal errors, and were skipped.
@@ -81,8 +102,8 @@ struct Pair {
 }
 
 impl Pair {
-    async fn start(etcd: Version) -> Pair {
-        let (etcd, dkv) = (Client::start(System::Etcd, etcd).await, Client::start(System::Dkv, etcd).await);
+    async fn start() -> Pair {
+        let (etcd, dkv) = (Client::start(System::Etcd).await, Client::start(System::Dkv).await);
         Pair { etcd, dkv, tallies: BTreeMap::new() }
     }
 
@@ -132,9 +153,9 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Runs random cases on a new pair until it has compared `operations` steps. Returns their number and that of the events.
-fn compare_cases(etcd: Version, seed: u64, operations: usize) -> (usize, usize) {
+fn compare_cases(seed: u64, operations: usize) -> (usize, usize) {
     let runtime = runtime();
-    let pair = RefCell::new(runtime.block_on(Pair::start(etcd)));
+    let pair = RefCell::new(runtime.block_on(Pair::start()));
     let limits = Config { max_shrink_iters: 5_000, max_shrink_time: 30_000, ..config(1) };
     let (mut runner, case) = (TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..limits }), case());
     // Some kinds of steps rarely succeed, so an unlucky seed needs further cases.
@@ -166,7 +187,7 @@ fn compare_cases(etcd: Version, seed: u64, operations: usize) -> (usize, usize) 
 
 #[test]
 fn clients_cannot_tell_dkv_from_etcd() {
-    let Some(etcd) = etcd_version() else { return };
+    let Some(etcd) = comparable_etcd() else { return };
     let operations = env::var("DIFFERENTIAL_OPERATIONS").map_or(size(OPERATIONS / 10, OPERATIONS), |text| {
         text.parse().expect("DIFFERENTIAL_OPERATIONS is a number")
     });
@@ -174,7 +195,7 @@ fn clients_cannot_tell_dkv_from_etcd() {
     let pairs: Vec<_> = (first_seed..)
         .take(PAIRS)
         .map(|seed| {
-            let run = move || compare_cases(etcd, seed, operations.div_ceil(PAIRS));
+            let run = move || compare_cases(seed, operations.div_ceil(PAIRS));
             thread::Builder::new().stack_size(STACK_BYTES).spawn(run).expect("a thread can be started")
         })
         .collect();
@@ -188,8 +209,8 @@ fn clients_cannot_tell_dkv_from_etcd() {
 
 /// Runs fixed steps on new stores.
 fn compare_new_stores(steps: &[Step]) {
-    let Some(etcd) = etcd_version() else { return };
-    let result = runtime().block_on(async { Pair::start(etcd).await.compare(steps).await });
+    let Some(_) = comparable_etcd() else { return };
+    let result = runtime().block_on(async { Pair::start().await.compare(steps).await });
     result.unwrap_or_else(|difference| panic!("{difference}"));
 }
 

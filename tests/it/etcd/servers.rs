@@ -14,6 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use crate::programs::on_path;
 use crate::server::free_port;
 
 /// A server that runs until it is dropped.
@@ -54,7 +55,7 @@ impl Server {
         let (clients, peers) = (free_port(), free_port());
         let directory = new_directory("etcd");
         let [clients_url, peers_url] = [clients, peers].map(|port| format!("http://127.0.0.1:{port}"));
-        let mut etcd = Command::new("etcd");
+        let mut etcd = on_path("etcd");
         etcd.args(["--name", "one", "--initial-cluster", &format!("one={peers_url}"), "--data-dir"]);
         etcd.arg(&directory).args([
             "--listen-client-urls",

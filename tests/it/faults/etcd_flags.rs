@@ -18,9 +18,11 @@ use super::replies::{ask, assert_refused, prefix, put, txn};
 use super::settings::{dkv, free_address, make_certificates, serve, start};
 use crate::browser::request;
 use crate::directory::Scratch;
+use crate::etcd::{REFERENCE, etcd_version};
 use crate::formats::read;
 use crate::member::Serve;
 use crate::ports::skip;
+use crate::programs::on_path;
 use crate::server::{free_port, succeed};
 
 fn flags_in(help: &str) -> Vec<&str> {
@@ -57,13 +59,15 @@ fn answer(member: &Serve, line: &str) -> String {
 
 #[test]
 fn the_table_has_every_flag_of_etcd_and_ignores_none_about_security() {
-    let Ok(output) = Command::new("etcd").arg("--help").output() else {
-        return skip("the table of flags needs `etcd`: run .ci/install");
-    };
+    let Some(version) = etcd_version() else { return };
+    let output = on_path("etcd").arg("--help").output().expect("etcd runs");
     let help = String::from_utf8([output.stdout, output.stderr].concat()).expect("it is text");
     assert!(flags_in(&help).len() > 70, "{help}");
     for section in help.split("\n\n") {
-        for flag in flags_in(section) {
+        // A later release may add flags, which dkv refuses.
+        for flag in
+            flags_in(section).into_iter().filter(|flag| version <= REFERENCE || treatment(flag).is_some())
+        {
             let is_security = section.starts_with("Security:") || section.starts_with("Auth:");
             assert!(
                 !(matches!(treatment(flag).expect(flag), Treatment::Ignored(_)) && is_security),
@@ -190,7 +194,7 @@ fn a_link_named_etcd_takes_the_spellings_of_etcd() {
 
 #[test]
 fn clients_connect_over_unix_sockets() {
-    if Command::new("etcdctl").arg("version").output().is_err() {
+    if on_path("etcdctl").arg("version").output().is_err() {
         return skip("the test of Unix sockets needs `etcdctl`: run .ci/install");
     }
     let (scratch, peers) = (Scratch::new("unix-sockets"), free_address());
@@ -205,7 +209,7 @@ fn clients_connect_over_unix_sockets() {
     }
     let etcdctl = |line: &str| {
         let patient = ["--dial-timeout=60s", "--command-timeout=60s"];
-        succeed(Command::new("etcdctl").args(patient).args(line.split(' ')).current_dir(&scratch.0))
+        succeed(on_path("etcdctl").args(patient).args(line.split(' ')).current_dir(&scratch.0))
     };
     assert_eq!(etcdctl("--endpoints=unix://plain:0 put k v"), "OK\n");
     assert_eq!(etcdctl("--endpoints=unixs://127.0.0.1:0 --cacert=certs/ca.crt get k"), "k\nv\n");

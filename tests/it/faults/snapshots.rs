@@ -13,12 +13,13 @@ use crate::directory::Scratch;
 use crate::doctor::Cluster;
 use crate::member::Serve;
 use crate::ports::skip;
+use crate::programs::on_path;
 use crate::server::free_port;
 
 const ALL: [usize; 3] = [0, 1, 2];
 
 pub(crate) fn has_etcdctl() -> bool {
-    let is_there = Command::new("etcdctl").arg("version").stdout(Stdio::null()).status().is_ok();
+    let is_there = on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_ok();
     if !is_there {
         skip("the tests of defragmentation need `etcdctl`");
     }
@@ -32,7 +33,7 @@ pub(super) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 
 pub(crate) fn defragment(member: &Serve) -> Output {
     let arguments = ["--command-timeout=120s", "--endpoints", &member.clients, "defrag"];
-    Command::new("etcdctl").env("ETCDCTL_API", "3").args(arguments).output().expect("it runs")
+    on_path("etcdctl").env("ETCDCTL_API", "3").args(arguments).output().expect("it runs")
 }
 
 /// Puts a value of one megabyte.

@@ -14,7 +14,7 @@ pub(super) const ROLES: [&str; 3] = ["red", "green", "blue"];
 pub(super) const PASSWORD: &str = "secret";
 
 /// The user that is added without a password.
-pub(super) const NO_PASSWORD: &str = "other";
+const NO_PASSWORD: &str = "other";
 
 const KEYS: [&[u8]; 7] = [b"\0", b"a", b"a\0", b"ab", b"b", b"c", b"\xff"];
 
@@ -49,13 +49,14 @@ impl Calls {
         self.0.pick(&KEYS).to_vec()
     }
 
-    /// One key, an open-ended range, or a range that is not empty. etcd allows an empty range for only some of the users
-    /// that may use its first key, and dkv for all of them.
+    /// One key, an open-ended range, or a range between two keys, which may be empty or inverted.
     fn range(&mut self) -> (Vec<u8>, Vec<u8>) {
         let (key, end) = (self.key(), self.key());
         match self.0.below(20) {
             0..8 => (key, Vec::new()),
             8..12 => (key, vec![0]),
+            12 => (key.clone(), key),
+            13..15 => (key, end),
             _ if key == end => (key, [end, vec![0]].concat()),
             _ if key < end => (key, end),
             _ => (end, key),

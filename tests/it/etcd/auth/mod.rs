@@ -1,32 +1,28 @@
 //! Differential test of authentication: etcd and dkv get the same random [calls](calls) from random users, while users and
 //! roles change. Responses, error codes and error messages must be equal.
 //!
-//! Where etcd has a [published vulnerability](holes), the test asks etcd for the missing permission with a request that it
-//! does check, and that has no effect. If etcd denies that one, dkv must deny the call with the same error.
+//! Where dkv differs on purpose, the test derives dkv's answer from etcd's, and then brings etcd into dkv's state.
 //!
-//! `AUTH_OPERATIONS` sets the number of calls, and `PROPTEST_RNG_SEED` selects other ones. `Pair::skips` lists what is
-//! not compared. The test checks the creation of watchers, and not their events.
+//! `AUTH_OPERATIONS` sets the number of calls, and `PROPTEST_RNG_SEED` selects other ones. The test checks the creation of
+//! watchers, and not their events.
 
 mod calls;
-mod holes;
+mod ranges;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::env;
+use std::{env, slice};
 
-use dkv::api::messages::{PutRequest, Request, RequestOp, TxnRequest};
+use dkv::api::messages::{Request, RequestOp, TxnRequest};
 use dkv::api::proto::*;
 use dkv::cluster::random::Random;
 use tonic::Code;
 
-use self::calls::{
-    Calls, METHODS, NO_PASSWORD, PASSWORD, ROLES, USERS, add_role, add_user, grant_role, log_in,
-};
-use self::holes::{Need, RECENT, read, unchecked};
-use self::wire::{Answer, Call, Fields};
-use super::client::Version;
+use self::calls::{Calls, METHODS, PASSWORD, ROLES, USERS, add_role, add_user, grant_role, log_in};
+use self::ranges::{open_watch_as_read, with_first_keys};
+use self::wire::{Answer, Call};
 use super::servers::Server;
-use super::{etcd_version, runtime};
+use super::{comparable_etcd, runtime};
 use crate::cases::size;
 
 /// The calls of a long run. `.ci/nightly` runs 20,000.
@@ -43,7 +39,6 @@ const DKV: usize = 1;
 
 struct Pair {
     servers: [Server; 2],
-    version: Version,
     is_enabled: bool,
     /// The latest tokens of each caller. They stay after they have become invalid.
     tokens: BTreeMap<String, [String; 2]>,
@@ -53,8 +48,8 @@ struct Pair {
     history: Vec<String>,
     /// For each method, how often ordinary users were served and denied.
     methods: BTreeMap<&'static str, [u64; 2]>,
-    /// The denials that were checked for each vulnerability, and the skipped calls for each reason.
-    exceptions: BTreeMap<&'static str, u64>,
+    /// How often each deliberate difference was asserted.
+    differences: BTreeMap<&'static str, u64>,
 }
 
 /// The message with which a call or the creation of a watcher was refused.
@@ -74,99 +69,84 @@ fn names_no_key(txn: &TxnRequest) -> bool {
 }
 
 impl Pair {
-    fn start(version: Version) -> Pair {
+    fn start() -> Pair {
         let ttl = "--auth-token-ttl=86400";
         Pair {
             servers: [Server::etcd(&[ttl, "--bcrypt-cost=4"]), Server::dkv(&[ttl])],
-            version,
             is_enabled: false,
             tokens: BTreeMap::from([(FORGER.to_owned(), ["forged.1"; 2].map(str::to_owned))]),
             logged_out: USERS.into(),
             history: Vec::new(),
             methods: BTreeMap::new(),
-            exceptions: BTreeMap::new(),
+            differences: BTreeMap::new(),
         }
     }
 
     async fn send(&self, server: usize, caller: &str, call: &Call) -> Answer {
-        // etcd 3.4 refuses all tokens while authentication is off.
-        let tokens = self.tokens.get(caller).filter(|_| self.is_enabled || self.version >= RECENT);
+        let tokens = self.tokens.get(caller);
         call.send(&self.servers[server].channel, tokens.map(|tokens| &tokens[server])).await
     }
 
-    async fn look_up(&self, call: Call) -> Fields {
-        self.send(ETCD, ROOT, &call).await.unwrap_or_else(|error| panic!("{}: {error:?}", call.text))
+    /// etcd's error if it refuses a call that has no effect.
+    async fn denial(&self, caller: &str, probe: &Call) -> Option<String> {
+        refusal(probe, &self.send(ETCD, caller, probe).await)
     }
 
-    async fn lease_keys(&self, only: Option<i64>) -> Vec<Vec<u8>> {
-        let LeaseLeasesResponse { leases, .. } = self.look_up(Call::new("Lease/LeaseLeases", ())).await.to();
-        let mut keys = Vec::new();
-        for id in leases.iter().map(|lease| lease.id).filter(|id| only.is_none_or(|only| only == *id)) {
-            let call = Call::new("Lease/LeaseTimeToLive", LeaseTimeToLiveRequest { id, keys: true });
-            keys.extend(self.look_up(call).await.to::<LeaseTimeToLiveResponse>().keys);
-        }
-        keys
-    }
-
-    /// etcd's error if the caller lacks what is needed.
-    async fn denial(&self, caller: &str, need: Need) -> Option<String> {
-        // etcd checks both branches, and never takes this one.
-        let untaken = |ops: Vec<Request>| {
-            let failure = ops.into_iter().map(|op| RequestOp { request: Some(op) }).collect();
-            Call::new("KV/Txn", TxnRequest { failure, ..Default::default() })
-        };
-        let put = |key| Request::Put(PutRequest { key, ..Default::default() });
-        let call = match need {
-            Need::User => Call::new("Auth/UserGet", AuthUserGetRequest { name: caller.into() }),
-            Need::Root => Call::new("Auth/RoleList", ()),
-            Need::Op(op) => untaken(vec![op]),
-            Need::ReadLease(id) => {
-                untaken(self.lease_keys(id).await.iter().map(|key| read(key, &[])).collect())
+    /// Makes a call at etcd, and returns the answer that dkv must give.
+    async fn expected(&mut self, caller: &str, call: &Call) -> Answer {
+        let etcd = self.send(ETCD, caller, call).await;
+        let refused = refusal(call, &etcd).unwrap_or_default();
+        let invalid = |message| Err((Code::InvalidArgument, format!("etcdserver: {message}")));
+        let is_anonymous = self.is_enabled && caller == ANONYMOUS;
+        let (difference, answer) = match call.method {
+            "KV/Txn" if is_anonymous && names_no_key(&call.request.to()) => {
+                ("a transaction without keys needs a user", invalid("user name is empty"))
             }
-            Need::WriteLease(id) => untaken(self.lease_keys(Some(id)).await.into_iter().map(put).collect()),
-        };
-        refusal(&call, &self.send(ETCD, caller, &call).await)
-    }
-
-    /// Why a call is not compared.
-    async fn skips(&self, caller: &str, Call { method, request, .. }: &Call) -> Option<&'static str> {
-        match *method {
-            "Auth/AuthStatus" if self.version < [3, 5, 0] => Some("skipped: etcd 3.4 lacks AuthStatus"),
-            "KV/Txn" if caller == ANONYMOUS && names_no_key(&request.to()) => {
-                Some("skipped: etcd serves anonymous transactions without keys, and dkv denies them")
+            "Auth/UserGet" if is_anonymous && call.request.to::<AuthUserGetRequest>().name.is_empty() => {
+                ("a look-up of the empty name needs a user", invalid("user name is empty"))
             }
-            "Auth/Authenticate" if request.to::<AuthenticateRequest>().name == NO_PASSWORD => {
-                Some("skipped: etcd's error reveals that a user has no password, and dkv's does not")
-            }
-            "Auth/UserGet" if caller == ANONYMOUS && request.to::<AuthUserGetRequest>().name.is_empty() => {
-                Some("skipped: etcd looks up the empty name for an anonymous caller, and dkv denies that")
-            }
-            "Auth/RoleGrantPermission" => {
-                let AuthRoleGrantPermissionRequest { name: role, perm } = request.to();
-                let Permission { key, range_end, .. } = perm?;
-                if self.version < RECENT && !matches!(range_end[..], [] | [0]) && range_end <= key {
-                    return Some("skipped: older etcd grants empty ranges");
+            "Auth/Authenticate" if refused.ends_with("no password user") => (
+                "a login does not reveal that a user has no password",
+                invalid("authentication failed, invalid user ID or password"),
+            ),
+            _ => match with_first_keys(call).filter(|_| refused.ends_with("permission denied")) {
+                Some(probe) if self.denial(caller, &probe).await.is_none() => {
+                    ("an empty range counts as its first key", self.send(ETCD, ROOT, call).await)
                 }
-                let role = self
-                    .send(ETCD, ROOT, &Call::new("Auth/RoleGet", AuthRoleGetRequest { role }))
-                    .await
-                    .ok()?;
-                let mut later =
-                    role.to::<AuthRoleGetResponse>().perm.into_iter().filter(|old| old.key == key).skip(1);
-                later
-                    .any(|old| old.range_end == range_end)
-                    .then_some("skipped: etcd replaces only the first permission at a key")
+                _ => return etcd,
+            },
+        };
+        *self.differences.entry(difference).or_default() += 1;
+        answer
+    }
+
+    /// A grant replaces the permission for the same range. etcd may keep both, and then the range is granted anew.
+    async fn check_replacement(&mut self, grant: &Call) {
+        let AuthRoleGrantPermissionRequest { name: role, perm } = grant.request.to();
+        let granted = perm.expect("the grant has succeeded");
+        let get = Call::new("Auth/RoleGet", AuthRoleGetRequest { role: role.clone() });
+        let [etcd, dkv] = [self.send(ETCD, ROOT, &get).await, self.send(DKV, ROOT, &get).await].map(|role| {
+            let mut held = role.expect("the role exists").to::<AuthRoleGetResponse>().perm;
+            held.retain(|held| held.key == granted.key && held.range_end == granted.range_end);
+            held
+        });
+        assert_eq!(dkv, slice::from_ref(&granted), "{}", self.context().await);
+        if etcd != dkv {
+            *self.differences.entry("a grant replaces the old permission").or_default() += 1;
+            let Permission { key, range_end, .. } = granted;
+            let revoke = Call::new(
+                "Auth/RoleRevokePermission",
+                AuthRoleRevokePermissionRequest { role, key, range_end },
+            );
+            // dkv gets the calls too, because `AuthStatus` counts the changes.
+            for (server, call) in [(ETCD, &revoke), (ETCD, grant), (DKV, &revoke), (DKV, grant)] {
+                self.send(server, ROOT, call).await.expect("root may change roles");
             }
-            _ => None,
         }
     }
 
     /// Makes a call at both servers, and compares the answers.
     async fn compare(&mut self, caller: &'static str, call: &Call) {
-        if let Some(reason) = self.skips(caller, call).await {
-            *self.exceptions.entry(reason).or_default() += 1;
-            return;
-        }
         self.history.push(format!("{caller}: {}", call.text));
         let dkv = self.send(DKV, caller, call).await;
         let (refused, tally) = (refusal(call, &dkv), self.methods.entry(call.method).or_default());
@@ -174,16 +154,14 @@ impl Pair {
             tally[0] += u64::from(refused.is_none());
             tally[1] += u64::from(refused.as_ref().is_some_and(|text| text.ends_with("permission denied")));
         }
-        for (hole, need) in unchecked(call, self.version) {
-            if self.is_enabled
-                && let Some(denial) = self.denial(caller, need).await
-            {
-                assert_eq!(refused, Some(denial), "dkv is on the left ({hole}), {}", self.context().await);
-                *self.exceptions.entry(hole).or_default() += 1;
-                return;
-            }
+        if let Some(read) = open_watch_as_read(call)
+            && let Some(denial) = self.denial(caller, &read).await
+        {
+            assert_eq!(refused, Some(denial), "dkv is on the left, {}", self.context().await);
+            *self.differences.entry("an open-ended watch needs the whole range").or_default() += 1;
+            return;
         }
-        let answers = [self.send(ETCD, caller, call).await, dkv];
+        let answers = [self.expected(caller, call).await, dkv];
         let [etcd, dkv] = answers.clone().map(|answer| answer.map(|fields| fields.comparable(call.method)));
         assert_eq!(dkv, etcd, "dkv is on the left, {}", self.context().await);
         match (call.method, answers) {
@@ -192,6 +170,7 @@ impl Pair {
                 self.logged_out.remove(&*name);
                 self.tokens.insert(name, [etcd, dkv].map(|answer| answer.to::<AuthenticateResponse>().token));
             }
+            ("Auth/RoleGrantPermission", [Ok(_), _]) => self.check_replacement(call).await,
             ("Auth/AuthEnable" | "Auth/AuthDisable", [Ok(_), _]) => {
                 self.is_enabled = call.method == "Auth/AuthEnable"
             }
@@ -235,7 +214,10 @@ impl Pair {
         }
         self.compare(if call.method == "Auth/Authenticate" { ANONYMOUS } else { caller }, &call).await;
         // The test's own look-ups need root.
-        if self.is_enabled && is_of_accounts && self.denial(ROOT, Need::Root).await.is_some() {
+        if self.is_enabled
+            && is_of_accounts
+            && self.denial(ROOT, &Call::new("Auth/RoleList", ())).await.is_some()
+        {
             self.compare(ANONYMOUS, &log_in(ROOT, PASSWORD)).await;
         }
     }
@@ -247,12 +229,12 @@ fn setting(name: &str, default: u64) -> u64 {
 
 #[test]
 fn requests_are_allowed_and_denied_as_in_etcd() {
-    let Some(version) = etcd_version() else { return };
+    let Some(version) = comparable_etcd() else { return };
     let (count, seed) =
         (setting("AUTH_OPERATIONS", size(OPERATIONS / 2, OPERATIONS)), setting("PROPTEST_RNG_SEED", 0));
     println!("etcd {version:?}, PROPTEST_RNG_SEED={seed}");
     runtime().block_on(async {
-        let (mut pair, mut calls) = (Pair::start(version), Calls(Random::new(seed)));
+        let (mut pair, mut calls) = (Pair::start(), Calls(Random::new(seed)));
         for (user, role) in USERS.into_iter().zip(ROLES) {
             for call in [add_user(user, false), add_role(role), grant_role(user, role)] {
                 pair.compare(ANONYMOUS, &call).await;
@@ -261,11 +243,11 @@ fn requests_are_allowed_and_denied_as_in_etcd() {
         while (pair.history.len() as u64) < count {
             pair.step(&mut calls).await;
         }
-        println!("users served and denied: {:?}\nexceptions: {:#?}", pair.methods, pair.exceptions);
+        println!("users served and denied: {:?}\ndifferences: {:#?}", pair.methods, pair.differences);
         for method in ["KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn", "Watch/Watch"] {
             assert!(!pair.methods[method].contains(&0), "{method} was not both served and denied");
         }
         // A short run may miss the rarest methods.
-        assert!(count < 5 * OPERATIONS || pair.methods.len() == METHODS - usize::from(version < [3, 5, 0]));
+        assert!(count < 5 * OPERATIONS || pair.methods.len() == METHODS);
     });
 }
