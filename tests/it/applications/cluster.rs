@@ -95,10 +95,7 @@ impl Cluster {
 
     /// The arguments of a command on the page, with this cluster's addresses.
     pub(super) fn recipe(&self, name: &str) -> Vec<String> {
-        let page = read("docs/operate/kubernetes.md");
-        let (_, rest) = page.split_once(&format!("<!-- recipe: {name} -->\n```sh")).expect("the page has it");
-        let (text, _) = rest.split_once("```").expect("the block ends");
-        let text = text
+        let text = recipe(name)
             .replace("10.0.0.", "127.0.0.")
             .replace(":2379", &format!(":{}", self.client_port))
             .replace(":2380", &format!(":{}", self.peer_port))
@@ -155,6 +152,13 @@ impl Cluster {
         etcdctl.args(["--dial-timeout=30s", "--command-timeout=30s"]).args(arguments.split(' '));
         etcdctl
     }
+}
+
+/// A block of the page.
+pub(super) fn recipe(name: &str) -> String {
+    let page = read("docs/operate/kubernetes.md");
+    let (_, rest) = page.split_once(&format!("<!-- recipe: {name} -->\n```")).expect("the page has it");
+    Vec::from_iter(rest.lines().skip(1).take_while(|line| *line != "```")).join("\n")
 }
 
 fn address(member: usize) -> String {

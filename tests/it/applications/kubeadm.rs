@@ -1,12 +1,15 @@
-//! Runs dkv with the command line and the certificates that kubeadm generates for etcd.
+//! Runs dkv as kubeadm's local etcd, and as its external one.
 //!
 //! kubeadm uses fixed ports and refuses a loopback address, so everything runs in a network namespace of its own.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::PathBuf;
+use std::process::Command;
 
+use super::cluster::recipe;
 use super::process::{Process, command, eventually, run};
 use super::{has_program, installed};
 use crate::directory::Scratch;
@@ -14,42 +17,113 @@ use crate::directory::Scratch;
 /// An address that is reserved for documentation.
 const ADDRESS: &str = "192.0.2.1";
 
+/// A network namespace that has only a loopback interface, and a working directory.
+struct Node {
+    /// Keeps the namespace alive, and prints its own process id.
+    holder: Process,
+    scratch: Scratch,
+    kubeadm: PathBuf,
+}
+
+impl Node {
+    fn start(name: &str) -> Option<Node> {
+        let kubeadm = installed("kubernetes")?.join("bin/kubeadm");
+        let scratch = Scratch::new(name);
+        let network = format!("ip link set lo up && ip address add {ADDRESS}/32 dev lo");
+        if let Err(error) = run(command("unshare", &scratch.0).args(["-rn", "sh", "-c", &network])) {
+            // No installation can grant this right, so CI may lack it too.
+            writeln!(io::stderr(), "SKIPPED: the kubeadm tests need a network namespace: {error}")
+                .expect("standard error is open");
+            return None;
+        }
+        let hold = format!("{network} && echo $$ && exec sleep 900");
+        let mut holder =
+            Process::start("namespace", command("unshare", &scratch.0).args(["-rn", "sh", "-c", &hold]));
+        holder.wait_for_lines(1);
+        Some(Node { holder, scratch, kubeadm })
+    }
+
+    fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut enter = command("nsenter", &self.scratch.0);
+        enter
+            .args(["--preserve-credentials", "--user", "--net", "--target", &self.holder.lines()[0]])
+            .arg(program);
+        enter
+    }
+
+    /// kubeadm has no `PATH`, so it cannot run the machine's `systemctl` or `modprobe`.
+    fn kubeadm(&self, line: &str) -> Command {
+        let mut kubeadm = self.command("env");
+        kubeadm.args(["-i", "KUBEADM_INIT_DRYRUN_DIR=."]).arg(&self.kubeadm).args(line.split(' '));
+        kubeadm
+    }
+
+    /// Writes `kubeadm.yaml` with this `ClusterConfiguration`, and with all that kubeadm would otherwise look up.
+    fn configure(&self, cluster: &str) {
+        let place = self.scratch.0.display();
+        let version = run(&mut self.kubeadm("version --output=short")).expect("kubeadm runs");
+        let configuration = format!(
+            "apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\n\
+             localAPIEndpoint: {{advertiseAddress: {ADDRESS}}}\n\
+             nodeRegistration: {{name: localhost, criSocket: 'unix://{place}/unused.sock'}}\n---\n\
+             {cluster}\nkubernetesVersion: {version}\ncertificatesDir: '{place}/pki'\n"
+        );
+        fs::write(self.scratch.0.join("kubeadm.yaml"), configuration).expect("there is space");
+    }
+}
+
+#[test]
+fn the_preflight_accepts_dkv_as_an_external_etcd() {
+    let Some(node) = Node::start("kubeadm-external") else { return };
+    let recipe = |name| recipe(name).replace("10.0.0.", "127.0.0.");
+    let dkv = |line: String| {
+        let mut dkv = node.command(env!("CARGO_BIN_EXE_dkv"));
+        dkv.args(line.split_whitespace().skip(1).filter(|word| *word != "\\"));
+        dkv
+    };
+    run(&mut dkv(recipe("certificates"))).expect("dkv creates the certificates");
+    let mut members = [("a", "127.0.0.1"), ("b", "127.0.0.2"), ("c", "127.0.0.3")].map(|(name, address)| {
+        let line = recipe("member")
+            .replace("/var/lib/dkv", name)
+            .replace("$NAME", name)
+            .replace("$ADDRESS", address);
+        Process::start(name, &mut dkv(line))
+    });
+    for member in &mut members {
+        member.wait_for_lines(1);
+    }
+    let certificates = node.scratch.0.join("certs");
+    node.configure(&recipe("kubeadm").replace("/etc/kubernetes/pki/dkv", &certificates.to_string_lossy()));
+
+    // This machine is not a Kubernetes node, so failed checks become warnings. A dry run pulls no images.
+    let preflight = || {
+        let line = "init phase preflight --config=kubeadm.yaml --dry-run --ignore-preflight-errors=all -v=1";
+        let mut kubeadm = Process::start("kubeadm", &mut node.kubeadm(line));
+        assert!(kubeadm.wait().success());
+        let log = kubeadm.errors();
+        assert!(log.contains("validating the external etcd version"));
+        Vec::from_iter(log.lines().filter(|line| line.contains("[WARNING ExternalEtcd"))).join("\n")
+    };
+    assert_eq!(preflight(), "");
+    // The check can fail, and it gets as far as the last member.
+    members[2].kill();
+    let failure = preflight();
+    assert!(failure.contains("https://127.0.0.3:2379/version"), "{failure}");
+}
+
 #[test]
 fn dkv_starts_with_the_command_line_of_kubeadm() {
-    let Some(tools) = installed("kubernetes").filter(|_| has_program("etcdctl")) else { return };
-    let scratch = Scratch::new("kubeadm");
-    let (root, place) = (&scratch.0, scratch.0.display());
-    let network = format!("ip link set lo up && ip address add {ADDRESS}/32 dev lo");
-    if let Err(error) = run(command("unshare", root).args(["-rn", "sh", "-c", &network])) {
-        // No installation can grant this right, so CI may lack it too.
-        let reported = writeln!(io::stderr(), "SKIPPED: the kubeadm test needs a network namespace: {error}");
-        return reported.expect("standard error is open");
-    }
-    let hold = format!("{network} && echo $$ && exec sleep 900");
-    let mut namespace =
-        Process::start("namespace", command("unshare", root).args(["-rn", "sh", "-c", &hold]));
-    let holder = namespace.wait_for_lines(1).remove(0);
-    let inside = |program: &Path| {
-        let mut enter = command("nsenter", root);
-        enter.args(["--preserve-credentials", "--user", "--net", "--target", &holder]).arg(program);
-        enter
-    };
-
-    let kubeadm = tools.join("bin/kubeadm");
-    let version = run(inside(&kubeadm).args(["version", "--output=short"])).expect("kubeadm runs");
-    let configuration = format!(
-        "apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\n\
-         localAPIEndpoint: {{advertiseAddress: {ADDRESS}}}\n\
-         nodeRegistration: {{name: node, criSocket: 'unix://{place}/unused.sock'}}\n---\n\
-         apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: {version}\n\
-         certificatesDir: '{place}/pki'\netcd: {{local: {{dataDir: '{place}/data'}}}}\n"
-    );
-    fs::write(root.join("kubeadm.yaml"), configuration).expect("there is space");
+    let Some(node) = Node::start("kubeadm").filter(|_| has_program("etcdctl")) else { return };
+    let root = &node.scratch.0;
+    node.configure(&format!(
+        "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\netcd: {{local: {{dataDir: '{}/data'}}}}",
+        root.display()
+    ));
     let certificates =
         ["ca", "server", "peer", "healthcheck-client"].map(|name| format!("certs etcd-{name}"));
     for phase in certificates.iter().map(String::as_str).chain(["etcd local --rootfs=."]) {
         let line = format!("init phase {phase} --config=kubeadm.yaml");
-        run(inside(&kubeadm).args(line.split(' '))).expect(phase);
+        run(&mut node.kubeadm(&line)).expect(phase);
     }
     let manifest =
         fs::read_to_string(root.join("etc/kubernetes/manifests/etcd.yaml")).expect("kubeadm wrote it");
@@ -59,7 +133,7 @@ fn dkv_starts_with_the_command_line_of_kubeadm() {
 
     let program = root.join(line.next().expect("the command is not empty"));
     symlink(env!("CARGO_BIN_EXE_dkv"), &program).expect("the directory is writable");
-    let mut member = Process::start("dkv", inside(&program).args(line));
+    let mut member = Process::start("dkv", node.command(&program).args(line));
     eventually("the ready line", || {
         member.assert_running();
         member.errors().find("ready to serve client requests").ok_or_else(|| member.errors())
@@ -70,7 +144,7 @@ fn dkv_starts_with_the_command_line_of_kubeadm() {
             "--endpoints=https://{host}:2379 --cacert=pki/etcd/ca.crt --cert=pki/etcd/healthcheck-client.crt \
              --key=pki/etcd/healthcheck-client.key {request}"
         );
-        eventually(request, || run(inside(Path::new("etcdctl")).args(line.split(' '))))
+        eventually(request, || run(node.command("etcdctl").args(line.split(' '))))
     };
     assert_eq!(etcdctl("127.0.0.1", "put k v"), "OK\n");
     assert_eq!(etcdctl(ADDRESS, "get k"), "k\nv\n");
