@@ -62,7 +62,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [tests, coverage, widen, random-walks, simulation-conformance, etcd, auth, patroni, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, migration, upgrade, package, large, planted, mutants]
+        step: [tests, coverage, widen, random-walks, simulation-conformance, etcd, auth, disturbances, patroni, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, migration, upgrade, package, large, planted, mutants]
     env:
       DKV_SEED: ${{ needs.seed.outputs.seed }}
     steps:
@@ -72,6 +72,7 @@ jobs:
           fetch-depth: 0
       - run: sudo .ci/install-patroni
         if: matrix.step == 'patroni'
+      - uses: ./.github/actions/etcd
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo env "PATH=$PATH" .ci/install
       - run: .ci/nightly ${{ matrix.step }}

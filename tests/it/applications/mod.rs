@@ -5,6 +5,7 @@
 mod cluster;
 mod control_plane;
 mod deployment;
+mod disturbances;
 mod etcdctl;
 mod kubeadm;
 mod kubernetes;
