@@ -111,6 +111,15 @@ impl Tables for Walk<'_> {
         self.pass_all(self.view.rows(table, from), |(key, row)| key.len() + row.bytes.len())
     }
 
+    fn rows_before(
+        &self,
+        table: Table,
+        from: Key,
+        until: Option<Key>,
+    ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.pass_all(self.view.rows_before(table, from, until), |(key, row)| key.len() + row.bytes.len())
+    }
+
     fn usage(&self) -> Usage {
         self.view.usage()
     }

@@ -12,7 +12,7 @@ use super::stamp::{Frontier, Stamp, Version};
 use super::state::Space;
 use crate::codec::{from_bytes, to_bytes};
 use crate::kv::{EngineError, Key};
-use crate::machine::{Row, RowChange, Table, Tables};
+use crate::machine::{Row, RowChange, Table, Tables, after_prefix};
 use crate::raft::Bytes;
 
 /// The sender of a change that no other cluster is known to have.
@@ -51,8 +51,7 @@ pub(super) fn stamps(
     prefix: Key,
     from: Key,
 ) -> impl Iterator<Item = Result<(Key, Stamped), EngineError>> {
-    view.rows(Table::Stamps, from.max(prefix.clone()))
-        .take_while(move |found| found.as_ref().map_or(true, |(key, _)| key.starts_with(&prefix)))
+    view.rows_before(Table::Stamps, from.max(prefix.clone()), after_prefix(&prefix))
         .map(|found| found.map(|(key, row)| (key, Stamped::of_row(row))))
 }
 
@@ -87,8 +86,7 @@ pub(super) fn feed(
     feed: u64,
     after: u64,
 ) -> impl Iterator<Item = Result<Listed, EngineError>> {
-    view.rows(Table::Feed, feed_key(feed, after.saturating_add(1)))
-        .take_while(move |found| found.as_ref().map_or(true, |(key, _)| key.starts_with(&feed.to_be_bytes())))
+    view.rows_before(Table::Feed, feed_key(feed, after.saturating_add(1)), after_prefix(&feed.to_be_bytes()))
         .map(|found| {
             let (_, Row { words: [sequence, sender, is_deleted, _], bytes }) = found?;
             Ok(Listed { key: (&bytes).into(), sequence, sender, is_deleted: is_deleted != 0 })

@@ -16,7 +16,7 @@ use core::iter;
 
 use super::meta::Meta;
 use super::rules::Rules;
-use super::tables::{Row, RowChange, Table, Tables};
+use super::tables::{Row, RowChange, Table, Tables, after_prefix};
 use crate::kv::{EngineError, Key, KeyRange, KeyValue, Range, RangeOutcome, Record, Revision};
 use crate::raft::Bytes;
 
@@ -159,12 +159,10 @@ impl Logged {
     pub(crate) fn event(&self, view: &impl Tables) -> Result<Event, EngineError> {
         let (escaped, revision) = (escape(&self.key), self.id.revision);
         let (mut previous, mut record) = (None, None);
-        for found in view.rows(Table::Past, past_key(escaped.clone(), ChangeId::first_of(revision))) {
+        let until = after_prefix(&escaped);
+        for found in view.rows_before(Table::Past, past_key(escaped, ChangeId::first_of(revision)), until) {
             let (row_key, row) = found?;
-            let ((key, id), replaced) = (ChangeId::split(&row_key), Record::from(row));
-            if key != escaped {
-                break;
-            }
+            let ((_, id), replaced) = (ChangeId::split(&row_key), Record::from(row));
             if id > self.id {
                 record = Some(replaced);
                 break;
@@ -182,21 +180,28 @@ impl Logged {
     }
 }
 
-/// Each key of a range that has `Past` rows, with the first record that was replaced after `revision`.
+/// The keys of a range that a walk of `Past` meets, each with the first record that was replaced after `revision`.
 fn replaced_after(
     view: &impl Tables,
     keys: &KeyRange,
     revision: Revision,
 ) -> impl Iterator<Item = Result<(Key, Option<Record>), EngineError>> {
-    let (KeyRange::One(from) | KeyRange::Between(from, _) | KeyRange::From(from)) = keys;
-    let mut rows = view.rows(Table::Past, escape(from).as_slice().into()).peekable();
+    let (from, until) = match keys {
+        KeyRange::One(key) => (key, after_prefix(&escape(key))),
+        KeyRange::Between(from, until) => (from, Some(escape(until).as_slice().into())),
+        KeyRange::From(from) => (from, None),
+    };
+    let seek = move |escaped, revision| {
+        view.rows_before(Table::Past, past_key(escaped, ChangeId::first_of(revision)), until.clone())
+            .peekable()
+    };
+    let mut rows = seek(escape(from), revision.next());
     iter::from_fn(move || {
         let first = match rows.peek()? {
             Ok((first, _)) => first.clone(),
             Err(error) => return Some(Err(error.clone())),
         };
         let escaped = ChangeId::split(&first).0;
-        let key = Some(unescape(escaped)).filter(|key| keys.contains(key))?;
         let mut record = None;
         // The first round stops at the wanted row, and the second at the next key.
         for end in [revision.next(), Revision(u64::MAX)] {
@@ -205,7 +210,7 @@ fn replaced_after(
                 split.is_ok_and(|(key, id)| key == escaped && id.revision < end)
             };
             if (0..STEPS_MAX).all(|_| rows.next_if(precedes).is_some()) {
-                rows = view.rows(Table::Past, past_key(escaped.to_vec(), ChangeId::first_of(end))).peekable();
+                rows = seek(escaped.to_vec(), end);
             }
             match rows.peek() {
                 Some(Ok((next, row))) if ChangeId::split(next).0 == escaped => {
@@ -215,7 +220,7 @@ fn replaced_after(
                 _ => break,
             }
         }
-        Some(Ok((key, record)))
+        Some(Ok((unescape(escaped), record)))
     })
 }
 

@@ -10,7 +10,7 @@
 
 use core::time::Duration;
 
-use super::tables::{Row, RowChange, Table, Tables};
+use super::tables::{Row, RowChange, Table, Tables, after_prefix};
 use crate::kv::{EngineError, Key, LeaseId};
 use crate::raft::Index;
 
@@ -54,10 +54,8 @@ impl Lease {
     /// The keys that are attached to a lease, in ascending order.
     pub fn keys(view: &impl Tables, id: LeaseId) -> impl Iterator<Item = Result<Key, EngineError>> {
         let prefix = id.0.to_be_bytes();
-        view.rows(Table::Leased, prefix[..].into()).map_while(move |found| match found {
-            Ok((key, _)) => key.strip_prefix(&prefix).map(|key| Ok(key.into())),
-            Err(error) => Some(Err(error)),
-        })
+        view.rows_before(Table::Leased, prefix[..].into(), after_prefix(&prefix))
+            .map(|found| found.map(|(key, _)| key[ID_BYTES..].into()))
     }
 
     /// The most time that can remain when the lease clock shows `ticks`. The first tick after the renewal may have

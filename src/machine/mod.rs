@@ -75,8 +75,8 @@ pub(crate) use self::snapshot::{
     rewrite::{extract_snapshot, rewrite_snapshot},
 };
 pub use self::snapshot::{Snapshot, write_snapshot};
-pub(crate) use self::tables::commit_rows;
 pub use self::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
+pub(crate) use self::tables::{after_prefix, commit_rows};
 use crate::codec::from_bytes;
 use crate::codec::kv::ApplyError;
 use crate::kv::{Batch, EngineError, KeyRange, Position, Revision, Store};

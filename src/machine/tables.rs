@@ -116,6 +116,18 @@ pub trait Tables: View {
     /// Iterates over a table in ascending order, from the row `from` on. The iterator ends after an error.
     fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>>;
 
+    /// As [`rows`](Tables::rows), but ends before the row `until`. A reader that knows its end must name it: to find the
+    /// row after the end, an engine on disk may have to pass any number of deleted rows.
+    fn rows_before(
+        &self,
+        table: Table,
+        from: Key,
+        until: Option<Key>,
+    ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.rows(table, from)
+            .take_while(move |found| !matches!((found, &until), (Ok((key, _)), Some(until)) if key >= until))
+    }
+
     /// The memory of this state.
     fn usage(&self) -> Usage;
 
@@ -133,6 +145,12 @@ pub trait TableEngine: Engine + Tables {
         batch: Batch<C>,
         rows: Vec<RowChange>,
     ) -> Result<(), EngineError>;
+}
+
+/// The first key after all keys with this prefix, if there is one.
+pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Key> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat().as_slice().into())
 }
 
 /// Changes rows and nothing else. The position stays.

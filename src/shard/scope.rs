@@ -163,6 +163,15 @@ impl<V: Tables> Tables for Scoped<'_, V> {
         self.base.rows(table, from)
     }
 
+    fn rows_before(
+        &self,
+        table: Table,
+        from: Key,
+        until: Option<Key>,
+    ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.base.rows_before(table, from, until)
+    }
+
     fn usage(&self) -> Usage {
         self.base.usage()
     }

@@ -9,6 +9,7 @@ mod exams;
 mod processes;
 mod running;
 mod servers;
+mod tombstones;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -213,6 +213,10 @@ impl Tree for Lsm {
         Ok(self.keyspace.disk_space())
     }
 
+    fn tombstones(&self) -> u64 {
+        self.keyspace.tree.tombstone_count()
+    }
+
     fn cache_reads(&self) -> [u64; 2] {
         let metrics = self.keyspace.metrics();
         [metrics.block_load_cached_count() as u64, metrics.block_load_io_count() as u64]

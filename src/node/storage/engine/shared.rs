@@ -29,6 +29,8 @@ type Layers = Overlay<Layer, Base>;
 pub struct SharedEngine {
     layers: Layers,
     pub(super) head: Head,
+    /// No event precedes this key. The sweep removes events in order, and a scan on disk starts after their tombstones.
+    swept: Key,
 }
 
 /// The changes since the previous flush, and the head after them.
@@ -47,7 +49,7 @@ impl SharedEngine {
     }
 
     pub(super) fn over(base: Option<(Base, FlushId)>, head: Head) -> SharedEngine {
-        SharedEngine { layers: Overlay::over(base), head }
+        SharedEngine { layers: Overlay::over(base), head, swept: "".into() }
     }
 
     /// The estimated size of all keys, values, leases and history, in bytes. The quota applies to this number, which is
@@ -149,6 +151,9 @@ impl SharedEngine {
     /// Sets a row, or removes it.
     pub(super) fn set(&mut self, space: Space, key: Key, row: Option<Row>) -> Result<(), EngineError> {
         let before = if self.is_on_disk() {
+            if space == Space::Table(Table::Events) && (row.is_none() || key < self.swept) {
+                self.swept = key.clone();
+            }
             let before = match space {
                 Space::Table(Table::Meta) => self.head.meta.get(&key).cloned(),
                 // A row of the history is written only once.
@@ -164,7 +169,7 @@ impl SharedEngine {
         };
         self.account(space, &key, before.as_ref(), row.as_ref());
         let failure = Cell::new(None);
-        let keys_from = |from: &[u8]| keys_from(&self.layers, from, &failure);
+        let keys_from = |from: &[u8]| keys_from(&self.layers, from, Bound::Unbounded, &failure);
         match (space, before, row) {
             (Space::Live, None, Some(_)) => self.head.counts.insert(&key, keys_from),
             (Space::Live, Some(_), None) => self.head.counts.remove(&key, keys_from),
@@ -222,13 +227,14 @@ fn scan<'a>(
     layers.scan(|layer| layer.range(space, bounds), in_base)
 }
 
-/// The live keys from `from` on. An error ends them, and goes to `failure`.
+/// The live keys from `from` to `end`. An error ends them, and goes to `failure`.
 fn keys_from<'a>(
     layers: &'a Layers,
     from: &[u8],
+    end: Bound<&[u8]>,
     failure: &'a Cell<Option<EngineError>>,
 ) -> impl Iterator<Item = Key> + use<'a> {
-    let rows = scan(layers, Space::Live, (Bound::Included(from), Bound::Unbounded), false);
+    let rows = scan(layers, Space::Live, (Bound::Included(from), end), false);
     rows.map_while(|found| found.map(|(key, _)| key).map_err(|error| failure.set(Some(error))).ok())
 }
 
@@ -317,9 +323,21 @@ impl Tables for SharedEngine {
     }
 
     fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
-        let bounds = (Bound::Included(from.as_slice()), Bound::Unbounded);
+        self.rows_before(table, from, None)
+    }
+
+    fn rows_before(
+        &self,
+        table: Table,
+        from: Key,
+        until: Option<Key>,
+    ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        let from = if table == Table::Events { (&from).max(&self.swept) } else { &from };
+        let end =
+            until.as_ref().map_or(Bound::Unbounded, |until| Bound::Excluded(until.max(from).as_slice()));
+        let bounds = (Bound::Included(from.as_slice()), end);
         let (in_head, in_layers) = match table {
-            Table::Meta => (Some(self.head.meta.range(from.clone()..)), None),
+            Table::Meta => (Some(self.head.meta.range::<_, [u8]>(bounds)), None),
             _ => (None, Some(scan(&self.layers, Space::Table(table), bounds, true))),
         };
         let in_head = in_head.into_iter().flatten().map(|(key, row)| Ok((key.clone(), row.clone())));
@@ -335,7 +353,8 @@ impl Tables for SharedEngine {
             return Ok(self.get(key)?.is_some().into());
         }
         let failure = Cell::new(None);
-        let count = self.head.counts.count(keys, |from| keys_from(&self.layers, from, &failure));
+        let count =
+            self.head.counts.count(keys, |from| keys_from(&self.layers, from, keys.bounds().1, &failure));
         failure.take().map_or(Ok(count), Err)
     }
 }

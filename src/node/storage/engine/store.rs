@@ -44,6 +44,11 @@ pub(super) trait Tree: Send + Sync {
         self.disk_bytes()
     }
 
+    /// The number of deleted rows that a scan still has to pass.
+    fn tombstones(&self) -> u64 {
+        0
+    }
+
     /// The hits and misses of its cache.
     fn cache_reads(&self) -> [u64; 2];
 }

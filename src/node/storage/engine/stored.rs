@@ -258,6 +258,15 @@ impl Tables for StoredEngine {
         self.engine.rows(table, from)
     }
 
+    fn rows_before(
+        &self,
+        table: Table,
+        from: Key,
+        until: Option<Key>,
+    ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.engine.rows_before(table, from, until)
+    }
+
     fn usage(&self) -> Usage {
         self.engine.usage()
     }

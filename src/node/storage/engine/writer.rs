@@ -20,6 +20,11 @@ use crate::node::storage::disk::Disk;
 /// A store is rewritten when its files exceed twice its content, plus this.
 const SLACK_BYTES: u64 = 32 << 20;
 
+/// fjall drops tombstones only in compactions, which only writes start. So an idle store is rewritten when it has this
+/// many tombstones, and one for each `BYTES_PER_TOMBSTONE` of content. The latter bounds the cost of a delete.
+const TOMBSTONES_MIN: u64 = 10_000;
+const BYTES_PER_TOMBSTONE: u64 = 1 << 10;
+
 /// The only writer of a store.
 pub(crate) struct Writer {
     stores: Arc<Stores>,
@@ -121,6 +126,11 @@ impl Writer {
 
     /// Whether the store is worth a rewrite. Some content takes much space even when it is packed.
     pub(crate) fn is_bloated(&self, is_idle: bool) -> io::Result<bool> {
+        if is_idle
+            && self.store.tree.tombstones() >= TOMBSTONES_MIN.max(self.content_bytes() / BYTES_PER_TOMBSTONE)
+        {
+            return Ok(true);
+        }
         let disk_bytes =
             if is_idle { self.store.tree.disk_bytes() } else { self.store.tree.lasting_bytes() }?;
         let percent = (self.origin.packed_percent * 3 / 2).max(200);
