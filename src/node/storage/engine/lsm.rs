@@ -4,9 +4,9 @@
 //! level 0, and fjall's own journal stays empty. fjall compacts in the background, and verifies every block that it reads.
 //!
 //! fjall limits the length of keys. A longer key is stored as its first [`PREFIX_BYTES`] and its SHA-256, with the rest
-//! of the key before the row. A scan sorts the keys that share such a prefix in memory.
+//! of the key before the row. A scan sorts the keys that share such a prefix in memory, and then looks up each row.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -83,15 +83,6 @@ fn stored_key(key: &[u8]) -> Vec<u8> {
     } else {
         key.to_vec()
     }
-}
-
-fn decode(stored: &[u8], value: &[u8], has_bytes: bool) -> io::Result<(Key, Row)> {
-    if stored.len() <= PREFIX_BYTES {
-        return Ok((stored.into(), decode_row(value, has_bytes)?));
-    }
-    let mut reader = Reader::new(value);
-    let key = [&stored[..PREFIX_BYTES], reader.bytes()?].concat();
-    Ok((key.as_slice().into(), decode_row(&value[reader.offset()..], has_bytes)?))
 }
 
 /// The space that the files below a directory take. Files that vanish meanwhile count as empty.
@@ -223,6 +214,36 @@ impl Tree for Lsm {
     }
 }
 
+/// The part of a long key after its prefix. The versions of a key differ only in their tails, and share one stem.
+struct Suffix {
+    stem: Arc<[u8]>,
+    tail: Vec<u8>,
+}
+
+impl Suffix {
+    /// Enough for the revision and the sequence at the end of a key in the history.
+    const TAIL_BYTES: usize = 12;
+
+    fn new(bytes: &[u8], stems: &mut BTreeSet<Arc<[u8]>>) -> Suffix {
+        let (stem, tail) = bytes.split_at(bytes.len().saturating_sub(Suffix::TAIL_BYTES));
+        let stem = stems.get(stem).cloned().unwrap_or_else(|| stem.into());
+        stems.insert(Arc::clone(&stem));
+        Suffix { stem, tail: tail.to_vec() }
+    }
+
+    fn after(&self, prefix: &[u8]) -> Vec<u8> {
+        [prefix, &self.stem, &self.tail].concat()
+    }
+
+    fn compare(&self, other: &Suffix) -> std::cmp::Ordering {
+        if Arc::ptr_eq(&self.stem, &other.stem) {
+            self.tail.cmp(&other.tail)
+        } else {
+            self.after(&[]).cmp(&other.after(&[]))
+        }
+    }
+}
+
 struct View {
     snapshot: Snapshot,
     keyspace: Keyspace,
@@ -230,9 +251,13 @@ struct View {
 
 impl TreeView for View {
     fn get(&self, key: &[u8]) -> io::Result<Option<Row>> {
-        let stored = stored_key(key);
-        let value = self.snapshot.get(&self.keyspace, &stored).map_err(failure)?;
-        value.map(|value| decode(&stored, &value, true).map(|(_, row)| row)).transpose()
+        let value = self.snapshot.get(&self.keyspace, stored_key(key)).map_err(failure)?;
+        let Some(value) = value else { return Ok(None) };
+        let mut reader = Reader::new(&value);
+        if key.len() > PREFIX_BYTES {
+            reader.bytes()?;
+        }
+        decode_row(&value[reader.offset()..], true).map(Some)
     }
 
     fn scan(&self, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows<'_> {
@@ -247,31 +272,40 @@ impl TreeView for View {
         };
         let mut pairs =
             self.snapshot.range(&self.keyspace, (first, end)).map(|guard| guard.into_inner()).peekable();
-        let mut sorted = VecDeque::new();
+        let is_inside = move |key: &[u8]| *from <= *key && until.as_deref().is_none_or(|until| key < until);
+        // The long keys that come next, in descending order.
+        let (mut prefix, mut suffixes) = (Vec::new(), Vec::<Suffix>::new());
         let mut next = move || -> io::Result<Option<(Key, Row)>> {
-            if sorted.is_empty() {
+            loop {
+                while let Some(key) = suffixes.pop().map(|suffix| suffix.after(&prefix)) {
+                    if is_inside(&key) {
+                        let row = self
+                            .get(&key)?
+                            .ok_or_else(|| io::Error::other("a long key does not match its hash"))?;
+                        return Ok(Some((key.as_slice().into(), row)));
+                    }
+                }
                 let Some((stored, value)) = pairs.next().transpose().map_err(failure)? else {
                     return Ok(None);
                 };
-                let row = decode(&stored, &value, has_bytes)?;
-                if stored.len() <= PREFIX_BYTES {
-                    return Ok(Some(row));
+                if stored.len() > PREFIX_BYTES {
+                    prefix = stored[..PREFIX_BYTES].to_vec();
+                    let is_alike = |pair: &fjall::Result<KvPair>| {
+                        pair.as_ref().map_or(true, |(other, _)| other.starts_with(&prefix))
+                    };
+                    let mut stems = BTreeSet::new();
+                    for pair in
+                        iter::once(Ok((stored, value))).chain(iter::from_fn(|| pairs.next_if(is_alike)))
+                    {
+                        suffixes
+                            .push(Suffix::new(Reader::new(&pair.map_err(failure)?.1).bytes()?, &mut stems));
+                    }
+                    suffixes.sort_by(|a, b| b.compare(a));
+                } else if is_inside(&stored) {
+                    return Ok(Some((stored[..].into(), decode_row(&value, has_bytes)?)));
                 }
-                sorted.push_back(row);
-                let is_alike = |pair: &fjall::Result<KvPair>| {
-                    pair.as_ref().map_or(true, |(other, _)| other.starts_with(&stored[..PREFIX_BYTES]))
-                };
-                while let Some((stored, value)) = pairs.next_if(is_alike).transpose().map_err(failure)? {
-                    sorted.push_back(decode(&stored, &value, has_bytes)?);
-                }
-                sorted.make_contiguous().sort_by(|a, b| a.0.cmp(&b.0));
             }
-            Ok(sorted.pop_front())
         };
-        let is_inside = move |key: &[u8]| *from <= *key && until.as_deref().is_none_or(|until| key < until);
-        Box::new(
-            iter::from_fn(move || next().transpose())
-                .filter(move |row| row.as_ref().map_or(true, |(key, _)| is_inside(key))),
-        )
+        Box::new(iter::from_fn(move || next().transpose()))
     }
 }
