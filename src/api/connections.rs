@@ -55,36 +55,21 @@ const CONNECTIONS_MAX: u64 = 20_000;
 /// Descriptors that clients cannot use: a quarter for the metrics ports, the rest for the disk and the peers.
 const RESERVED_DESCRIPTORS: u64 = 256;
 
-/// The connection limit of one kind of port.
-struct Limit {
-    /// Each open connection holds a permit.
-    permits: Arc<Semaphore>,
-    max: u32,
-    kind: &'static str,
-    remedy: &'static str,
-}
+/// The part of that reserve which is for Raft groups. What they need beyond it is taken from the clients.
+const RESERVED_FOR_GROUPS: u64 = 32;
 
-impl Limit {
-    fn new(max: u64, kind: &'static str, remedy: &'static str) -> Limit {
-        let max = u32::try_from(max).expect("it is small");
-        Limit { permits: Arc::new(Semaphore::new(max as usize)), max, kind, remedy }
-    }
-
-    /// Returns a permit for a new connection, or logs that there is none.
-    fn admit(&self, ends: Option<Ends>) -> Option<OwnedSemaphorePermit> {
-        let permit = Arc::clone(&self.permits).try_acquire_owned().ok();
-        if permit.is_none() {
-            let cause = format_args!("the limit of {} {} connections is reached", self.max, self.kind);
-            refusals::log(ends, &cause, self.remedy);
-        }
-        permit
-    }
-}
+/// Clients get this many connections even if the groups might need all descriptors.
+const CONNECTIONS_MIN: u64 = 32;
 
 /// The connection limits of a member. Metrics ports have their own, so that clients cannot lock out probes.
 pub(super) struct Limits {
-    clients: Limit,
-    metrics: Limit,
+    /// Each open connection holds one of [`CONNECTIONS_MAX`] permits.
+    clients: Arc<Semaphore>,
+    metrics: Arc<Semaphore>,
+    open_files: u64,
+    /// The descriptors that clients and groups share.
+    unreserved: u64,
+    metrics_max: u64,
 }
 
 /// Raises the open-file limit as far as the system allows, and returns it.
@@ -96,30 +81,58 @@ pub(super) fn raise_descriptor_limit() -> u64 {
 impl Limits {
     /// Divides the open-file limit.
     pub(super) fn of_process(workers: Option<&Workers>) -> Limits {
-        let descriptors = raise_descriptor_limit();
-        let reserved = RESERVED_DESCRIPTORS.min(descriptors.div_ceil(2));
+        let open_files = raise_descriptor_limit();
+        let reserved = RESERVED_DESCRIPTORS.min(open_files.div_ceil(2));
         // An eighth of the reserve is for the workers. The rest of their descriptors is taken from the clients.
-        let descriptors = descriptors - workers.map_or(0, Workers::descriptors).saturating_sub(reserved / 8);
-        let remedy = if descriptors - reserved < CONNECTIONS_MAX {
-            "Raise the open-file limit (ulimit -n), or look for a client that leaks connections"
-        } else {
-            "Spread the clients over more members, or look for a client that leaks connections"
-        };
-        Limits {
-            clients: Limit::new(CONNECTIONS_MAX.min(descriptors - reserved), "client", remedy),
-            metrics: Limit::new(
-                reserved / 4,
-                "metrics",
-                "Look for a probe or scraper that leaks connections",
-            ),
-        }
+        let unreserved =
+            open_files - reserved - workers.map_or(0, Workers::descriptors).saturating_sub(reserved / 8);
+        let permits = || Arc::new(Semaphore::new(CONNECTIONS_MAX as usize));
+        Limits { clients: permits(), metrics: permits(), open_files, unreserved, metrics_max: reserved / 4 }
     }
 
     /// Waits until no connection is open.
     pub(super) async fn all_closed(&self) {
-        for limit in [&self.clients, &self.metrics] {
-            drop(limit.permits.acquire_many(limit.max).await);
+        for permits in [&self.clients, &self.metrics] {
+            drop(permits.acquire_many(CONNECTIONS_MAX as u32).await);
         }
+    }
+}
+
+impl Api {
+    /// The limit on client connections. It follows the groups that this member runs or is about to start.
+    fn clients_max(&self) -> u64 {
+        let (Limits { open_files, unreserved, .. }, engine) = (&self.connections, self.client.engine());
+        let mut needed = engine.descriptors(*open_files);
+        if let Some(shards) = &self.shards {
+            let (running, own) = (shards.replicas(), self.client.raft_status().id);
+            let listed = shards.map().map_or(0, |map| map.groups_at(own).count()) as u64;
+            let starting = listed.saturating_sub(running.len() as u64);
+            needed += running.values().map(|client| client.engine().descriptors(*open_files)).sum::<u64>();
+            needed += starting * engine.shared_among(listed.max(1)).descriptors(*open_files);
+        }
+        let left = unreserved.saturating_sub(needed.saturating_sub(RESERVED_FOR_GROUPS));
+        left.clamp(CONNECTIONS_MIN.min(*unreserved), CONNECTIONS_MAX)
+    }
+
+    /// Returns a permit for a new connection, or logs that there is none.
+    fn admit_connection(&self, service: Service, ends: Option<Ends>) -> Option<OwnedSemaphorePermit> {
+        let (permits, max, kind) = match service {
+            Service::Watching => (&self.connections.metrics, self.connections.metrics_max, "metrics"),
+            _ => (&self.connections.clients, self.clients_max(), "client"),
+        };
+        let permit = Arc::clone(permits).try_acquire_owned().ok();
+        let permit = permit.filter(|_| CONNECTIONS_MAX - permits.available_permits() as u64 <= max);
+        if permit.is_none() {
+            let remedy = match (service, max) {
+                (Service::Watching, _) => "Look for a probe or scraper that leaks connections",
+                (_, CONNECTIONS_MAX) => {
+                    "Spread the clients over more members, or look for a client that leaks connections"
+                }
+                _ => "Raise the open-file limit (ulimit -n), or look for a client that leaks connections",
+            };
+            refusals::log(ends, &format_args!("the limit of {max} {kind} connections is reached"), remedy);
+        }
+        permit
     }
 }
 
@@ -196,8 +209,6 @@ pub(crate) async fn serve_on(
     let linked = Arc::clone(&api);
     spawn(Box::pin(async move { linked.start_links() }));
     let server = Arc::new(http_server(api.intake.limits));
-    let limit =
-        if service == Service::Watching { &api.connections.metrics } else { &api.connections.clients };
     let mut closing = api.closing.subscribe();
     loop {
         let accepted = tokio::select! {
@@ -210,7 +221,7 @@ pub(crate) async fn serve_on(
             continue;
         };
         // A client that is turned away asks another member.
-        let Some(permit) = limit.admit(ends) else { continue };
+        let Some(permit) = api.admit_connection(service, ends) else { continue };
         let (server, api, credentials) = (Arc::clone(&server), Arc::clone(&api), credentials.clone());
         spawn(Box::pin(async move {
             let opening = open(socket, ends, credentials.as_deref(), service);

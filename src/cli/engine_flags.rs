@@ -6,9 +6,6 @@ use clap::builder::BoolishValueParser;
 use crate::node::server::Extras;
 use crate::node::{EngineKind, EngineOptions};
 
-/// The smallest cache.
-const CACHE_BYTES_MIN: u64 = 1 << 20;
-
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct EngineFlags {
     /// Where to keep the keys: memory, redb (a B-tree on disk), fjall (an LSM tree on disk), or disk, which means
@@ -57,7 +54,9 @@ pub(super) fn size(text: &str) -> Result<u64, &'static str> {
 
 /// Parses the size of a cache.
 pub(super) fn cache_size(text: &str) -> Result<u64, &'static str> {
-    Some(size(text)?).filter(|bytes| *bytes >= CACHE_BYTES_MIN).ok_or("the cache must have at least 1MiB")
+    Some(size(text)?)
+        .filter(|bytes| *bytes >= EngineOptions::CACHE_BYTES_MIN)
+        .ok_or("the cache must have at least 1MiB")
 }
 
 impl EngineFlags {

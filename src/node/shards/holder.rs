@@ -35,9 +35,6 @@ const SEGMENT_BYTES_MIN: usize = 1 << 20;
 /// A member with more replicas sends heartbeats half as often. They are most of what an idle replica costs.
 const CROWDED_REPLICAS: u64 = 32;
 
-/// The smallest cache of a replica on disk.
-const CACHE_BYTES_MIN: u64 = 1 << 20;
-
 /// How often a replica looks whether the map still lists it.
 const MAP_POLL: Duration = Duration::from_secs(1);
 
@@ -294,9 +291,9 @@ impl Holder {
         if let Some(recording) = &mut settings.recording {
             recording.file.set_extension(format!("group-{}.rec", self.group));
         }
-        let extras = self.launcher.extras.clone().spare(false);
-        let cache_bytes = (extras.engine.cache_bytes / share).max(CACHE_BYTES_MIN);
-        Some((settings, extras.cache_bytes(cache_bytes)))
+        let mut extras = self.launcher.extras.clone().spare(false);
+        extras.engine = extras.engine.shared_among(share);
+        Some((settings, extras))
     }
 
     /// Asks the group which id its leader has given this member. An id that has run before belongs to a lost directory.

@@ -7,6 +7,7 @@ mod crashes;
 mod damage;
 mod exams;
 mod processes;
+mod resources;
 mod running;
 mod servers;
 mod tombstones;

@@ -175,7 +175,7 @@ fn await_frame(connection: &mut TcpStream, kind: u8) -> std::io::Result<(u32, Ve
 }
 
 /// Opens an HTTP/2 connection, unless the member closes it.
-fn connect_http2(address: &str) -> Option<TcpStream> {
+pub(crate) fn connect_http2(address: &str) -> Option<TcpStream> {
     const SETTINGS: u8 = 4;
     let mut connection = connect(address);
     connection

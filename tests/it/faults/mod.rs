@@ -11,7 +11,7 @@ mod foreign_files;
 mod gateway_chunks;
 mod handshakes;
 mod large_store;
-mod limits;
+pub(crate) mod limits;
 pub(crate) mod lost_directory;
 mod passing_conditions;
 mod refused_starts;

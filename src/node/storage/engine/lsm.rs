@@ -20,10 +20,12 @@ use fjall::{
     AbstractTree, Database, Keyspace, KeyspaceCreateOptions, KvPair, LsmError, PersistMode, Readable,
     Snapshot,
 };
+use nix::sys::resource::{Resource, getrlimit};
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::layer::change_bytes;
+use super::options::Options;
 use super::store::{Role, Rows, Tree, TreeView, Write, decode_row, encode_row};
 use crate::codec::{Reader, Writer};
 use crate::kv::Key;
@@ -116,7 +118,7 @@ pub(super) struct Lsm {
 
 impl Lsm {
     /// Opens the tree in a directory, or creates it if the directory is empty.
-    pub(super) fn open(path: PathBuf, role: Arc<Role>, cache_bytes: u64) -> io::Result<Lsm> {
+    pub(super) fn open(path: PathBuf, role: Arc<Role>, options: Options) -> io::Result<Lsm> {
         if fs::read_dir(&path)?.next().is_some() {
             // With a new journal, fjall would not restore its sequence number, and would hide the latest tables.
             if !path.join(JOURNAL).try_exists()? {
@@ -128,8 +130,13 @@ impl Lsm {
                 })?;
             }
         }
-        let database =
-            Database::builder(&path).cache_size(cache_bytes).worker_threads(1).open().map_err(failure)?;
+        let cached_files = options.cached_files(getrlimit(Resource::RLIMIT_NOFILE)?.0) as usize;
+        let database = Database::builder(&path)
+            .cache_size(options.cache_bytes)
+            .max_cached_files(Some(cached_files))
+            .worker_threads(1)
+            .open()
+            .map_err(failure)?;
         let keyspace = database.keyspace(KEYSPACE, keyspace_options).map_err(failure)?;
         Ok(Lsm { keyspace, database, path, role })
     }

@@ -66,7 +66,7 @@ impl Stores {
             failure: OnceLock::new(),
         });
         let tree: Box<dyn Tree> = if kind == EngineKind::Fjall {
-            Box::new(Lsm::open(self.path_of(name)?, Arc::clone(&role), self.options.cache_bytes)?)
+            Box::new(Lsm::open(self.path_of(name)?, Arc::clone(&role), self.options)?)
         } else {
             let open =
                 || if self.options.direct_io { self.disk.open_direct(name) } else { self.disk.open(name) };

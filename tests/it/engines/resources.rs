@@ -1,0 +1,53 @@
+//! Members that run short of file descriptors or disk space.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::running::eventually;
+use super::{WORKS, scratch};
+use crate::faults::limits::connect_http2;
+use crate::faults::snapshots::{defragment, has_etcdctl};
+use crate::member::Serve;
+use crate::server::free_port;
+
+/// The command `dkv` under an open-file limit.
+fn limited(open_files: u32) -> Command {
+    let mut dkv = Command::new("sh");
+    dkv.args(["-c", &format!("ulimit -n {open_files} && exec \"$@\""), "sh", env!("CARGO_BIN_EXE_dkv")]);
+    dkv
+}
+
+fn start(open_files: u32, directory: &Path, flags: &[&str]) -> Result<Serve, String> {
+    let (mut dkv, clients) = (limited(open_files), format!("127.0.0.1:{}", free_port()));
+    dkv.args(["serve", "--threads=1", "--cache-bytes=1MiB", "--listen-client-urls", &clients]).args(flags);
+    dkv.arg(format!("--initial-cluster=default=127.0.0.1:{}", free_port())).arg("--data-dir").arg(directory);
+    Serve::begin(&mut dkv, clients).map_err(|(_, log)| log)
+}
+
+#[test]
+fn fjall_may_have_more_tables_than_the_process_may_open() {
+    if !has_etcdctl() {
+        return;
+    }
+    let (scratch, value) = (scratch(), "v".repeat(70_000));
+    let member = start(96, &scratch.0, &["--engine=fjall"]).expect(WORKS);
+    for number in 0..100 {
+        eventually("a put succeeds", || member.asked(&["put", &format!("k{number}"), &value]).0);
+    }
+    // With this cache, the rewrite puts each value in a table of its own.
+    assert!(defragment(&member).status.success());
+    assert!(member.asked(&["get", "k", "--prefix"]).1.len() > 100 * value.len());
+    member.stop();
+}
+
+#[test]
+fn clients_leave_descriptors_for_every_group() {
+    for (flags, expected) in [(&["--engine=fjall"][..], 142), (&["--engine=redb", "--shards=3"], 128)] {
+        let scratch = scratch();
+        let mut member = start(400, &scratch.0, flags).expect(WORKS);
+        eventually("a put succeeds", || member.asked(&["put", "key", "value"]).0);
+        let clients: Vec<_> = (0..201).filter_map(|_| connect_http2(&member.clients)).collect();
+        assert!(clients.len() <= expected, "{flags:?}: {}", clients.len());
+        member.complains_of(&format!("limit of {expected} client connections"));
+    }
+}
