@@ -16,6 +16,7 @@ use crate::node::damage::{Corruption, Kind};
 use crate::node::disk::{Directory, Disk};
 use crate::node::member::Record;
 use crate::node::snapshots::Snapshots;
+use crate::node::storage::corruption::system_remedy;
 use crate::node::storage::engine::start;
 use crate::node::storage::layout::{GROUPS, LOCK, MEMBER, image_end, store_of};
 use crate::node::wal::{self, OpenError, Summary};
@@ -172,7 +173,12 @@ pub(crate) fn verify_store(
         }
         read_rows(path, &store).map(|()| StoreState::Verified)
     });
-    Ok(state.map_err(|error| StoreDamage { is_missing, is_needed, reason: start::cause(&error) }))
+    match state {
+        Err(error) if system_remedy(&error.to_string()).is_some() => Err(error.into()),
+        state => {
+            Ok(state.map_err(|error| StoreDamage { is_missing, is_needed, reason: start::cause(&error) }))
+        }
+    }
 }
 
 fn read_rows(path: &Path, store: &impl Tables) -> io::Result<()> {

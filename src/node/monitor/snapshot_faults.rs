@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use crate::host::SnapshotFault;
+use crate::node::storage::corruption::system_remedy;
 
 /// Each fault with its label in the metrics.
 const OPERATIONS: [(SnapshotFault, &str); 4] = [
@@ -34,6 +35,9 @@ impl SnapshotFaults {
     pub(crate) fn failed(&self, fault: SnapshotFault, reason: &str) -> String {
         let (what, next) = match fault {
             SnapshotFault::Write => ("cannot write a snapshot", "The log grows until a retry succeeds"),
+            SnapshotFault::Read if system_remedy(reason).is_some() => {
+                ("cannot read the snapshot file", "A new snapshot will replace it")
+            }
             SnapshotFault::Read => ("the snapshot file is damaged", "A new snapshot will replace it"),
             SnapshotFault::Receive => {
                 ("cannot receive the leader's snapshot", "The transfer restarts after a pause")
@@ -51,9 +55,12 @@ impl SnapshotFaults {
 
     /// Records the end of a fault, and returns the line to log.
     pub(crate) fn recovered(&self, fault: SnapshotFault) -> &'static str {
-        self.records().entry(fault).or_default().current = None;
+        let reason = self.records().entry(fault).or_default().current.take().unwrap_or_default();
         match fault {
             SnapshotFault::Write => "snapshots can be written again",
+            SnapshotFault::Read if system_remedy(&reason).is_some() => {
+                "a new snapshot has replaced the unreadable one"
+            }
             SnapshotFault::Read => "a new snapshot has replaced the damaged one",
             SnapshotFault::Receive | SnapshotFault::Send => "the snapshot transfer has succeeded",
         }

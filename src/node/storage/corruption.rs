@@ -3,6 +3,8 @@
 use std::fmt;
 use std::io;
 
+use nix::errno::Errno;
+
 /// The remedy for a member that may have forgotten a promise.
 pub const REPLACE: &str = "This member may have lost votes or acknowledged entries: remove it from the cluster and add a new \
      member with an empty data directory";
@@ -17,6 +19,34 @@ pub(crate) const PUT_BACK: &str = "Restore a copy of the file, or remove this me
 
 /// The remedy for a file of a later version.
 pub(crate) const USE_ITS_VERSION: &str = "Use the version of dkv that wrote it, or a later one";
+
+/// Whether a message includes one of these errors of the operating system. Engines and the host pass errors on as text.
+pub(crate) fn mentions(message: &str, errors: &[Errno]) -> bool {
+    errors.iter().any(|error| message.contains(&io::Error::from(*error).to_string()))
+}
+
+/// The errors of a full disk.
+pub(crate) const NO_SPACE: &[Errno] = &[Errno::ENOSPC, Errno::EDQUOT];
+
+/// The remedy if a message reports a lack of resources or rights, which says nothing about the content of a file.
+pub(crate) fn system_remedy(message: &str) -> Option<&'static str> {
+    let remedies: [(&[Errno], _); 7] = [
+        (
+            &[Errno::EMFILE, Errno::ENFILE],
+            "Keep the data directory, and raise the open-file limit (ulimit -n)",
+        ),
+        (&[Errno::ENOMEM], "Keep the data directory, and give the process more memory"),
+        (&[Errno::EAGAIN], "Keep the data directory, and raise the limits on threads and memory"),
+        (NO_SPACE, "Keep the data directory, and free space on its disk"),
+        (&[Errno::EFBIG], "Keep the data directory, and raise the file size limit (ulimit -f)"),
+        (
+            &[Errno::EACCES, Errno::EPERM],
+            "Keep the data directory, and check the owner and permissions of its files",
+        ),
+        (&[Errno::EROFS], "Keep the data directory, and mount its file system for writing"),
+    ];
+    remedies.into_iter().find(|(errors, _)| mentions(message, errors)).map(|(_, remedy)| remedy)
+}
 
 /// What has happened to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

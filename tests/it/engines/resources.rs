@@ -51,3 +51,30 @@ fn clients_leave_descriptors_for_every_group() {
         member.complains_of(&format!("limit of {expected} client connections"));
     }
 }
+
+/// Each limit lets the program open one more file.
+#[test]
+fn a_lack_of_descriptors_is_not_taken_for_damage() {
+    for engine in ["--engine=redb", "--engine=fjall"] {
+        let (scratch, flags) = (scratch(), [engine, "--snapshot-count=2"]);
+        let verify = |open_files| {
+            let output =
+                limited(open_files).args(["wal", "verify"]).arg(&scratch.0).output().expect("it runs");
+            let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            if output.status.success() { Ok(text) } else { Err(text) }
+        };
+        let member = start(400, &scratch.0, &flags).expect(WORKS);
+        eventually("there is a checkpoint", || {
+            member.asked(&["put", "key", "value"]).0
+                && verify(400).is_ok_and(|text| text.contains("a checkpoint"))
+        });
+        member.stop();
+        let of_tool: String = (4..100).map_while(|limit| verify(limit).err()).collect();
+        let of_member: String = (16..100).map_while(|limit| start(limit, &scratch.0, &flags).err()).collect();
+        for errors in [of_tool, of_member] {
+            assert!(errors.contains("store-") && errors.contains("raise the open-file limit"), "{errors}");
+            assert!(!errors.contains("damaged") && !errors.contains("empty data directory"), "{errors}");
+        }
+        assert!(verify(400).expect("the store is intact").contains("store verified"));
+    }
+}

@@ -16,6 +16,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::node::storage::corruption::system_remedy;
 use crate::node::storage::layout::{LOCK, MEMBER, segment_number, snapshot_end};
 use crate::node::storage::snapshots;
 use crate::node::storage::wal::segment_name;
@@ -82,9 +83,10 @@ impl From<io::Error> for Change {
 
 impl Change {
     fn of(self, path: &Path) -> io::Error {
+        let remedy = system_remedy(&self.to_string())
+            .unwrap_or("Put it back unchanged, or remove this member from the cluster and add a new one");
         io::Error::other(format!(
-            "{} {self} while it was in use, so new writes would not survive a restart. Put it back unchanged, or \
-             remove this member from the cluster and add a new one",
+            "{} {self} while it was in use, so new writes would not survive a restart. {remedy}",
             path.display()
         ))
     }

@@ -67,9 +67,10 @@ fn failure(error: fjall::Error) -> io::Error {
     match error {
         fjall::Error::Io(error) | fjall::Error::Storage(LsmError::Io(error)) => error,
         fjall::Error::Locked => io::Error::new(io::ErrorKind::WouldBlock, "it is in use"),
-        fjall::Error::Poisoned => {
-            io::Error::other("a compaction failed: the disk is full, or a table is damaged")
-        }
+        fjall::Error::Poisoned => io::Error::other(
+            "a compaction failed, and fjall does not report why. Check the free disk space and the open-file limit, \
+             and restart the member. If it fails again, run `dkv doctor` on the data directory",
+        ),
         fjall::Error::Storage(LsmError::ChecksumMismatch { .. }) => {
             io::Error::new(io::ErrorKind::InvalidData, "a block is damaged: checksum mismatch")
         }
@@ -126,7 +127,7 @@ impl Lsm {
             }
             for keyspace in KEYSPACE_DIRECTORIES {
                 verify_manifest(&path.join(keyspace)).map_err(|error| {
-                    io::Error::new(error.kind(), format!("the manifest in {keyspace} is damaged: {error}"))
+                    io::Error::new(error.kind(), format!("cannot verify the manifest in {keyspace}: {error}"))
                 })?;
             }
         }

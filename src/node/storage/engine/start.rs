@@ -18,7 +18,7 @@ use crate::kv::{SESSION_TTL_ENTRIES, View};
 use crate::machine::Snapshot;
 use crate::node::error::ServerError;
 use crate::node::storage::backup;
-use crate::node::storage::corruption::GO_ON_WITHOUT;
+use crate::node::storage::corruption::{GO_ON_WITHOUT, system_remedy};
 use crate::node::storage::disk::any::AnyDisk;
 use crate::node::storage::disk::{Directory, Disk};
 use crate::node::storage::layout::{IMAGE_WRITING, image_end, image_name, store_of};
@@ -82,8 +82,18 @@ impl Search {
                 }
                 Ok(None) => {}
                 Err(error) => {
+                    let problem = format!("cannot open {name}: {}", cause(&error));
+                    let remedy = system_remedy(&problem).or(match error.kind() {
+                        io::ErrorKind::InvalidInput if stores.options.direct_io => Some("Omit --direct-io"),
+                        io::ErrorKind::WouldBlock => Some("Stop the process that uses it"),
+                        _ => None,
+                    });
+                    // The store may be intact, so no other may take its place.
+                    if let Some(remedy) = remedy {
+                        return Err(io::Error::new(error.kind(), format!("{problem}. {remedy}")));
+                    }
                     search.is_damaged = true;
-                    search.problems.push(format!("cannot open {name}: {}", cause(&error)));
+                    search.problems.push(problem);
                 }
             }
         }
@@ -107,7 +117,8 @@ impl Search {
 
 /// The message of an error without the remedy.
 pub(crate) fn cause(error: &io::Error) -> String {
-    error.to_string().replace(&format!(". {REMEDY}"), "")
+    let message = error.to_string();
+    message.replace(&format!(". {}", system_remedy(&message).unwrap_or(REMEDY)), "")
 }
 
 /// A new engine with the content of a snapshot file.

@@ -14,11 +14,12 @@ use crate::codec::{Reader, Writer};
 use crate::kv::{EngineError, Key};
 use crate::machine::Row;
 use crate::node::group::pulse::Pulse;
+use crate::node::storage::corruption::system_remedy;
 use crate::node::storage::disk::is_full;
 use crate::node::storage::preallocator::FULL_DISK_PAUSE;
 use crate::raft::Bytes;
 
-/// The remedy for a store that cannot be read.
+/// The remedy for a damaged store.
 pub(super) const REMEDY: &str = "Remove this member from the cluster and add a new one with an empty data directory. If no \
      other member is left, restore a backup";
 
@@ -133,7 +134,8 @@ impl Store {
     }
 
     fn unreadable(&self, error: io::Error) -> EngineError {
-        let reason = format!("cannot read {}: {error}. {REMEDY}", self.name());
+        let remedy = system_remedy(&error.to_string()).unwrap_or(REMEDY);
+        let reason = format!("cannot read {}: {error}. {remedy}", self.name());
         self.role.failure.get_or_init(|| reason.clone());
         EngineError { reason }
     }
