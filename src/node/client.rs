@@ -353,9 +353,14 @@ impl Client {
             .ok()?
     }
 
-    /// Whether this member's disk has free space for writes. A leader with a full disk transfers leadership.
+    /// Whether this member's disk has free space for writes and snapshots.
     #[must_use]
     pub fn has_room(&self) -> bool {
+        self.has_space_for_writes() && !self.metrics.snapshot_faults.lacks_space()
+    }
+
+    /// Whether the log and the store can be written. If not, a leader transfers leadership.
+    pub(crate) fn has_space_for_writes(&self) -> bool {
         self.has_space.latest().value && !self.monitor.is_full()
     }
 

@@ -328,7 +328,7 @@ async fn save_positions<N>(admission: &Sender<Command>) -> N {
 async fn log_disk_space<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
     let mut has_space = true;
     loop {
-        while client.has_room() == has_space {
+        while client.has_space_for_writes() == has_space {
             next_tick(client.poll_interval(DISK_POLL_INTERVAL)).await;
         }
         has_space = !has_space;

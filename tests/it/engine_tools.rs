@@ -36,7 +36,7 @@ fn get(member: &Serve, path: &str) -> String {
     request(port, "1.0", "GET", path, "").expect("the member answers").1
 }
 
-fn metric(member: &Serve, name: &str) -> u64 {
+pub(crate) fn metric(member: &Serve, name: &str) -> u64 {
     let body = get(member, "/metrics");
     let value = body.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
     value.unwrap_or_else(|| panic!("{name} is missing: {body}"))

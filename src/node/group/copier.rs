@@ -12,7 +12,7 @@ use crate::engine::copy::Recipient;
 use crate::handoff::{Pending, Receiver, Sender, answer, block_on};
 use crate::host::{CopyWork, Input, SnapshotFault};
 use crate::kv::View;
-use crate::node::storage::disk::is_full;
+use crate::node::storage::disk::{Disk, free_bytes, is_full, require_space};
 use crate::node::storage::engine::copy::Piece;
 use crate::node::storage::engine::{StoredEngine, Stores};
 use crate::node::transport::FetchCall;
@@ -23,6 +23,12 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// How long calls may fail before the copy counts as failed.
 const FAILING_MAX: Duration = Duration::from_secs(60);
+
+/// A copy that did not fit is repeated when the disk has more space, or after this time: the store may have shrunk.
+const NO_SPACE_PAUSE: Duration = Duration::from_secs(300);
+
+/// A copy needs no more disk space than three times its content, plus this.
+const SLACK_BYTES: u64 = 16 << 20;
 
 /// The thread's ends of its channels.
 pub(super) struct Channels {
@@ -45,6 +51,8 @@ struct Copier {
     answered_at: Instant,
     /// Whether the copy is reported, and waits for the host's verdict.
     is_reported: bool,
+    /// When a copy did not fit, and the free space that is worth another attempt.
+    shortage: Option<(Instant, u64)>,
 }
 
 /// Runs until the server stops.
@@ -62,6 +70,7 @@ pub(super) fn run(stores: Arc<Stores>, channels: Channels) -> io::Result<()> {
         call: None,
         answered_at,
         is_reported: false,
+        shortage: None,
     };
     let mut orders = Vec::new();
     loop {
@@ -85,16 +94,19 @@ pub(super) fn run(stores: Arc<Stores>, channels: Channels) -> io::Result<()> {
         }
         let answered = answer.map_or(Ok(()), |answer| copier.take_answer(answer));
         answered.or_else(|error| copier.give_up_if_full(error))?;
-        orders.drain(..).for_each(|order| copier.take_order(order));
+        orders.drain(..).try_for_each(|order| copier.take_order(order))?;
         copier.advance().or_else(|error| copier.give_up_if_full(error))?;
     }
 }
 
 impl Copier {
-    fn take_order(&mut self, order: CopyWork) {
+    fn take_order(&mut self, order: CopyWork) -> io::Result<()> {
         match order {
             CopyWork::Reach(donor, checkpoint) => {
                 if self.goal.replace((donor, checkpoint)).is_none_or(|(old, _)| old != donor) {
+                    if let Err(error) = self.check_space() {
+                        return self.give_up(&error);
+                    }
                     tracing::info!(
                         "copying the store of member {donor:x}: the log no longer reaches this member"
                     );
@@ -120,6 +132,18 @@ impl Copier {
             }
             CopyWork::Declined => self.is_reported = false,
         }
+        Ok(())
+    }
+
+    /// Fails if another copy would only fill the disk again.
+    fn check_space(&mut self) -> io::Result<()> {
+        if let Some(((since, needed_bytes), path)) = self.shortage.zip(self.stores.disk.path())
+            && since.elapsed() < NO_SPACE_PAUSE
+        {
+            require_space(&path, needed_bytes)?;
+        }
+        self.shortage = None;
+        Ok(())
     }
 
     fn take_answer(&mut self, answer: io::Result<Vec<u8>>) -> io::Result<()> {
@@ -185,7 +209,16 @@ impl Copier {
     }
 
     fn give_up_if_full(&mut self, error: io::Error) -> io::Result<()> {
-        if is_full(&error) { self.give_up(&error) } else { Err(error) }
+        if !is_full(&error) {
+            return Err(error);
+        }
+        let copied_bytes = self.copy.as_ref().map_or(0, |copy| copy.engine.size_bytes());
+        self.give_up(&error)?;
+        // Another program may have filled the disk, and may have freed its space by now.
+        let needed = |free: u64| (free + free / 16 + 1).min(3 * copied_bytes + SLACK_BYTES);
+        self.shortage =
+            self.stores.disk.path().and_then(|path| Some((Instant::now(), needed(free_bytes(&path)?))));
+        Ok(())
     }
 
     /// Discards the copy. The host starts another after a pause.

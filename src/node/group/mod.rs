@@ -235,9 +235,10 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         })?;
 
         let (snapshots, jobs) = queue(UNBOUNDED);
-        let finished = report.clone();
-        process
-            .spawn("snapshots", move || Ok(snapshot_worker::run(worker_files, jobs, &finished, &purged)?))?;
+        let (finished, is_on_disk) = (report.clone(), extras.engine.is_on_disk());
+        process.spawn("snapshots", move || {
+            Ok(snapshot_worker::run(worker_files, is_on_disk, jobs, &finished, &purged)?)
+        })?;
 
         let (monitor, source) = (Arc::clone(&stores.monitor), Arc::<Source>::default());
         let ((flushes, flush_jobs), (new_bases, bases)) = (mpsc::channel(), queue(UNBOUNDED));

@@ -86,6 +86,10 @@ impl<D: Disk> Disk for Pulsing<D> {
     fn sync_names(&self) -> io::Result<()> {
         self.1.during(|| self.0.sync_names())
     }
+
+    fn path(&self) -> Option<std::path::PathBuf> {
+        self.0.path()
+    }
 }
 
 impl<F: DiskFile> DiskFile for Pulsing<F> {

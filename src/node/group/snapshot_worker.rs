@@ -39,11 +39,12 @@ pub(super) enum Job {
 /// The directory could not be synced, or an old snapshot could not be removed.
 pub(super) fn run<D: Disk>(
     files: Snapshots<Arc<D>>,
+    is_on_disk: bool,
     mut work: Receiver<Job>,
     reports: &Sender<Input>,
     purged: &Sender<()>,
 ) -> io::Result<()> {
-    let (mut worker, mut batch) = (Worker { files, verified: None }, Vec::new());
+    let (mut worker, mut batch) = (Worker { files, is_on_disk, verified: None }, Vec::new());
     while block_on(work.take(&mut batch)).is_ok() {
         for job in batch.drain(..) {
             if let Job::RemoveBefore(_) = job {
@@ -60,6 +61,8 @@ pub(super) fn run<D: Disk>(
 
 struct Worker<D: Disk> {
     files: Snapshots<D>,
+    /// Whether a received snapshot also needs space for the store that is built from it.
+    is_on_disk: bool,
     /// The snapshot whose file was found intact since a transfer last began.
     verified: Option<EntryId>,
 }
@@ -100,7 +103,8 @@ impl<D: Disk> Worker<D> {
                 Some(Input::Report(ReplicaInput::SnapshotRejected(snapshot.last)))
             }
             Job::Stage(stage, bytes) => {
-                let staged = self.files.stage(&stage, &bytes);
+                let fits = self.files.check_space(&stage.snapshot, 1 + u64::from(self.is_on_disk));
+                let staged = fits.and_then(|()| self.files.stage(&stage, &bytes));
                 staged.err().map(|error| self.discard(stage.snapshot.last, error))
             }
             Job::Install(snapshot) => Some(match self.files.install_file(&snapshot) {
@@ -158,7 +162,7 @@ mod tests {
     #[test]
     fn a_received_snapshot_with_a_wrong_checksum_is_reported_and_removed() {
         let disk = SimulatedDisk::new();
-        let mut worker = Worker { files: Snapshots::new(disk.clone()), verified: None };
+        let mut worker = Worker { files: Snapshots::new(disk.clone()), is_on_disk: false, verified: None };
         let last = EntryId::new(Term(1), Index(1));
         let snapshot = SnapshotMeta { last, size_bytes: 3, checksum: 7, ..SnapshotMeta::default() };
         let stage = Stage { snapshot: snapshot.clone(), offset: 0, length: 3 };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use crate::host::SnapshotFault;
-use crate::node::storage::corruption::system_remedy;
+use crate::node::storage::corruption::{NO_SPACE, mentions, system_remedy};
 
 /// Each fault with its label in the metrics.
 const OPERATIONS: [(SnapshotFault, &str); 4] = [
@@ -75,6 +75,11 @@ impl SnapshotFaults {
     /// The descriptions of the faults that last.
     pub(crate) fn current(&self) -> Vec<String> {
         self.records().values().filter_map(|record| record.current.clone()).collect()
+    }
+
+    /// Whether a snapshot or a copy of the leader's store does not fit on the disk.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.records().values().flat_map(|record| &record.current).any(|reason| mentions(reason, NO_SPACE))
     }
 
     /// Why this member cannot write a snapshot, if it cannot.

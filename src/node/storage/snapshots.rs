@@ -13,7 +13,7 @@ use std::io;
 use crate::codec::packet::{open_snapshot_file, snapshot_file};
 use crate::codec::{Crc32c, DecodeError};
 use crate::node::storage::corruption::{Damage, Kind, PUT_BACK};
-use crate::node::storage::disk::{Disk, DiskFile};
+use crate::node::storage::disk::{Disk, DiskFile, require_space};
 use crate::node::storage::layout::{image_end, is_snapshot};
 use crate::raft::ready::Stage;
 use crate::raft::{Configuration, EntryId, SnapshotMeta};
@@ -124,6 +124,13 @@ impl<D: Disk> Snapshots<D> {
             arriving => &mut arriving.insert((stage.snapshot.clone(), self.disk.create(ARRIVING)?)).1,
         };
         file.write_at(stage.offset, bytes)
+    }
+
+    /// Fails if the transfer of this snapshot has not begun, and so many copies of it do not fit on the disk.
+    pub(crate) fn check_space(&mut self, snapshot: &SnapshotMeta, copies: u64) -> io::Result<()> {
+        let Some(path) = self.disk.path().filter(|_| !self.is_receiving(snapshot)) else { return Ok(()) };
+        self.discard_received(snapshot.last);
+        require_space(&path, snapshot.size_bytes.saturating_mul(copies))
     }
 
     /// Makes durable what arrived, if it is that snapshot and intact. Returns whether it is.

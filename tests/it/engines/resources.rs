@@ -1,13 +1,17 @@
 //! Members that run short of file descriptors or disk space.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use super::running::eventually;
 use super::{WORKS, scratch};
+use crate::doctor::Cluster;
+use crate::engine_tools::metric;
 use crate::faults::limits::connect_http2;
-use crate::faults::snapshots::{defragment, has_etcdctl};
-use crate::member::Serve;
+use crate::faults::snapshots::{defragment, has_etcdctl, put_large};
+use crate::member::{Serve, SmallDisk};
+use crate::ports::skip;
 use crate::server::free_port;
 
 /// The command `dkv` under an open-file limit.
@@ -77,4 +81,55 @@ fn a_lack_of_descriptors_is_not_taken_for_damage() {
         }
         assert!(verify(400).expect("the store is intact").contains("store verified"));
     }
+}
+
+fn a_transfer_waits_for_space(engine: &str) {
+    let Some(disk) = SmallDisk::new(80).filter(|_| has_etcdctl()) else {
+        return skip("the test of a full disk needs to mount a small one: run it as root");
+    };
+    let cluster = Cluster::new(&format!("no-space-{engine}"));
+    let flags = ["--engine", engine, "--snapshot-count=2"];
+    let start = |member| cluster.start(member, &[0, 1, 2], &flags).expect(WORKS);
+    let (directory, ballast) = (disk.0.0.join("member"), disk.0.0.join("ballast"));
+    fs::create_dir(&directory).expect(WORKS);
+    std::os::unix::fs::symlink(directory, cluster.directory(2)).expect(WORKS);
+    // The log takes 32 MiB, so 3 MiB remain.
+    fs::write(&ballast, vec![1; 45 << 20]).expect(WORKS);
+    let [first, second, late] = [0, 1, 2].map(start);
+    eventually("the level rises", || metric(&late, "dkv_feature_level") > 1);
+    late.stop();
+    // A member on disk keeps 32 MiB of its log.
+    let rounds = if engine == "memory" { 9 } else { 36 };
+    (0..rounds).for_each(|round| put_large(&first, &format!("key{}", round % 4)));
+    let revision = metric(&first, "etcd_debugging_mvcc_current_revision").to_string();
+    assert!(first.asked(&["compact", &revision]).0);
+    for member in [&first, &second] {
+        eventually("the compaction arrives", || member.asked(&["get", "none"]).0);
+        assert!(defragment(member).status.success());
+    }
+    // The restart drops the entries that are queued for the late member.
+    [first, second].into_iter().for_each(Serve::stop);
+    let _majority = [0, 1].map(start);
+
+    let mut late = start(2);
+    late.complains_of("MiB are needed");
+    let copied_bytes = metric(&late, "dkv_engine_copied_bytes_total");
+    assert_eq!(copied_bytes > 0, engine != "memory");
+    late.complains_of("MiB are needed");
+    assert_eq!(metric(&late, "dkv_engine_copied_bytes_total"), copied_bytes);
+    assert_eq!(metric(&late, "dkv_disk_has_room"), 0);
+
+    fs::remove_file(ballast).expect(WORKS);
+    late.complains_of("the snapshot transfer has succeeded");
+    eventually("the disk has space", || metric(&late, "dkv_disk_has_room") == 1);
+}
+
+#[test]
+fn a_snapshot_that_cannot_fit_waits_for_space() {
+    a_transfer_waits_for_space("memory");
+}
+
+#[test]
+fn a_copy_that_did_not_fit_waits_for_space() {
+    a_transfer_waits_for_space("redb");
 }

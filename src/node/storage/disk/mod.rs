@@ -174,6 +174,20 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// The free space of the file system that holds `path`, if that reports its size.
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
+    let system = nix::sys::statvfs::statvfs(path).ok().filter(|system| system.blocks() > 0)?;
+    (u128::from(system.blocks_available()) * u128::from(system.fragment_size())).try_into().ok()
+}
+
+/// Fails as a full disk does, if the file system that holds `path` has less free space than this.
+pub(crate) fn require_space(path: &Path, needed_bytes: u64) -> io::Result<()> {
+    let Some(free_bytes) = free_bytes(path).filter(|free| *free < needed_bytes) else { return Ok(()) };
+    let (error, needed) = (io::Error::from(nix::errno::Errno::ENOSPC), needed_bytes.div_ceil(1 << 20));
+    let message = format!("{error}: at least {needed} MiB are needed, and {} MiB are free", free_bytes >> 20);
+    Err(io::Error::new(error.kind(), message))
+}
+
 /// How to keep a full copy-on-write file system from stopping a member.
 pub(crate) const COPY_ON_WRITE_REMEDY: &str = "Keep free space on the file system, or use ext4 or XFS. On btrfs, `chattr +C` on the empty data \
      directory disables copy-on-write";

@@ -30,6 +30,7 @@ use super::store::{Role, Rows, Tree, TreeView, Write, decode_row, encode_row};
 use crate::codec::{Reader, Writer};
 use crate::kv::Key;
 use crate::machine::Row;
+use crate::node::storage::disk::require_space;
 
 const KEYSPACE: &str = "rows";
 
@@ -144,10 +145,7 @@ impl Lsm {
 
     /// Fails unless the disk has free space for a batch of this size and for the compaction that it may start.
     fn check_space(&self, batch_bytes: u64) -> io::Result<()> {
-        let system = nix::sys::statvfs::statvfs(&self.path)?;
-        let free_bytes = u128::from(system.blocks_available()) * u128::from(system.fragment_size());
-        let needed_bytes = 2 * batch_bytes + self.keyspace.disk_space().min(COMPACTION_BYTES_MAX);
-        if free_bytes < needed_bytes.into() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+        require_space(&self.path, 2 * batch_bytes + self.keyspace.disk_space().min(COMPACTION_BYTES_MAX))
     }
 
     /// Waits until compaction has caught up.

@@ -17,7 +17,7 @@ use crate::node::storage::disk::{Disk, create_directory_for_owner};
 use crate::node::storage::layout::{store_name, store_of};
 
 pub(crate) struct Stores {
-    pub(super) disk: AnyDisk,
+    pub(crate) disk: AnyDisk,
     pub(crate) options: Options,
     pub(crate) monitor: Arc<Monitor>,
     /// The id of the member's log.
