@@ -1,17 +1,23 @@
 //! The flags that choose a member's engine.
 
+use std::path::Path;
+
 use clap::ArgAction::Set;
 use clap::builder::BoolishValueParser;
 
 use crate::node::server::Extras;
 use crate::node::{EngineKind, EngineOptions};
+use crate::tools::inspect;
+
+pub(super) const UNUSED_CACHE: &str = "ignoring --cache-bytes: the memory engine keeps all keys in memory. Pass --engine \
+     disk, or limit the keys with --quota-backend-bytes";
 
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct EngineFlags {
     /// Where to keep the keys: memory, redb (a B-tree on disk), fjall (an LSM tree on disk), or disk, which means
-    /// redb; a data directory of another engine is converted
-    #[arg(long, value_name = "ENGINE", default_value = "memory", value_parser = engine)]
-    engine: EngineKind,
+    /// redb; a data directory keeps its engine unless this names another [default: memory]
+    #[arg(long, value_name = "ENGINE", value_parser = engine)]
+    engine: Option<EngineKind>,
     /// Size of the cache of an engine on disk, such as 64MiB or 2GiB; at least 1MiB [default: 128MiB]
     #[arg(long, value_name = "SIZE", value_parser = cache_size)]
     cache_bytes: Option<u64>,
@@ -60,13 +66,19 @@ pub(super) fn cache_size(text: &str) -> Result<u64, &'static str> {
 }
 
 impl EngineFlags {
-    /// Adds these settings to those of a server.
-    pub(super) fn apply(&self, extras: Extras) -> Result<Extras, NoDirectIo> {
-        if self.direct_io && self.engine != EngineKind::Redb {
-            return Err(NoDirectIo(self.engine));
+    /// Adds these settings to those of a server with this data directory.
+    pub(super) fn apply(&self, extras: Extras, directory: &Path) -> Result<Extras, NoDirectIo> {
+        let engine = self.engine.or_else(|| inspect::engine_at(directory)).unwrap_or_default();
+        if self.direct_io && engine != EngineKind::Redb {
+            return Err(NoDirectIo(engine));
         }
         let cache_bytes = self.cache_bytes.unwrap_or(EngineOptions::CACHE_BYTES);
-        Ok(extras.engine(self.engine).cache_bytes(cache_bytes).direct_io(self.direct_io))
+        Ok(extras.engine(engine).cache_bytes(cache_bytes).direct_io(self.direct_io))
+    }
+
+    /// The warning for a flag that has no effect on the chosen engine.
+    pub(super) fn warning(&self, extras: &Extras) -> Option<String> {
+        (self.cache_bytes.is_some() && !extras.engine.is_on_disk()).then(|| UNUSED_CACHE.to_owned())
     }
 }
 

@@ -11,6 +11,7 @@ use crate::node::damage::{Corruption, Kind};
 use crate::node::disk::Directory;
 use crate::node::founding::{BEFORE, NewMember, Survivor, draw, finish, remains, replace, stranger};
 use crate::node::member::Identity;
+use crate::node::storage::engine::start::record_engine;
 use crate::node::wal::{OpenError, SEGMENT_BYTES};
 use crate::node::{EngineKind, SharedEngine};
 use crate::tools::inspect;
@@ -109,7 +110,8 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
     }
     let disk = Directory::take(path)?;
     finish(&disk)?;
-    let engine = match inspect::engine(&disk)? {
+    let kind = inspect::engine(&disk)?;
+    let engine = match kind {
         EngineKind::Memory => String::new(),
         engine => format!(" --engine {engine}"),
     };
@@ -130,6 +132,9 @@ fn recover(arguments: &Arguments) -> Result<(), RecoverError> {
         }
     }
     let kept = archive_and_replace(&disk, path, identity, &state)?;
+    // The old store must be closed before another gets its name.
+    drop((state, remains));
+    record_engine(disk, kind)?;
     let (place, kept) = (path.display(), kept.display());
     print(&format!(
         "\nDone. The old data directory is preserved in {kept}. Start the new cluster with:\n  dkv serve \

@@ -34,8 +34,8 @@ pub(super) struct Arguments {
     /// The first member's client port; ports in use are skipped [default: 2379, then the ports of the previous run]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=60_000))]
     ports: Option<u16>,
-    /// Engine of all members, or of each one: memory, redb, fjall or disk; data of another engine is converted
-    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = engine_flags::engine)]
+    /// Engine of all members, or of each one: memory, redb, fjall or disk; a member keeps its engine unless this names another [default: memory]
+    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', value_parser = engine_flags::engine)]
     engine: Vec<EngineKind>,
     /// Size of the cache of each member on disk, such as 64MiB; at least 1MiB [default: 128MiB]
     #[arg(long, value_name = "SIZE", value_parser = engine_flags::cache_size)]
@@ -127,6 +127,7 @@ fn show(scope: &str, notice: Notice<'_>) {
         Notice::Converting { name, from, to } => {
             warn(&format_args!("{scope}{name} converts its data from {from} to {to}"))
         }
+        Notice::UnusedCache => eprintln!("dkv: {}", engine_flags::UNUSED_CACHE),
         Notice::StillStarting { names, elapsed } => {
             warn(&format_args!(
                 "still waiting for {scope}{} after {} s",

@@ -83,6 +83,11 @@ pub(crate) fn engine(disk: &Directory) -> io::Result<EngineKind> {
     Ok(oldest.map_or(EngineKind::Memory, |(_, kind)| kind))
 }
 
+/// The same for a path, unless that cannot be listed.
+pub(crate) fn engine_at(path: &Path) -> Option<EngineKind> {
+    Directory::look_at(path).and_then(|disk| engine(&disk)).ok()
+}
+
 /// Verifies the log and the snapshot file, but no store.
 pub(crate) fn read(disk: &Directory) -> Result<Content, OpenError> {
     let known = committed::Found::read(disk);

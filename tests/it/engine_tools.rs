@@ -170,7 +170,9 @@ fn a_member_on_disk_can_be_recovered() {
         let flags = ["--force-new-cluster", "--yes", "--initial-cluster-token", "new"];
         let advice = succeed(dkv(&["recover", text(directory)]).args(flags));
         assert!(advice.contains(&format!("--engine {engine}")), "{advice}");
-        let member = start(directory, &["--engine", engine, "--initial-cluster-token", "new"]);
+        assert_eq!(json(&["wal", "verify", text(directory)])["sound"], true);
+        let member = start(directory, &["--initial-cluster-token", "new"]);
+        assert_eq!(metric(&member, &format!("dkv_engine_info{{engine=\"{engine}\"}}")), 1);
         assert!((0..5).any(|_| member.asked(&["get", "key"]).1.contains(VALUE)));
     });
 }
@@ -205,6 +207,8 @@ fn up_gives_each_member_its_engine_and_converts() {
     up.dkv(&["put", "key", VALUE]);
     let port = up.port;
     let up = up.again(port);
+    assert_eq!(engines(&up), ["fjall", "memory", "redb"]);
+    let up = up.again_with(port, &["--engine", "memory"]);
     assert_eq!(engines(&up), ["memory"; 3]);
     assert!(up.dkv(&["get", "key"]).contains(VALUE));
 
@@ -215,4 +219,21 @@ fn up_gives_each_member_its_engine_and_converts() {
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && error.contains("--engine lists 2 engines"), "{error}");
     }
+}
+
+#[test]
+fn a_restart_without_the_flag_keeps_the_engine_of_every_group() {
+    on_disk(|engine, directory| {
+        for flags in [&["--engine", engine, "--shards=1"][..], &[]] {
+            let member = start(directory, flags);
+            assert!((0..50).any(|_| member.asked(&["put", "key", VALUE]).0));
+            member.stop();
+            assert!(
+                [directory, &directory.join("groups/1")]
+                    .iter()
+                    .all(|group| text(&store(group)).ends_with(engine))
+            );
+        }
+        start(directory, &["--engine=memory", "--cache-bytes=1MiB"]).complains_of("ignoring --cache-bytes");
+    });
 }

@@ -51,9 +51,13 @@ impl Up {
     }
 
     /// Stops the cluster, and starts it on other ports with what it keeps.
-    pub(crate) fn again(mut self, port: u16) -> Up {
+    pub(crate) fn again(self, port: u16) -> Up {
+        self.again_with(port, &[])
+    }
+
+    pub(crate) fn again_with(mut self, port: u16, arguments: &[&str]) -> Up {
         self.stop();
-        Up::start_in(std::mem::take(&mut self.data), port, &[])
+        Up::start_in(std::mem::take(&mut self.data), port, arguments)
     }
 
     fn spawn(data: &Path, port: u16, arguments: &[&str]) -> (Child, BufReader<ChildStdout>) {

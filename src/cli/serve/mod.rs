@@ -397,7 +397,7 @@ fn plan(program: Program, mut arguments: Arguments) -> Result<Plan, ConfigError>
             "{url} serves clients in plain text and without client certificates: use https:// to require them"
         )
     });
-    let warnings = tls_warnings
+    let mut warnings: BTreeSet<_> = tls_warnings
         .into_iter()
         .chain(nowhere)
         .chain(open)
@@ -412,12 +412,13 @@ fn plan(program: Program, mut arguments: Arguments) -> Result<Plan, ConfigError>
     };
     let extras = arguments
         .engine
-        .apply(arguments.history.extras()?)?
+        .apply(arguments.history.extras()?, &directory)?
         .spare(arguments.join.spare)
         .region(arguments.region);
     if arguments.shards.is_some() && extras.max_level < Level::HISTORY {
         return Err(ConfigError::ShardsNeedHistory);
     }
+    warnings.extend(arguments.engine.warning(&extras));
     let is_on_disk = extras.engine.is_on_disk();
     let founders = members.iter().enumerate().filter(|_| is_founder);
     let peers: Vec<_> =

@@ -39,7 +39,8 @@ impl Engines {
     /// Passes a member its settings. They are variables, because release 0.1.0 rejects unknown flags.
     pub(in crate::tools) fn configure(&self, member: usize, command: &mut Command) {
         command.env("DKV_ENGINE", self.of(member).to_string());
-        command.envs(self.cache_bytes.map(|bytes| ("DKV_CACHE_BYTES", bytes.to_string())));
+        let cache_bytes = self.cache_bytes.filter(|_| self.of(member) != EngineKind::Memory);
+        command.envs(cache_bytes.map(|bytes| ("DKV_CACHE_BYTES", bytes.to_string())));
     }
 }
 

@@ -146,6 +146,8 @@ pub(crate) enum Notice<'a> {
     PortChanged { name: &'a str, usual: u16, port: u16 },
     /// The member's directory was written with another engine.
     Converting { name: &'a str, from: EngineKind, to: EngineKind },
+    /// `--cache-bytes` was given, but no member is on disk.
+    UnusedCache,
     /// These members do not serve yet. Sent every few seconds.
     StillStarting { names: Vec<&'a str>, elapsed: Duration },
     /// Something happened to a member's process.
@@ -199,6 +201,7 @@ struct Cluster<'a> {
     file: ClusterFile<'a>,
     /// The initial members, and then the spares.
     slots: Vec<Slot>,
+    engines: Engines,
     certificates: Option<PathBuf>,
     /// How many such clusters this process runs.
     clusters: usize,
@@ -256,16 +259,8 @@ impl<'a> Cluster<'a> {
         if let Some(directory) = &options.record {
             fs::create_dir_all(directory).map_err(Error::io(directory))?;
         }
-        for (number, slot) in slots.iter().enumerate().filter(|(_, slot)| slot.is_used()) {
-            let name = &slot.ports.name;
-            let (directory, to) = (data.join(name), options.engines.of(number));
-            let stored = Directory::look_at(&directory).and_then(|disk| inspect::engine(&disk));
-            if let Some(from) = stored.ok().filter(|from| *from != to && bootstrap::holds_member(&directory))
-            {
-                notify(Notice::Converting { name, from, to });
-            }
-        }
-        Ok(Cluster { options, data, file, slots, certificates, clusters: 1 })
+        let engines = choose_engines(options.engines.clone(), &slots, data, notify);
+        Ok(Cluster { options, data, file, slots, engines, certificates, clusters: 1 })
     }
 
     /// The current members, including the spares that are about to be added.
@@ -288,7 +283,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn process(&self, program: &Path, number: usize) -> Process {
-        let (member, engines) = (&self.slots[number].ports, &self.options.engines);
+        let (member, engines) = (&self.slots[number].ports, &self.engines);
         let nodes = usize::from(self.file.settings().nodes);
         let is_spare = number >= nodes;
         // The names of the initial members determine the cluster's id. A spare asks the current members.
@@ -512,6 +507,28 @@ impl<'a> Cluster<'a> {
             certificates,
         }));
     }
+}
+
+/// Without `--engine`, each member keeps the engine of its directory, and a new one gets that of the first.
+fn choose_engines(mut engines: Engines, slots: &[Slot], data: &Path, notify: &dyn Fn(Notice<'_>)) -> Engines {
+    let stored = |slot: &Slot| {
+        let directory = data.join(&slot.ports.name);
+        inspect::engine_at(&directory).filter(|_| slot.is_used() && bootstrap::holds_member(&directory))
+    };
+    if engines.kinds.is_empty() {
+        let first = slots.iter().find_map(stored).unwrap_or_default();
+        engines.kinds = slots.iter().map(|slot| stored(slot).unwrap_or(first)).collect();
+    }
+    for (number, slot) in slots.iter().enumerate() {
+        let to = engines.of(number);
+        if let Some(from) = stored(slot).filter(|from| *from != to) {
+            notify(Notice::Converting { name: &slot.ports.name, from, to });
+        }
+    }
+    if engines.cache_bytes.is_some() && !engines.any_on_disk() {
+        notify(Notice::UnusedCache);
+    }
+    engines
 }
 
 /// Gives the members the ports of the previous run, unless the user asks for others. If a member's port is in use, the

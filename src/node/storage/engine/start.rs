@@ -207,6 +207,12 @@ fn convert(
     Ok(new)
 }
 
+/// Records the engine in a directory without a store, by an incomplete one. The next start replaces that.
+pub(crate) fn record_engine(disk: Directory, kind: EngineKind) -> io::Result<()> {
+    let stores = Stores::new(AnyDisk::new(disk), Options::new(kind), 0)?;
+    if stores.options.is_on_disk() { stores.create().map(drop) } else { Ok(()) }
+}
+
 /// Reads the state at or after the log's snapshot, for a tool. The member must not be running. The state may be
 /// beyond a log that has lost its end.
 ///
