@@ -49,6 +49,9 @@ pub(crate) struct Problems {
     /// The name of the engine. Without it, the member is in memory.
     #[prost(string, optional, tag = "12")]
     pub(crate) engine: Option<String>,
+    /// The bytes that count for the quota. Without it, they are `dbSizeInUse`.
+    #[prost(uint64, optional, tag = "30")]
+    pub(crate) used_bytes: Option<u64>,
     /// Whether the cluster is sharded. The other fields then describe the meta group.
     #[prost(bool, tag = "13")]
     pub(crate) is_sharded: bool,
@@ -207,6 +210,7 @@ impl Api {
             links: self.client.link_statuses(),
             is_sharded: self.shards.is_some(),
             engine: Some(self.client.engine().kind.to_string()),
+            used_bytes: Some(self.client.used_bytes(&self.client.view())),
             is_disk_full: !self.client.has_room(),
             stalls: self.client.stalls().iter().map(ToString::to_string).collect(),
             is_store_full: self.client.filling() == Filling::Full,

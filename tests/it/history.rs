@@ -271,7 +271,7 @@ async fn by_default_history_gives_way_to_live_keys() {
     for _ in 0..200 {
         write(&member, put("k/0", 50_000)).await.expect("overwrites never fill the store");
         let StatusResponse { db_size, db_size_in_use, errors, .. } = status(&member).await;
-        assert!(db_size < QUOTA_BYTES + 60_000 && db_size_in_use < 60_000, "{db_size}, {db_size_in_use}");
+        assert!(db_size < QUOTA_BYTES + 60_000 && db_size_in_use == db_size, "{db_size}, {db_size_in_use}");
         assert_eq!(errors, [""; 0]);
     }
     for _ in 0..2 {

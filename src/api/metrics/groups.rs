@@ -74,7 +74,7 @@ impl GroupMetrics {
         out.gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", revision.0)?;
         let [size, size_in_use] = db_sizes(client, &view);
         out.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory or disk space of the store.", size)?;
-        let help = "The content of the store; in memory, without history that is compacted automatically.";
+        let help = "The content of the store, with its history.";
         out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, size_in_use)?;
         out.gauge("etcd_server_quota_backend_bytes", "The quota for the store.", client.quota_bytes())?;
         out.gauge(

@@ -120,10 +120,8 @@ impl Flusher {
             self.stores.monitor.rewrites.add(1);
             self.source.follow(writer, None);
             drop(self.bases.push(writer.base()));
-            tracing::info!(
-                "rewrote the store to free disk space: it takes {} MiB now",
-                writer.measure()? >> 20
-            );
+            let disk_bytes = writer.measure()?;
+            tracing::info!("rewrote the store to free disk space: it takes {} MiB now", disk_bytes >> 20);
             // The apply thread lets go of the old store within moments. A client's view may keep it for longer.
             return Ok(());
         }

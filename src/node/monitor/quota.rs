@@ -21,6 +21,8 @@ use crate::node::storage::engine::SharedEngine;
 const SHARE: u64 = 3;
 /// Where nobody knows how much memory there is, as much as in etcd.
 const UNKNOWN_BYTES: u64 = 2 << 30;
+/// A store has much padding if it takes more than this after a rewrite, in percent of its content.
+const PADDED_PERCENT: u64 = 150;
 /// How often the usage is checked for a warning.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -57,14 +59,21 @@ pub fn default_bytes() -> u64 {
     limit.map_or(UNKNOWN_BYTES, |bytes| bytes / SHARE)
 }
 
-/// etcd's `dbSize` and `dbSizeInUse`. On disk they are the store's space and its content. In memory they are the content
-/// and the part of it that counts for the quota.
+/// etcd's `dbSize` and `dbSizeInUse`. Their difference is about what a defragmentation would free: nothing in memory.
 pub(crate) fn db_sizes(client: &Client, view: &SharedEngine) -> [u64; 2] {
-    if view.is_on_disk() {
-        [client.engine_monitor().disk_bytes.load(Ordering::Relaxed), view.size_bytes()]
-    } else {
-        [view.size_bytes(), client.used_bytes(view)]
+    let (monitor, content_bytes) = (client.engine_monitor(), view.size_bytes());
+    if !view.is_on_disk() {
+        return [content_bytes; 2];
     }
+    let disk_bytes = monitor.disk_bytes.load(Ordering::Relaxed);
+    [disk_bytes, in_use_bytes(content_bytes, disk_bytes, monitor.packed_percent.load(Ordering::Relaxed))]
+}
+
+/// The content of a store, with its padding if there is much of that even after a rewrite. redb rounds a large value up
+/// to a power of two, which must not look like fragmentation.
+fn in_use_bytes(content_bytes: u64, disk_bytes: u64, packed_percent: u64) -> u64 {
+    let packed_bytes = (content_bytes.saturating_mul(packed_percent) / 100).min(disk_bytes);
+    if packed_percent > PADDED_PERCENT { packed_bytes.max(content_bytes) } else { content_bytes }
 }
 
 /// Logs when the store is nearly full, when it is full, and when it has space again.
@@ -97,6 +106,12 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn padding_is_in_use_but_freed_space_is_not() {
+        assert_eq!([0, 120, 210].map(|percent| in_use_bytes(100, 500, percent)), [100, 100, 210]);
+        assert_eq!(in_use_bytes(100, 180, 210), 180);
+    }
 
     #[test]
     fn a_store_is_nearly_full_at_nine_tenths() {

@@ -34,7 +34,10 @@ impl MemberEngine {
         let has_quota = (1..i64::MAX).contains(&status.db_size_quota);
         MemberEngine {
             id: format!("{:x}", status.header.as_ref().map_or(0, |header| header.member_id)),
-            used_bytes: status.db_size_in_use.unsigned_abs(),
+            used_bytes: problems
+                .used_bytes
+                .filter(|_| engine == memory)
+                .unwrap_or(status.db_size_in_use.unsigned_abs()),
             disk_bytes: (engine != memory).then_some(status.db_size.unsigned_abs()),
             quota_bytes: has_quota.then_some(status.db_size_quota.unsigned_abs()),
             is_full: problems.is_store_full,

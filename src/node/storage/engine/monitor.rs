@@ -18,6 +18,8 @@ pub(crate) struct Monitor {
     is_stopping: AtomicBool,
     /// The disk space of the live store.
     pub(crate) disk_bytes: AtomicU64,
+    /// Its disk space after its last rewrite, in percent of its content.
+    pub(crate) packed_percent: AtomicU64,
     /// The hits and misses of the live store's cache.
     pub(crate) cache_reads: [AtomicU64; 2],
     pub(crate) flushes: Times,
@@ -35,6 +37,7 @@ impl Default for Monitor {
             is_full: false.into(),
             is_stopping: false.into(),
             disk_bytes: 0.into(),
+            packed_percent: 0.into(),
             cache_reads: Default::default(),
             flushes: Times::new(Duration::from_millis(1), 14),
             waits: Counter::default(),

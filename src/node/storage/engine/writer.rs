@@ -114,6 +114,7 @@ impl Writer {
     pub(crate) fn measure(&self) -> io::Result<u64> {
         let (monitor, disk_bytes) = (&self.stores.monitor, self.store.tree.disk_bytes()?);
         monitor.disk_bytes.store(disk_bytes, Ordering::Relaxed);
+        monitor.packed_percent.store(self.origin.packed_percent, Ordering::Relaxed);
         for (figure, count) in monitor.cache_reads.iter().zip(self.store.tree.cache_reads()) {
             figure.store(count, Ordering::Relaxed);
         }
