@@ -69,7 +69,7 @@ async fn alarms_of(id: u64, contact: &Contact) -> Result<BTreeSet<AlarmType>, St
 pub(super) struct HashResponse {
     #[prost(message, optional, tag = "1")]
     header: Option<ResponseHeader>,
-    #[prost(uint32, tag = "2")]
+    #[prost(uint32, required, tag = "2")]
     hash: u32,
 }
 

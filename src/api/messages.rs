@@ -411,7 +411,8 @@ pub struct HashKvRequest {
 pub struct HashKvResponse {
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
-    #[prost(uint32, tag = "2")]
+    /// Always sent, so that JSON has it for a store without keys, whose hash is 0.
+    #[prost(uint32, required, tag = "2")]
     pub hash: u32,
     #[prost(int64, tag = "3")]
     pub compact_revision: i64,

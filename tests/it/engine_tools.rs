@@ -32,8 +32,12 @@ fn text(path: &Path) -> &str {
 }
 
 fn get(member: &Serve, path: &str) -> String {
+    call(member, "GET", path, "")
+}
+
+fn call(member: &Serve, method: &str, path: &str, body: &str) -> String {
     let port = member.clients.rsplit(':').next().and_then(|port| port.parse().ok()).expect("it has a port");
-    request(port, "1.0", "GET", path, "").expect("the member answers").1
+    request(port, "1.0", method, path, body).expect("the member answers").1
 }
 
 pub(crate) fn metric(member: &Serve, name: &str) -> u64 {
@@ -236,4 +240,14 @@ fn a_restart_without_the_flag_keeps_the_engine_of_every_group() {
         }
         start(directory, &["--engine=memory", "--cache-bytes=1MiB"]).complains_of("ignoring --cache-bytes");
     });
+}
+
+#[test]
+fn a_store_without_keys_has_a_hash_in_json() {
+    let scratch = Scratch::new("empty-hash");
+    let member = start(&scratch.0, &[]);
+    for path in ["/v3/maintenance/hash", "/v3/maintenance/hashkv"] {
+        let body = call(&member, "POST", path, "{}");
+        assert!(body.contains(r#""hash":0"#), "{body}");
+    }
 }
