@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::time::{sleep, timeout};
 
@@ -294,14 +294,20 @@ impl Client {
     /// Frees compacted history, takes a snapshot, purges the log, rewrites a store on disk, and waits until the old
     /// files are gone.
     pub(crate) async fn defragment(&self) -> Result<(), Failure> {
+        let begun = Instant::now();
         self.await_sweep().await?;
         self.request(Request::Defragment).await?;
-        if !self.engine.is_on_disk() {
-            return Ok(());
+        if self.engine.is_on_disk() {
+            let (responder, had_space) = answer();
+            drop(self.defragment.push(responder));
+            had_space
+                .await
+                .map_err(|_| Failure::Unknown)?
+                .then_some(())
+                .ok_or(Failure::Refused(Refusal::NoRoom))?;
         }
-        let (responder, had_space) = answer();
-        drop(self.defragment.push(responder));
-        had_space.await.map_err(|_| Failure::Unknown)?.then_some(()).ok_or(Failure::Refused(Refusal::NoRoom))
+        self.metrics.defragments.add(begun.elapsed());
+        Ok(())
     }
 
     /// The settings of this member's engine.

@@ -251,3 +251,15 @@ fn a_store_without_keys_has_a_hash_in_json() {
         assert!(body.contains(r#""hash":0"#), "{body}");
     }
 }
+
+#[test]
+fn commits_and_defragmentations_are_timed() {
+    for engine in ["memory", "redb"] {
+        let scratch = Scratch::new(&format!("timed-{engine}"));
+        let member = start(&scratch.0, &["--engine", engine]);
+        assert!((0..50).any(|_| member.asked(&["put", "key", VALUE]).0));
+        let reply = call(&member, "POST", "/v3/maintenance/defragment", "{}");
+        assert_eq!(metric(&member, "etcd_disk_backend_defrag_duration_seconds_count"), 1, "{reply}");
+        assert!(metric(&member, "etcd_disk_backend_commit_duration_seconds_count") > 0);
+    }
+}

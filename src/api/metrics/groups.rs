@@ -108,6 +108,18 @@ impl GroupMetrics {
         out.gauge("dkv_engine_unflushed_bytes", "Changes that wait for the next flush.", unflushed)?;
         let flushes = vec![(Labels::new(), &monitor.flushes)];
         out.histograms("dkv_engine_flush_duration_seconds", "The latency of one flush.", flushes)?;
+        let metrics = self.client.metrics();
+        let commits = if self.client.engine().is_on_disk() { &monitor.flushes } else { &metrics.applies };
+        out.histograms(
+            "etcd_disk_backend_commit_duration_seconds",
+            "The latency of one flush; in memory, of applying one batch of entries.",
+            vec![(Labels::new(), commits)],
+        )?;
+        out.histograms(
+            "etcd_disk_backend_defrag_duration_seconds",
+            "The latency of one requested defragmentation.",
+            vec![(Labels::new(), &metrics.defragments)],
+        )?;
         out.counter(
             "dkv_engine_flush_waits_total",
             "Times that entries waited for a flush.",

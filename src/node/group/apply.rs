@@ -130,6 +130,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         pulse: &Pulse,
     ) -> Result<(), End> {
         let (size_before, mut out) = (self.store.engine().size_bytes(), Outcomes::default());
+        let begun = batch.iter().all(|work| !matches!(work, ApplyWork::Load(_))).then(Instant::now);
         bases.drain(..).for_each(|base| self.store.engine_mut().flushed(base, &mut out.checkpoints));
         self.flush_if_due(&mut out, pulse)?;
         for work in batch.drain(..) {
@@ -174,6 +175,9 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
             drop(self.report.push(Input::StoreSize(size_bytes)));
         }
         self.publish(out.configuration);
+        if let Some(begun) = begun {
+            self.metrics.applies.add(begun.elapsed());
+        }
         let machine = self.store.take_report().map_err(engine_failed)?.map(Input::Machine);
         // The replica must learn that entries are applied before it learns of a snapshot that holds them.
         let written =

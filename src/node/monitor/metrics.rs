@@ -161,6 +161,10 @@ pub struct Metrics {
     pub proposals_failed: Counter,
     /// The time to sync one batch of the log. Buckets range from 1 ms to 8.2 s, as in etcd.
     pub log_syncs: Times,
+    /// The time to apply and publish one batch of entries, which is the commit of an engine in memory.
+    pub(crate) applies: Times,
+    /// The time of one requested defragmentation. Buckets range from 0.1 s to 410 s, as in etcd.
+    pub(crate) defragments: Times,
     pub(crate) snapshot_faults: SnapshotFaults,
     pub(crate) leases: LeaseCounts,
     pub(crate) gossip_sent_bytes: Counter,
@@ -184,6 +188,8 @@ impl Default for Metrics {
             proposals_ended: Counter::default(),
             proposals_failed: Counter::default(),
             log_syncs: Times::new(Duration::from_millis(1), 14),
+            applies: Times::new(Duration::from_millis(1), 14),
+            defragments: Times::new(Duration::from_millis(100), 13),
             snapshot_faults: SnapshotFaults::default(),
             leases: LeaseCounts::default(),
             gossip_sent_bytes: Counter::default(),
