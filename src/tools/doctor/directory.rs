@@ -17,6 +17,7 @@ use crate::node::disk::{Directory, Disk, ETCD_DIRECTORY, ETCD_REMEDY, is_etcd_di
 use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
 use crate::node::roll::{Held, told};
+use crate::node::storage::corruption::system_remedy;
 use crate::node::storage::layout::{Contents, contents};
 use crate::node::wal::{OpenError, SEGMENT_BYTES};
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, NodeId, Payload};
@@ -182,7 +183,14 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
         }
         Err(OpenError::Disk(error)) => {
             let reason = format!("cannot read a file: {error}");
-            find(Problem::DamagedBytes, reason, "Check the disk, and the owner and permissions of the files");
+            match system_remedy(&reason) {
+                Some(remedy) => find(Problem::NoAccess, reason.replace(&format!(". {remedy}"), ""), remedy),
+                None => find(
+                    Problem::DamagedBytes,
+                    reason,
+                    "Check the disk, and the owner and permissions of the files",
+                ),
+            }
         }
         Err(OpenError::Missing) => {
             if let Ok(Some(_)) = record {

@@ -70,7 +70,7 @@ pub(crate) enum Problem {
     SeveralClusters,
     /// Members hold different keys where they must hold the same.
     ReplicasDiffer,
-    /// A server listens, but its TLS settings do not match ours, or it refuses our user.
+    /// A server listens, but its TLS settings do not match ours, or it refuses our user. Or a file may not be opened.
     NoAccess,
     /// A member does not answer, and the others do without it.
     SilentMember,
