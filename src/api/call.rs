@@ -14,7 +14,7 @@ use super::retries::Retries;
 
 pub(super) struct Call {
     calls: Arc<Calls>,
-    method: Arc<Method>,
+    pub(super) method: Arc<Method>,
     start: Instant,
     /// The client's `grpc-timeout`.
     timeout: Option<Duration>,
@@ -59,7 +59,7 @@ impl Drop for Call {
         // The client's timer starts first, so a call that times out is often cancelled just before the deadline here.
         let timed_out = || self.timeout.is_some_and(|timeout| self.start.elapsed() >= timeout / 10 * 9);
         let cancelled = || if timed_out() { Code::DeadlineExceeded } else { Code::Cancelled };
-        self.method.ended(self.code.unwrap_or_else(cancelled));
+        self.method.ended(self.code.unwrap_or_else(cancelled), self.start.elapsed());
     }
 }
 

@@ -164,7 +164,10 @@ impl Api {
             "ALARM SNAPSHOT".to_owned()
         } else {
             match self.check_one(read).await {
-                Ok(()) => return json(StatusCode::OK, &Health { health: "true", reason: String::new() }),
+                Ok(()) => {
+                    self.client.metrics().activity.healthy.add(1);
+                    return json(StatusCode::OK, &Health { health: "true", reason: String::new() });
+                }
                 Err(CheckError::NoLeader) => "RAFT NO LEADER".to_owned(),
                 Err(CheckError::Group(_, error)) if matches!(*error, CheckError::NoLeader) => {
                     "RAFT NO LEADER".to_owned()
@@ -172,6 +175,7 @@ impl Api {
                 Err(error) => format!("RANGE ERROR:{error}"),
             }
         };
+        self.client.metrics().activity.unhealthy.add(1);
         json(StatusCode::SERVICE_UNAVAILABLE, &Health { health: "false", reason })
     }
 

@@ -107,6 +107,7 @@ impl Sender {
             self.send_piece(permit.attach(reply.next_piece()?)).await?;
         }
         self.is_inside_message = false;
+        self.call.method.sent.add(1);
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use super::group::driver::Call;
 use super::group::waiters::Waiter;
 use super::membership::admission::Refusals;
 use super::membership::liveness::SharedVerdicts;
+use super::monitor::activity::SLOW_READ;
 use super::monitor::metrics::Metrics;
 use super::monitor::quota::Filling;
 use super::monitor::stalls::Stall;
@@ -288,7 +289,14 @@ impl Client {
 
     /// Waits until this member has applied every write committed before the call.
     pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
-        self.request(Request::Read).await.map(drop)
+        let begun = Instant::now();
+        let outcome = self.request(Request::Read).await;
+        if outcome.is_err() {
+            self.metrics.activity.failed_reads.add(1);
+        } else if begun.elapsed() > SLOW_READ {
+            self.metrics.activity.slow_reads.add(1);
+        }
+        outcome.map(drop)
     }
 
     /// Frees compacted history, takes a snapshot, purges the log, rewrites a store on disk, and waits until the old

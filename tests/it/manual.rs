@@ -139,7 +139,15 @@ fn the_monitoring_page_has_every_metric_with_its_type() {
     let text = section("operate/monitoring.md", "Metrics");
     let mut documented = table(&text);
     if cfg!(not(target_os = "linux")) {
-        documented.retain(|name, _| !["process_resident_memory_bytes", "process_open_fds"].contains(name));
+        documented.retain(|name, _| {
+            ![
+                "process_resident_memory_bytes",
+                "process_virtual_memory_bytes",
+                "process_open_fds",
+                "os_fd_used",
+            ]
+            .contains(name)
+        });
     }
     assert_same_names("monitoring.md", documented.keys().copied(), actual.keys().copied());
     assert_eq!(documented, actual);

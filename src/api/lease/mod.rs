@@ -6,6 +6,7 @@
 mod keep_alive;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
@@ -44,6 +45,7 @@ impl Api {
         let seconds_min = (self.client.timeouts().election * 3 / 2).as_millis().div_ceil(1000).max(1);
         let ttl = request.ttl.max(i64::try_from(seconds_min).unwrap_or(i64::MAX));
         let response = self.submit(&Command::Grant { id, ttl_seconds: ttl.unsigned_abs() }).await?;
+        self.client.metrics().activity.lease_ttls.add(Duration::from_secs(ttl.unsigned_abs()));
         Ok(LeaseGrantResponse {
             header: Some(self.header(response.revision)),
             id: id.0,

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use tonic::Code;
 
-use crate::node::metrics::Counter;
+use crate::node::metrics::{Counter, Times};
 
 /// The methods whose series exist from the start, so that `rate` sees their first call and their first failure.
 const METHODS: [&str; 24] = [
@@ -37,17 +37,37 @@ const METHODS: [&str; 24] = [
 ];
 
 /// The counters of one method.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::api) struct Method {
     pub(super) started: Counter,
     /// Finished calls by status code.
     handled: [Counter; Code::Unauthenticated as usize + 1],
+    pub(super) durations: Times,
+    /// The messages of streams.
+    pub(in crate::api) received: Counter,
+    pub(in crate::api) sent: Counter,
+}
+
+impl Default for Method {
+    fn default() -> Method {
+        let (started, handled, received, sent) = Default::default();
+        Method { started, handled, received, sent, durations: Times::new(Duration::from_micros(625), 15) }
+    }
 }
 
 impl Method {
     /// Counts the end of a call.
-    pub(in crate::api) fn ended(&self, code: Code) {
+    pub(in crate::api) fn ended(&self, code: Code, time: Duration) {
         self.handled[code as usize].add(1);
+        self.durations.add(time);
+    }
+
+    pub(super) fn count(&self, code: Code) -> u64 {
+        self.handled[code as usize].get()
+    }
+
+    pub(super) fn running(&self) -> u64 {
+        self.started.get().saturating_sub(self.handled.iter().map(Counter::get).sum())
     }
 
     /// The finished calls by status code. Only the paths in [`METHODS`] list a code that has not occurred.

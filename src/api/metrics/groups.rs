@@ -7,7 +7,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
-use super::{Exporter, Labels, member_label};
+use super::{Exporter, Labels, activity, member_label};
 use crate::kv::View;
 use crate::machine::{Meta, Tables};
 use crate::node::client::Client;
@@ -34,6 +34,7 @@ impl Collector for GroupMetrics {
         self.storage(out)?;
         self.engine(out)?;
         self.history(out)?;
+        activity::of_group(out, &self.client)?;
         self.peers(out)
     }
 }
@@ -161,7 +162,9 @@ impl GroupMetrics {
             MetricType::Counter,
             "etcd_network_peer_sent_failures_total",
             "Failed attempts to reach a peer.",
-            others.map(|id| (member_label("To", id), self.client.metrics().send_failures(id))).collect(),
+            others
+                .map(|id| (member_label("To", id), self.client.metrics().connection_to(id).failed_attempts))
+                .collect(),
         )?;
         if status.leader == Some(status.id) {
             let is_silent = |id| traffic.get(&id).is_some_and(|peer| peer.is_silent.load(Ordering::Relaxed));

@@ -8,9 +8,8 @@
 //! `_total` of its samples. So the end marker is omitted, and [`Exporter::family`] keeps counter names whole.
 //!
 //! In a sharded cluster, each replica on this member has the metrics of a group, with the label `group`.
-//!
-//! Left out: request latencies, which the [request log](super::log) has.
 
+mod activity;
 mod calls;
 mod certificates;
 mod groups;
@@ -144,11 +143,12 @@ impl Exporter<'_> {
 
     fn histograms(&mut self, name: &str, help: &str, samples: Vec<(Labels, &Times)>) -> fmt::Result {
         let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        let per_second = if name.ends_with("_milliseconds") { 1000 } else { 1 };
         samples.iter().try_for_each(|(labels, times)| {
             if labels.is_empty() {
-                times.encode(&mut metric)
+                times.encode(per_second, &mut metric)
             } else {
-                times.encode(&mut metric.encode_family(labels)?)
+                times.encode(per_second, &mut metric.encode_family(labels)?)
             }
         })
     }
@@ -182,6 +182,7 @@ impl Collector for MemberMetrics {
         links::export(out, &self.client)?;
         self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.standing().id))?;
         self.grpc(out)?;
+        activity::of_calls(out, &self.calls)?;
         process(out, self.calls.start)
     }
 }
@@ -192,6 +193,17 @@ impl MemberMetrics {
         out.info("etcd_server_id", "The id of this member.", id)?;
         let version = vec![("server_version", ETCD_VERSION.into())];
         out.info("etcd_server_version", "The etcd API version that this member serves.", version)?;
+        let (minor, _) = ETCD_VERSION.rsplit_once('.').expect("a version has three numbers");
+        out.info(
+            "etcd_cluster_version",
+            "The etcd API version of the cluster.",
+            vec![("cluster_version", minor.into())],
+        )?;
+        out.gauge(
+            "etcd_debugging_auth_revision",
+            "The revision of the users and roles.",
+            self.client.accounts().revision + 1,
+        )?;
         out.info("dkv_build_info", "The version of dkv.", vec![("version", env!("CARGO_PKG_VERSION").into())])
     }
 
@@ -240,6 +252,16 @@ impl MemberMetrics {
         out.counter("dkv_corruption_checks_passed_total", help, checks.passed.get())?;
         let help = "Corruption checks without a majority.";
         out.counter("dkv_corruption_checks_undecided_total", help, checks.undecided.get())?;
+        out.counter(
+            "etcd_server_health_success",
+            "Passed checks of /health.",
+            counts.activity.healthy.get(),
+        )?;
+        out.counter(
+            "etcd_server_health_failures",
+            "Failed checks of /health.",
+            counts.activity.unhealthy.get(),
+        )?;
         out.counter("dkv_replacements_total", "Dead voters replaced by spares.", counts.replacements.get())?;
         out.counter("dkv_evictions_total", "Dead learners removed.", counts.evictions.get())
     }
@@ -307,15 +329,25 @@ fn process(out: &mut Exporter<'_>, start: SystemTime) -> fmt::Result {
         out.counter("process_cpu_seconds_total", "User and system CPU time.", seconds)?;
     }
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
-    if let Some(kibibytes) = resident.and_then(|number| number.parse::<u64>().ok()) {
-        out.gauge("process_resident_memory_bytes", "Resident memory.", kibibytes << 10)?;
+    for (field, name, help) in [
+        ("VmRSS:", "process_resident_memory_bytes", "Resident memory."),
+        ("VmSize:", "process_virtual_memory_bytes", "Virtual memory."),
+    ] {
+        let size = status.lines().find_map(|line| line.strip_prefix(field)?.trim().strip_suffix(" kB"));
+        if let Some(kibibytes) = size.and_then(|number| number.parse::<u64>().ok()) {
+            out.gauge(name, help, kibibytes << 10)?;
+        }
     }
-    if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        out.gauge("process_open_fds", "Open file descriptors.", open.count() as u64)?;
+    if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_AS) {
+        out.gauge("process_virtual_memory_max_bytes", "The limit on virtual memory.", limit as f64)?;
+    }
+    if let Ok(open) = fs::read_dir("/proc/self/fd").map(|open| open.count() as u64) {
+        out.gauge("process_open_fds", "Open file descriptors.", open)?;
+        out.gauge("os_fd_used", "Open file descriptors.", open)?;
     }
     if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
         out.gauge("process_max_fds", "The limit on open file descriptors.", limit)?;
+        out.gauge("os_fd_limit", "The limit on open file descriptors.", limit)?;
     }
     if let Ok(start) = start.duration_since(SystemTime::UNIX_EPOCH) {
         out.gauge(

@@ -46,8 +46,8 @@ impl Api {
         I: Bounded + 'static,
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
-        let run = |api: Arc<Api>, body, writer| async move {
-            let (feeder, reader) = reader::new(&api.intake);
+        let run = |api: Arc<Api>, body, writer: Writer| async move {
+            let (feeder, reader) = reader::new(&api.intake, Arc::clone(&writer.method));
             tokio::select! {
                 biased;
                 Err(status) = feeder.run(body) => Err(status),
@@ -104,7 +104,8 @@ impl Api {
             return grpc::refused(call, error);
         };
         let requires_leader = leadership::requires_leader(request.headers());
-        let (writer, ending, body) = writer::new(share, slot, Arc::clone(&self.intake.calls));
+        let (writer, ending, body) =
+            writer::new(share, slot, Arc::clone(&self.intake.calls), Arc::clone(&call.method));
         let handler = super::auth::inherit(run(Arc::clone(self), request.into_body(), writer));
         let api = Arc::clone(self);
         tokio::spawn(async move {

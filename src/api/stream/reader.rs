@@ -16,6 +16,7 @@ use tonic::Status;
 use crate::api::budget::acquire;
 use crate::api::errors;
 use crate::api::grpc::{self, Intake, REQUEST_TIMEOUT};
+use crate::api::metrics::Method;
 use crate::api::repeated::Bounded;
 use crate::api::reply::PREFIX_BYTES;
 
@@ -34,11 +35,11 @@ struct Queued {
     _space: OwnedSemaphorePermit,
 }
 
-pub(super) fn new<I>(intake: &Intake) -> (Feeder<'_>, Reader<I>) {
+pub(super) fn new<I>(intake: &Intake, method: Arc<Method>) -> (Feeder<'_>, Reader<I>) {
     let (sender, queue) = mpsc::unbounded_channel();
     let space = Arc::new(Semaphore::new(QUEUE_BYTES));
     (
-        Feeder { intake, queue: sender, space, rest: Bytes::new() },
+        Feeder { intake, method, queue: sender, space, rest: Bytes::new() },
         Reader { queue, held: None, message: PhantomData },
     )
 }
@@ -69,6 +70,7 @@ impl<I: Bounded> Reader<I> {
 /// Moves messages from a body to a [`Reader`].
 pub(super) struct Feeder<'a> {
     intake: &'a Intake,
+    method: Arc<Method>,
     queue: mpsc::UnboundedSender<Queued>,
     /// The free bytes of the queue.
     space: Arc<Semaphore>,
@@ -83,6 +85,7 @@ impl Feeder<'_> {
             let read = timeout(REQUEST_TIMEOUT, self.read_message(&mut body));
             let (bytes, held) = read.await.map_err(|_| errors::request_late())??;
             self.intake.calls.received_bytes.add(bytes.len() as u64);
+            self.method.received.add(1);
             let space = acquire(&self.space, (bytes.len() + OVERHEAD_BYTES).min(QUEUE_BYTES) as u32);
             let _space = timeout(REQUEST_TIMEOUT, space).await.map_err(|_| errors::too_many())?;
             // A handler that has dropped its reader wants no more requests.
@@ -166,7 +169,7 @@ mod tests {
         drop(client);
         let intake = Intake::default();
         let free = intake.free_bytes();
-        let (feeder, mut reader) = new(&intake);
+        let (feeder, mut reader) = new(&intake, Arc::default());
         let collect = async move {
             let mut requests = Vec::new();
             while let Some(request) = reader.next().await? {
@@ -214,7 +217,7 @@ mod tests {
     #[tokio::test]
     async fn a_cancelled_read_loses_nothing() {
         let (intake, (mut client, body)) = (Intake::default(), Channel::<Bytes>::new(1));
-        let (feeder, mut reader) = new::<UnlockRequest>(&intake);
+        let (feeder, mut reader) = new::<UnlockRequest>(&intake, Arc::default());
         let mut feeder = pin!(feeder.run(body));
         for byte in framed(&request(9)) {
             assert!(poll(reader.next()).is_pending());

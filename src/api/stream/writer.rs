@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use crate::api::budget::{PIECE_BYTES, Permit, Share, acquire};
-use crate::api::metrics::Calls;
+use crate::api::metrics::{Calls, Method};
 use crate::api::reply::Reply;
 use crate::api::{errors, sender};
 
@@ -38,12 +38,18 @@ enum Item {
     End(Status),
 }
 
-pub(super) fn new(share: Arc<Share>, slot: Permit, calls: Arc<Calls>) -> (Writer, Ending, Outbox) {
+pub(super) fn new(
+    share: Arc<Share>,
+    slot: Permit,
+    calls: Arc<Calls>,
+    method: Arc<Method>,
+) -> (Writer, Ending, Outbox) {
     let (sender, queue) = mpsc::unbounded_channel();
     let unsent =
         Arc::new(Mutex::new(Unsent { queue, current: None, sent_bytes: 0, is_inside_message: false }));
     let ending = Ending { queue: sender, unsent: Arc::downgrade(&unsent) };
-    let writer = Writer { ending: ending.clone(), space: Arc::new(Semaphore::new(QUEUE_BYTES)), share };
+    let writer =
+        Writer { ending: ending.clone(), space: Arc::new(Semaphore::new(QUEUE_BYTES)), share, method };
     (writer, ending, Outbox { unsent, written: None, calls, _slot: slot })
 }
 
@@ -54,6 +60,7 @@ pub(in crate::api) struct Writer {
     /// The free bytes of the queue.
     space: Arc<Semaphore>,
     share: Arc<Share>,
+    pub(super) method: Arc<Method>,
 }
 
 impl Writer {
@@ -66,21 +73,26 @@ impl Writer {
     /// stream would keep that forever.
     pub(in crate::api) async fn send_reply(&self, reply: Reply) -> Result<(), Status> {
         debug_assert!(reply.reservation.is_none());
-        self.enqueue(reply.framed()?).await
+        self.enqueue(reply.framed()?, 1).await
     }
 
     /// Sends whole messages that have their prefixes, and waits until HTTP/2 has taken them. Streams can share the
     /// parts.
-    pub(in crate::api) async fn send_and_flush(&self, parts: Vec<Bytes>) -> Result<(), Status> {
+    pub(in crate::api) async fn send_and_flush(
+        &self,
+        parts: Vec<Bytes>,
+        messages: u64,
+    ) -> Result<(), Status> {
         if !parts.is_empty() {
-            self.enqueue(Reply::joined(parts)).await?;
+            self.enqueue(Reply::joined(parts), messages).await?;
             drop(self.space.acquire_many(QUEUE_BYTES as u32).await);
         }
         Ok(())
     }
 
-    async fn enqueue(&self, reply: Reply) -> Result<(), Status> {
+    async fn enqueue(&self, reply: Reply, messages: u64) -> Result<(), Status> {
         let _space = acquire(&self.space, (reply.remaining() + OVERHEAD_BYTES).min(QUEUE_BYTES) as u32).await;
+        self.method.sent.add(messages);
         self.ending.queue.send(Item::Message { reply, _space }).map_err(|_| errors::request_cancelled())
     }
 
@@ -246,7 +258,7 @@ mod tests {
     fn stream() -> (Writer, Ending, Outbox) {
         let share = Share::of(&Arc::default());
         let slot = share.stream().expect("it is the first");
-        new(share, slot, Arc::default())
+        new(share, slot, Arc::default(), Arc::default())
     }
 
     fn now<F: Future>(future: F) -> Option<F::Output> {
@@ -294,7 +306,7 @@ mod tests {
     #[test]
     fn a_flush_ends_when_the_last_piece_is_taken() {
         let (writer, _ending, mut outbox) = stream();
-        let mut flush = pin!(writer.send_and_flush(vec![vec![1; PIECE_BYTES].into(); 2]));
+        let mut flush = pin!(writer.send_and_flush(vec![vec![1; PIECE_BYTES].into(); 2], 2));
         for _ in 0..2 {
             assert!(now(&mut flush).is_none());
             assert!(frame(&mut outbox).is_some());
@@ -306,7 +318,7 @@ mod tests {
     #[test]
     fn an_abort_frees_the_replies_of_a_stalled_stream() {
         let ((writer, _ending, mut outbox), message) = (stream(), Bytes::from(vec![1; 100_000]));
-        assert!(now(writer.send_and_flush(vec![message.clone()])).is_none());
+        assert!(now(writer.send_and_flush(vec![message.clone()], 1)).is_none());
         assert!(frame(&mut outbox).is_some() && !message.is_unique());
         writer.abort(errors::stopped());
         assert!(message.is_unique());

@@ -68,6 +68,7 @@ pub(super) enum Sink {
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) parts: Vec<Bytes>,
+    pub(super) messages: u64,
     /// The credit that the messages have used.
     pub(super) cost: usize,
     /// The turns of the requests that the batch answers.
@@ -79,6 +80,7 @@ impl Batch {
     pub(super) fn append(&mut self, next: Batch) {
         self.parts.extend(next.parts);
         self.cost += next.cost;
+        self.messages += next.messages;
         self.turns.extend(next.turns);
         self.charges.extend(next.charges);
     }
@@ -368,6 +370,7 @@ impl Worker {
     fn route(&mut self, message: &Message, encoder: &mut Encoder<'_>) {
         let Some(batch) = self.batch(message.stream) else { return self.wake(message) };
         batch.cost += message.cost;
+        batch.messages += 1;
         if let Err(status) = encoder.message(message, &mut batch.parts) {
             self.deliver();
             if let Some(Sink::Client(sink)) = self.close(message.stream) {

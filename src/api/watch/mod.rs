@@ -142,7 +142,7 @@ impl Api {
 
     /// Hands a batch to HTTP/2. Gives it up if the client does not read while other streams need the memory.
     async fn send_unless_stalled(&self, batch: &mut Batch, writer: &Writer) -> Result<(), Status> {
-        let mut sending = pin!(writer.send_and_flush(std::mem::take(&mut batch.parts)));
+        let mut sending = pin!(writer.send_and_flush(std::mem::take(&mut batch.parts), batch.messages));
         loop {
             let (before, was_backlog_full) = (writer.sent_bytes(), self.hub.backlog.observe());
             if let Ok(outcome) = timeout(STALL_PERIOD, &mut sending).await {

@@ -168,7 +168,7 @@ impl Stream {
     async fn send(&self, message: &Message) -> Result<(), Status> {
         let (backlog, mut parts) = (Backlog::default(), Vec::new());
         Encoder::new(self.api.header(Revision(0)), &backlog).message(message, &mut parts)?;
-        self.writer.send_and_flush(parts).await
+        self.writer.send_and_flush(parts, 1).await
     }
 
     async fn reject(&self, rejection: Rejection) -> Result<(), Status> {

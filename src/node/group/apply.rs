@@ -18,6 +18,7 @@ use crate::host::{ApplyWork, Input, ReplicaInput};
 use crate::kv::{Engine, EngineError, Revision, View};
 use crate::machine::{Level, Machine, Meta, Response};
 use crate::node::error::ServerError;
+use crate::node::monitor::activity::SLOW_APPLY;
 use crate::node::monitor::metrics::Metrics;
 use crate::node::storage::applied_hint::AppliedHint;
 use crate::node::storage::disk::{Disk, DiskFile};
@@ -136,13 +137,17 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         for work in batch.drain(..) {
             match work {
                 ApplyWork::Load(snapshot) => {
+                    self.metrics.activity.loads_begun.add(1);
                     self.load(&snapshot, &mut out, pulse)?;
+                    self.metrics.activity.loads_ended.add(1);
                     out.configuration = Some(snapshot.configuration.clone());
                     let last = snapshot.last.index;
                     out.reports.push(Input::Report(ReplicaInput::Applied { last, responses: Vec::new() }));
                 }
                 ApplyWork::Sweep(compacted) => {
+                    let begun = Instant::now();
                     let is_complete = self.sweep(compacted).map_err(engine_failed)?;
+                    self.metrics.activity.sweep_steps.add(begun.elapsed());
                     out.reports.push(Input::Swept { is_complete });
                     // A defragment rewrites only what is flushed, and the last checkpoint may predate the sweep.
                     let engine = self.store.engine();
@@ -176,7 +181,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         }
         self.publish(out.configuration);
         if let Some(begun) = begun {
-            self.metrics.applies.add(begun.elapsed());
+            self.count_batch(begun.elapsed());
         }
         let machine = self.store.take_report().map_err(engine_failed)?.map(Input::Machine);
         // The replica must learn that entries are applied before it learns of a snapshot that holds them.
@@ -193,6 +198,16 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
             drop(thread::Builder::new().name("free".to_owned()).spawn(move || drop(unused)));
         }
         Ok(())
+    }
+
+    fn count_batch(&mut self, time: Duration) {
+        let (changed, activity) =
+            (std::mem::take(&mut self.store.engine_mut().changed), &self.metrics.activity);
+        activity.puts.add(changed.puts);
+        activity.put_bytes.add(changed.put_bytes);
+        activity.deletes.add(changed.deletes);
+        activity.slow_applies.add(u64::from(time > SLOW_APPLY));
+        self.metrics.applies.add(time);
     }
 
     /// Takes one step of the sweep. Returns whether the sweep is complete.

@@ -42,7 +42,7 @@ use crate::node::process::{Event, Process};
 use crate::node::runtime::Home;
 use crate::node::transport::ForwardedChange;
 use crate::node::transport::peers::{Lane, Peers};
-use crate::raft::{Bytes, Index, MemberChange, Message, NodeId, Refusal, RequestId, Write};
+use crate::raft::{Bytes, Index, MemberChange, Message, NodeId, Refusal, RequestId, Term, Write};
 use crate::replica::{Failure, Rules};
 
 /// How often the loop looks for waiting requests whose clients have gone.
@@ -84,6 +84,7 @@ pub(super) struct Channels {
     pub(super) position: Publisher<LogPosition, ()>,
     /// How long a sample may wait for a heartbeat to wake the loop.
     pub(super) sample_slack: Duration,
+    pub(super) heartbeat: Duration,
     pub(super) verdicts: SharedVerdicts,
     pub(super) roster: Watch<Index, Roster>,
     pub(super) process: Process,
@@ -104,6 +105,8 @@ pub(crate) struct Driver<R> {
     outstanding: JoinSet<Option<Input>>,
     /// When the oldest unanswered heartbeat went to each peer, for the round-trip metric.
     heartbeats: BTreeMap<NodeId, Instant>,
+    /// The term and the time of the latest heartbeat.
+    last_heartbeat: Option<(Term, Instant)>,
     swept_at: Instant,
     sample_at: Instant,
     samples: [Option<u64>; Thread::ALL.len()],
@@ -138,6 +141,7 @@ impl<R: Rules> Driver<R> {
             transport: Home::current(),
             outstanding: JoinSet::new(),
             heartbeats: BTreeMap::new(),
+            last_heartbeat: None,
             swept_at: epoch,
             sample_at: epoch,
             samples: [None; Thread::ALL.len()],
@@ -298,7 +302,7 @@ impl<R: Rules> Driver<R> {
             if remaining.as_slice().first().is_some_and(|next| is_superseded(&effect, next)) {
                 continue;
             }
-            let Channels { log, apply, snapshots, copy, peers, .. } = &mut self.channels;
+            let Channels { log, apply, snapshots, copy, peers, heartbeat, .. } = &mut self.channels;
             match effect {
                 Effect::Write(write) => log.push_quietly(write).into_iter().for_each(|it| wakeups.add(it)),
                 Effect::Apply(work) => {
@@ -310,7 +314,15 @@ impl<R: Rules> Driver<R> {
                     if let Packet::Raft { envelope, .. } = &packet
                         && let Message::Heartbeat { .. } = envelope.message
                     {
-                        self.heartbeats.entry(envelope.to).or_insert_with(Instant::now);
+                        let (term, now) = (self.status.term, Instant::now());
+                        self.heartbeats.entry(envelope.to).or_insert(now);
+                        if self
+                            .last_heartbeat
+                            .replace((term, now))
+                            .is_some_and(|(then, at)| then == term && now - at > 2 * *heartbeat)
+                        {
+                            self.metrics.activity.late_heartbeats.add(1);
+                        }
                     }
                     peers.send(packet).into_iter().for_each(|it| sends.add(self.transport.share(it)));
                 }

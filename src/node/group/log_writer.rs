@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::thread;
+use std::time::Instant;
 
 use super::pulse::Pulse;
 use crate::handoff::{Receiver, Sender, commit_in_groups};
@@ -30,16 +31,19 @@ pub(super) fn run<D: Disk>(
     let sync = |batch: &mut Vec<Write<Bytes>>| {
         let mut wal = wal.borrow_mut();
         let segment = wal.segment();
-        loop {
+        let time = loop {
+            let begun = Instant::now();
             match pulse.during(|| wal.append(batch)) {
-                Ok(()) => break,
+                Ok(()) => break begun.elapsed(),
                 Err(AppendError::Full) if reports.is_abandoned() => return Err(None),
                 // The writes are kept, and reads go on meanwhile.
                 Err(AppendError::Full) => thread::sleep(FULL_DISK_PAUSE),
                 Err(AppendError::Failed(error)) => return Err(Some(error)),
             }
-        }
+        };
         metrics.log_syncs.add(wal.last_sync());
+        metrics.activity.log_writes.add(time.saturating_sub(wal.last_sync()));
+        metrics.activity.log_bytes.add(wal.last_batch_bytes() as u64);
         if batch.iter().any(|write| write.purge.is_some()) {
             pulse.during(|| wal.reclaim()).map_err(Some)?;
         }

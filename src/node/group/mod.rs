@@ -236,8 +236,9 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
 
         let (snapshots, jobs) = queue(UNBOUNDED);
         let (finished, is_on_disk) = (report.clone(), extras.engine.is_on_disk());
+        let counted = Arc::clone(&process.metrics);
         process.spawn("snapshots", move || {
-            Ok(snapshot_worker::run(worker_files, is_on_disk, jobs, &finished, &purged)?)
+            Ok(snapshot_worker::run(worker_files, is_on_disk, jobs, &finished, &purged, &counted.activity)?)
         })?;
 
         let (monitor, source) = (Arc::clone(&stores.monitor), Arc::<Source>::default());
@@ -337,6 +338,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             status,
             position,
             sample_slack: SAMPLE_INTERVAL.max(client.poll_interval(SAMPLE_INTERVAL) - SAMPLE_INTERVAL),
+            heartbeat: client.timeouts.heartbeat,
             verdicts: client.verdicts.clone(),
             roster: client.roster.clone(),
             process: process.clone(),

@@ -4,11 +4,13 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::handoff::{Receiver, Sender, block_on};
 use crate::host::{Input, Packet, ReplicaInput, SnapshotFault};
 use crate::kv::View;
 use crate::machine::{Shipped, write_snapshot};
+use crate::node::monitor::activity::Activity;
 use crate::node::storage::corruption::Damage;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::SharedEngine;
@@ -43,6 +45,7 @@ pub(super) fn run<D: Disk>(
     mut work: Receiver<Job>,
     reports: &Sender<Input>,
     purged: &Sender<()>,
+    activity: &Activity,
 ) -> io::Result<()> {
     let (mut worker, mut batch) = (Worker { files, is_on_disk, verified: None }, Vec::new());
     while block_on(work.take(&mut batch)).is_ok() {
@@ -51,7 +54,18 @@ pub(super) fn run<D: Disk>(
                 // The queue is full if a signal is already waiting.
                 purged.push(()).ok();
             }
-            if worker.work(job)?.is_some_and(|report| reports.push(report).is_err()) {
+            let begun = Instant::now();
+            let report = worker.work(job)?;
+            match report {
+                Some(Input::Report(ReplicaInput::SnapshotWritten { .. })) => {
+                    activity.snapshot_writes.add(begun.elapsed())
+                }
+                Some(Input::Report(ReplicaInput::SnapshotInstalled(_))) => {
+                    activity.snapshot_installs.add(begun.elapsed())
+                }
+                _ => {}
+            }
+            if report.is_some_and(|report| reports.push(report).is_err()) {
                 return Ok(());
             }
         }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 
+use super::activity::Activity;
 use super::snapshot_faults::SnapshotFaults;
 use crate::codec::from_bytes;
 use crate::machine::{Command, Outcome};
@@ -85,15 +86,20 @@ impl Times {
         Duration::from_micros(self.total_micros.get())
     }
 
-    /// Exports the histogram in seconds.
-    pub(crate) fn encode(&self, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
+    /// Exports the histogram in a unit, of which a second has `per_second`.
+    pub(crate) fn encode(&self, per_second: u32, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
         let mut count = 0;
         let buckets = self.counts().map(|(bound, cumulative)| {
             let in_bucket = cumulative - std::mem::replace(&mut count, cumulative);
-            (bound.map_or(f64::INFINITY, |bound| bound.as_secs_f64()), in_bucket)
+            (bound.map_or(f64::INFINITY, |bound| (bound * per_second).as_secs_f64()), in_bucket)
         });
         let buckets: Vec<_> = buckets.collect();
-        encoder.encode_histogram::<NoLabelSet>(self.total().as_secs_f64(), count, &buckets, None)
+        encoder.encode_histogram::<NoLabelSet>(
+            (self.total() * per_second).as_secs_f64(),
+            count,
+            &buckets,
+            None,
+        )
     }
 }
 
@@ -119,6 +125,14 @@ impl Default for Traffic {
             is_silent: AtomicBool::new(false),
         }
     }
+}
+
+/// What has become of this member's connections to one peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ConnectionHistory {
+    pub(crate) is_up: bool,
+    pub(crate) losses: u64,
+    pub(crate) failed_attempts: u64,
 }
 
 /// The changes of leases that this member has applied.
@@ -167,6 +181,7 @@ pub struct Metrics {
     pub(crate) defragments: Times,
     pub(crate) snapshot_faults: SnapshotFaults,
     pub(crate) leases: LeaseCounts,
+    pub(crate) activity: Activity,
     pub(crate) gossip_sent_bytes: Counter,
     /// The dead voters that this member has replaced as the leader, and the dead learners that it has evicted.
     pub(crate) replacements: Counter,
@@ -177,7 +192,7 @@ pub struct Metrics {
     pub(crate) integrity: super::integrity::Integrity,
     pub(crate) pullers: super::links::Pullers,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
-    send_failures: Mutex<BTreeMap<NodeId, u64>>,
+    connections: Mutex<BTreeMap<NodeId, ConnectionHistory>>,
 }
 
 impl Default for Metrics {
@@ -192,6 +207,7 @@ impl Default for Metrics {
             defragments: Times::new(Duration::from_millis(100), 13),
             snapshot_faults: SnapshotFaults::default(),
             leases: LeaseCounts::default(),
+            activity: Activity::default(),
             gossip_sent_bytes: Counter::default(),
             replacements: Counter::default(),
             evictions: Counter::default(),
@@ -200,7 +216,7 @@ impl Default for Metrics {
             integrity: super::integrity::Integrity::default(),
             pullers: super::links::Pullers::default(),
             traffic: Mutex::default(),
-            send_failures: Mutex::default(),
+            connections: Mutex::default(),
         }
     }
 }
@@ -224,14 +240,12 @@ impl Metrics {
         self.traffic.lock().expect("the lock is not poisoned").clone()
     }
 
-    /// Counts a failed attempt to reach a peer.
-    pub(crate) fn count_send_failure(&self, member: NodeId) {
-        *self.send_failures.lock().expect("the lock is not poisoned").entry(member).or_default() += 1;
+    pub(crate) fn note_connection(&self, member: NodeId, update: impl FnOnce(&mut ConnectionHistory)) {
+        update(self.connections.lock().expect("the lock is not poisoned").entry(member).or_default());
     }
 
-    /// How many attempts to reach a peer have failed.
-    pub(crate) fn send_failures(&self, member: NodeId) -> u64 {
-        self.send_failures.lock().expect("the lock is not poisoned").get(&member).copied().unwrap_or(0)
+    pub(crate) fn connection_to(&self, member: NodeId) -> ConnectionHistory {
+        self.connections.lock().expect("the lock is not poisoned").get(&member).copied().unwrap_or_default()
     }
 
     /// Counts a proposal. Dropping the returned guard counts its end.

@@ -1,5 +1,6 @@
 //! What a server reports about itself: metrics, status, log events and quota usage.
 
+pub(crate) mod activity;
 pub mod digest;
 pub(crate) mod event_log;
 pub(crate) mod integrity;

@@ -19,6 +19,7 @@ mod benchmarks;
 mod client;
 mod differences;
 mod gateway;
+mod metrics;
 mod requests;
 pub(crate) mod servers;
 mod sharded;
@@ -27,7 +28,6 @@ mod watches;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::io::{self, Write};
 use std::{env, thread};
 
 use dkv::api::messages::{DeleteRangeRequest, PutRequest, RangeRequest, Request};
@@ -76,14 +76,9 @@ pub(crate) fn comparable_etcd() -> Option<Version> {
     if version >= REFERENCE && version[..2] == REFERENCE[..2] {
         return Some(version);
     }
-    // Not every system can install it, so CI may lack it too.
     let [found, needed] =
         [version, REFERENCE].map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
-    writeln!(
-        io::stderr(),
-        "SKIPPED: a comparison needs etcd {needed} or a later patch, not {found}: run .ci/install"
-    )
-    .expect("standard error is open");
+    skip(&format!("a comparison needs etcd {needed} or a later patch, not {found}: run .ci/install"));
     None
 }
 

@@ -31,6 +31,15 @@ pub struct SharedEngine {
     pub(super) head: Head,
     /// No event precedes this key. The sweep removes events in order, and a scan on disk starts after their tombstones.
     swept: Key,
+    /// The apply thread takes these for the metrics.
+    pub(crate) changed: ChangedKeys,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ChangedKeys {
+    pub(crate) puts: u64,
+    pub(crate) put_bytes: u64,
+    pub(crate) deletes: u64,
 }
 
 /// The changes since the previous flush, and the head after them.
@@ -49,7 +58,7 @@ impl SharedEngine {
     }
 
     pub(super) fn over(base: Option<(Base, FlushId)>, head: Head) -> SharedEngine {
-        SharedEngine { layers: Overlay::over(base), head, swept: "".into() }
+        SharedEngine { layers: Overlay::over(base), head, changed: ChangedKeys::default(), swept: "".into() }
     }
 
     /// The estimated size of all keys, values, leases and history, in bytes. The quota applies to this number, which is
@@ -278,8 +287,15 @@ impl Engine for SharedEngine {
     fn commit<C: IntoIterator<Item = Change>>(&mut self, batch: Batch<C>) -> Result<(), EngineError> {
         for change in batch.changes {
             match change {
-                Change::Put(KeyValue { key, record }) => self.set(Space::Live, key, Some(record.into()))?,
-                Change::Delete(key) => self.set(Space::Live, key, None)?,
+                Change::Put(KeyValue { key, record }) => {
+                    self.changed.puts += 1;
+                    self.changed.put_bytes += (key.len() + record.value.len()) as u64;
+                    self.set(Space::Live, key, Some(record.into()))?
+                }
+                Change::Delete(key) => {
+                    self.changed.deletes += 1;
+                    self.set(Space::Live, key, None)?
+                }
             }
         }
         let replicated = &mut self.head.replicated;

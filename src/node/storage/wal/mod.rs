@@ -265,6 +265,11 @@ impl<D: Disk> Wal<D> {
         self.last_sync
     }
 
+    /// The size of the batch that was just appended.
+    pub(crate) fn last_batch_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// The number of the segment that is being written.
     #[must_use]
     pub fn segment(&self) -> u64 {

@@ -227,6 +227,7 @@ impl Dialer {
                             self.process.report(Event::OtherCluster(to, false));
                         }
                         drop(self.admission.push(Command::HearAcceptance(to)));
+                        self.process.metrics.note_connection(to, |history| history.is_up = true);
                         *last_address = Some(address);
                         return Some((link, version));
                     }
@@ -256,7 +257,10 @@ impl Dialer {
                     last_warning = reason;
                 }
             }
-            self.process.metrics.count_send_failure(to);
+            self.process.metrics.note_connection(to, |history| {
+                history.failed_attempts += 1;
+                history.losses += u64::from(std::mem::take(&mut history.is_up));
+            });
             if let Some(verdict) = refusal.filter(|_| tries_all)
                 && let Some(error) = self.fatal(to, verdict).await
             {

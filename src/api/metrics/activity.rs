@@ -1,0 +1,100 @@
+//! etcd's metrics of the work that a group does, and those that follow from the counts of gRPC calls.
+
+use std::fmt;
+
+use prometheus_client::metrics::MetricType;
+use tonic::Code;
+
+use super::{Calls, Exporter, Labels, member_label, method_labels};
+use crate::node::client::Client;
+
+pub(super) fn of_group(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
+    let (metrics, work) = (client.metrics(), &client.metrics().activity);
+    for (name, help, counter) in [
+        ("etcd_mvcc_put_total", "Keys written.", &work.puts),
+        ("etcd_mvcc_delete_total", "Keys deleted.", &work.deletes),
+        ("etcd_server_slow_apply_total", "Batches of entries that took over 100 ms.", &work.slow_applies),
+        ("etcd_server_slow_read_indexes_total", "Reads that waited over 500 ms.", &work.slow_reads),
+        ("etcd_server_read_indexes_failed_total", "Reads that no leader confirmed.", &work.failed_reads),
+        ("etcd_server_heartbeat_send_failures_total", "Late heartbeats.", &work.late_heartbeats),
+    ] {
+        out.counter(name, help, counter.get())?;
+    }
+    out.gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "Bytes of all puts.", work.put_bytes.get())?;
+    out.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", work.log_bytes.get())?;
+    let loading = work.loads_begun.get().saturating_sub(work.loads_ended.get());
+    out.gauge(
+        "etcd_server_snapshot_apply_in_progress_total",
+        "Whether a snapshot is being loaded.",
+        loading,
+    )?;
+    for (name, help, times) in [
+        ("etcd_server_apply_duration_seconds", "The time to apply one batch.", &metrics.applies),
+        ("etcd_disk_wal_write_duration_seconds", "The time of one write to the log.", &work.log_writes),
+        ("etcd_debugging_snap_save_total_duration_seconds", "Snapshot files written.", &work.snapshot_writes),
+        ("etcd_snap_db_fsync_duration_seconds", "Received snapshots synced.", &work.snapshot_installs),
+        (
+            "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
+            "Steps of compactions.",
+            &work.sweep_steps,
+        ),
+        ("etcd_debugging_lease_ttl_total", "The TTLs of granted leases.", &work.lease_ttls),
+    ] {
+        out.histograms(name, help, vec![(Labels::new(), times)])?;
+    }
+    connections(out, client)
+}
+
+fn connections(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
+    let status = client.raft_status();
+    let peers = status.configuration.members().filter(|peer| *peer != status.id).map(|peer| {
+        let labels = [member_label("Local", status.id), member_label("Remote", peer)].concat();
+        let history = client.metrics().connection_to(peer);
+        ((labels.clone(), u64::from(history.is_up)), (labels, history.losses))
+    });
+    let (active, losses) = peers.unzip();
+    out.family(MetricType::Gauge, "etcd_network_active_peers", "Whether a peer is connected.", active)?;
+    out.family(MetricType::Counter, "etcd_network_disconnected_peers_total", "Lost connections.", losses)
+}
+
+pub(super) fn of_calls(out: &mut Exporter<'_>, calls: &Calls) -> fmt::Result {
+    let methods = calls.methods();
+    let method = |name: &str| &*methods[&format!("/etcdserverpb.{name}")];
+    for (name, help, path) in [
+        ("etcd_mvcc_range_total", "Ranges served.", "KV/Range"),
+        ("etcd_debugging_mvcc_range_total", "Ranges served.", "KV/Range"),
+        ("etcd_mvcc_txn_total", "Transactions served.", "KV/Txn"),
+        ("etcd_server_learner_promote_successes", "Learners promoted on request.", "Cluster/MemberPromote"),
+    ] {
+        out.counter(name, help, method(path).count(Code::Ok))?;
+    }
+    out.gauge(
+        "etcd_disk_defrag_inflight",
+        "Defragmentations in progress.",
+        method("Maintenance/Defragment").running(),
+    )?;
+    for (name, help, path) in [
+        ("etcd_mvcc_hash_duration_seconds", "The time of Hash.", "Maintenance/Hash"),
+        ("etcd_mvcc_hash_rev_duration_seconds", "The time of HashKV.", "Maintenance/HashKV"),
+        ("etcd_disk_backend_snapshot_duration_seconds", "The time of a backup.", "Maintenance/Snapshot"),
+    ] {
+        out.histograms(name, help, vec![(Labels::new(), &method(path).durations)])?;
+    }
+    let labelled = || methods.iter().map(|(path, method)| (method_labels(path), method));
+    let durations = labelled().map(|(labels, method)| (labels, &method.durations));
+    out.histograms("grpc_server_handling_seconds", "The time of a call.", durations.collect())?;
+    let is = |labels: &Labels, kind: &str| labels[0].1 == kind;
+    let messages = labelled().map(|(labels, method)| {
+        let received = if is(&labels, "bidi_stream") { &method.received } else { &method.started };
+        let sent = if is(&labels, "unary") { method.count(Code::Ok) } else { method.sent.get() };
+        ((labels.clone(), received.get()), (labels, sent))
+    });
+    let (received, sent) = messages.unzip();
+    out.family(MetricType::Counter, "grpc_server_msg_received_total", "Messages received.", received)?;
+    out.family(MetricType::Counter, "grpc_server_msg_sent_total", "Messages sent.", sent)?;
+    let requests = ["unary", "stream"].map(|kind| {
+        let of_kind = labelled().filter(|(labels, _)| labels[0].1.ends_with(kind));
+        (vec![("type", kind.to_owned())], of_kind.map(|(_, method)| method.started.get()).sum::<u64>())
+    });
+    out.family(MetricType::Counter, "etcd_server_client_requests_total", "Calls started.", requests.into())
+}

@@ -1,0 +1,58 @@
+//! Counts and times the work of one group, for the dashboards that were written for etcd.
+
+use std::time::Duration;
+
+use super::metrics::{Counter, Times};
+
+/// etcd counts an apply and a linearizable read as slow from these times on.
+pub(crate) const SLOW_APPLY: Duration = Duration::from_millis(100);
+pub(crate) const SLOW_READ: Duration = Duration::from_millis(500);
+
+/// The buckets of the histograms are etcd's.
+#[derive(Debug)]
+pub(crate) struct Activity {
+    pub(crate) puts: Counter,
+    pub(crate) put_bytes: Counter,
+    pub(crate) deletes: Counter,
+    pub(crate) slow_applies: Counter,
+    pub(crate) slow_reads: Counter,
+    pub(crate) failed_reads: Counter,
+    pub(crate) late_heartbeats: Counter,
+    pub(crate) log_bytes: Counter,
+    pub(crate) log_writes: Times,
+    pub(crate) snapshot_writes: Times,
+    pub(crate) snapshot_installs: Times,
+    pub(crate) loads_begun: Counter,
+    pub(crate) loads_ended: Counter,
+    /// The steps of the sweep, in which no entry is applied.
+    pub(crate) sweep_steps: Times,
+    pub(crate) lease_ttls: Times,
+    /// The answers of `/health`.
+    pub(crate) healthy: Counter,
+    pub(crate) unhealthy: Counter,
+}
+
+impl Default for Activity {
+    fn default() -> Activity {
+        let from_a_millisecond = || Times::new(Duration::from_millis(1), 14);
+        Activity {
+            puts: Counter::default(),
+            put_bytes: Counter::default(),
+            deletes: Counter::default(),
+            slow_applies: Counter::default(),
+            slow_reads: Counter::default(),
+            failed_reads: Counter::default(),
+            late_heartbeats: Counter::default(),
+            log_bytes: Counter::default(),
+            log_writes: from_a_millisecond(),
+            snapshot_writes: from_a_millisecond(),
+            snapshot_installs: from_a_millisecond(),
+            loads_begun: Counter::default(),
+            loads_ended: Counter::default(),
+            sweep_steps: from_a_millisecond(),
+            lease_ttls: Times::new(Duration::from_secs(1), 24),
+            healthy: Counter::default(),
+            unhealthy: Counter::default(),
+        }
+    }
+}
