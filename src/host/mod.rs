@@ -295,9 +295,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let unapplied = node.log().entries().filter(|entry| entry.id.index > node.applied_index());
         host.read_lease.receive::<H>(now, unapplied);
         host.pass_on(effects, out);
-        // A sole voter has no leader to wait for. On disk, the election timeout would be most of its restart.
+        // A sole voter has no leader to wait for.
         let configuration = host.node().configuration();
-        if host.config.is_on_disk
+        if !host.node().is_leader()
             && !configuration.is_joint()
             && configuration.voters.iter().eq([&host.node().id()])
         {

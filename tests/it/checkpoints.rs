@@ -153,11 +153,13 @@ fn repeated_requests_for_a_checkpoint_order_one_snapshot() {
 
 #[test]
 fn only_a_sole_voter_campaigns_as_soon_as_it_has_restarted() {
-    for (voters, campaigns) in [(&[A][..], true), (&[A, B], false)] {
+    for (voters, is_on_disk, campaigns) in
+        [(&[A][..], true, true), (&[A], false, true), (&[A, B], true, false)]
+    {
         let log = Durable::genesis(A, Configuration::of_voters(voters.iter().copied()));
         let replica = Replica::restore(A, Limits::default(), SnapshotPolicy::default(), &log, Index::ZERO);
         let mut config = Config::new(Timeouts::default(), 2, 7, Metadata::default());
-        config.is_on_disk = true;
+        config.is_on_disk = is_on_disk;
         let host: Host =
             Host::start(Duration::ZERO, config, replica, Roster::default(), &mut Output::default());
         assert_eq!(host.deadline() == Some(Duration::ZERO), campaigns);
