@@ -2,10 +2,11 @@
 //!
 //! Every member starts a lease's timer when it applies the renewal, which is after the client sent it. So a new leader
 //! knows the remaining times. Only a leader acts on them: it proposes the expiry, and the ticks of the replicated lease
-//! clock, which bound the remaining times after a restart.
+//! clock, which bound the remaining times after a restart. The time since the last tick is [saved](super::saved) locally.
 //!
 //! The timers run only while clients can renew. They stop without a leader, while the leader refuses writes or has stalled, and while the
-//! process is paused. A new leader also waits one election timeout before it expires anything.
+//! process is paused. A new leader also waits one election timeout before it expires a lease, unless that lease is
+//! already overdue by so much. Otherwise no lease would end while leaders change faster.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -26,6 +27,8 @@ pub(super) struct LeaseTimers {
     clock: Duration,
     /// The leader under which the clock last advanced.
     leader: Option<NodeId>,
+    /// The voter to which this member was then transferring leadership.
+    transferee: Option<NodeId>,
     /// Each lease, and its deadline on the clock.
     leases: BTreeMap<LeaseId, (Lease, Duration)>,
     by_deadline: BTreeSet<(Duration, LeaseId)>,
@@ -37,9 +40,20 @@ pub(super) struct LeaseTimers {
 }
 
 impl LeaseTimers {
+    pub(super) fn resume(ticks: u64, since_tick: Duration) -> LeaseTimers {
+        LeaseTimers { ticks, clock: since_tick, ..LeaseTimers::default() }
+    }
+
+    /// The replicated clock, and for how long the timers have run since its last tick.
+    pub(super) fn progress(&self) -> (u64, Duration) {
+        (self.ticks, self.clock.saturating_sub(self.ticked_at))
+    }
+
     pub(super) fn follow(&mut self, report: &Report) {
         if report.lists_all_leases || self.leases.is_empty() {
-            *self = LeaseTimers { ticks: report.meta.ticks, ..LeaseTimers::default() };
+            let (ticks, since_tick) = self.progress();
+            let goes_on = report.lists_all_leases && ticks == report.meta.ticks;
+            *self = LeaseTimers::resume(report.meta.ticks, if goes_on { since_tick } else { Duration::ZERO });
         }
         if self.ticks != report.meta.ticks {
             (self.ticks, self.ticked_at) = (report.meta.ticks, self.clock);
@@ -94,10 +108,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let refuses_writes = self.node().is_leader()
             && (self.full_disk.is_full || self.quorum_is_full() || self.cannot_apply());
         let timers = &mut self.lease_timers;
+        let transferee = core::mem::replace(&mut timers.transferee, self.replica.node().transferee());
         if let Some(lost) = core::mem::replace(&mut timers.leader, leader).filter(|old| Some(*old) != leader)
         {
             // The outage began when that leader was last heard. A leader notices its own isolation after one timeout.
-            let outage = self.heard.get(&lost).map_or(election, |at| self.now - *at);
+            // One that has handed over was not isolated while it heard its successor.
+            let outage = self.heard.get(&transferee.unwrap_or(lost)).map_or(election, |at| self.now - *at);
             timers.clock = timers.clock.saturating_sub(outage.min(2 * election));
         }
         if leader.is_some() && !refuses_writes {
@@ -108,15 +124,23 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     pub(super) fn due_expiry(&mut self) -> Option<Command> {
         let (term, timers) = (self.replica.node().term(), &mut self.lease_timers);
-        if timers.leases.is_empty() || !self.requests.is_established(term) {
+        if timers.leases.is_empty() {
             return None;
         }
-        if core::mem::replace(&mut timers.bounded_in, term) != term {
+        let is_established = self.requests.is_established(term);
+        if is_established && core::mem::replace(&mut timers.bounded_in, term) != term {
             timers.bound_deadlines();
         }
         let due = timers.by_deadline.iter().take_while(|(deadline, _)| *deadline <= timers.clock);
-        let leases: Vec<_> =
-            due.take(EXPIRED_PER_ENTRY_MAX).map(|(_, id)| (*id, timers.leases[id].0.renewed)).collect();
+        let grace_ticks =
+            (self.config.timeouts.election.as_millis() as u64).div_ceil(TICK.as_millis() as u64);
+        let is_overdue =
+            |lease: &Lease| lease.remaining_at_most(timers.ticks.saturating_sub(grace_ticks)).is_zero();
+        let due = due.take(EXPIRED_PER_ENTRY_MAX).map(|(_, id)| timers.leases[id].0);
+        let leases: Vec<_> = due
+            .filter(|lease| is_established || is_overdue(lease))
+            .map(|lease| (lease.id, lease.renewed))
+            .collect();
         (!leases.is_empty()).then_some(Command::Expire { term, leases })
     }
 

@@ -26,6 +26,7 @@
 //! | when a lease expires | `leases` |
 //! | when history is compacted and swept | `retention` |
 //! | how a leader proposes entries for those three | `chores` |
+//! | what those timers carry over a restart | `saved` |
 //! | whether a peer's data directory is stale, or of another cluster | [`admission`] |
 //! | whether a member's keys are corrupt | `integrity` |
 //! | with which members a cluster starts, given only their addresses | [`seeds`] |
@@ -66,6 +67,7 @@ mod recorded;
 mod requests;
 mod retention;
 mod rules;
+mod saved;
 pub mod seeds;
 mod snapshots;
 mod steward;
@@ -102,6 +104,7 @@ use self::requests::Requests;
 use self::retention::History;
 pub use self::retention::{Keep, Retention};
 pub use self::rules::{Rules, Shipped};
+pub(crate) use self::saved::SavedTimers;
 use self::snapshots::SnapshotFiles;
 pub use self::steward::Repair;
 use self::steward::Steward;
@@ -184,6 +187,8 @@ pub struct Config {
     pub is_sharded: bool,
     /// The region that this member publishes.
     pub region: Option<Region>,
+    /// What the previous run on this log has saved. With it, the host's time must start at zero.
+    pub(crate) timers: SavedTimers,
 }
 
 impl Config {
@@ -206,6 +211,7 @@ impl Config {
             is_spare: false,
             is_sharded: false,
             region: None,
+            timers: SavedTimers::default(),
         }
     }
 }
@@ -269,8 +275,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             levels: Levels::new(
                 config.max_level > Level::FIRST && replica.node().applied_index() == Index::ZERO,
             ),
-            lease_timers: LeaseTimers::default(),
-            history: History::default(),
+            lease_timers: LeaseTimers::resume(config.timers.ticks, config.timers.since_tick),
+            history: History::resume(&config),
             chores: Chores::default(),
             steward: Steward::default(),
             placement: Placement::default(),

@@ -8,7 +8,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{ApplyWork, Effect, Host, Output, Reply, Rules, Ticket};
+use super::{ApplyWork, Config, Effect, Host, Output, Reply, Rules, SavedTimers, Ticket};
 use crate::kv::Revision;
 use crate::machine::{Command, Report, Usage};
 use crate::replica;
@@ -38,7 +38,9 @@ pub(super) struct History {
     revision: Revision,
     compacted: Option<Revision>,
     usage: Usage,
-    /// The revision at earlier times, oldest first.
+    /// For how long earlier runs have sampled. The host's time plus this is the uptime.
+    earlier_uptime: Duration,
+    /// The revision at earlier uptimes, oldest first.
     samples: VecDeque<(Duration, Revision)>,
     /// The compacted revision whose sweep is complete.
     swept: Option<Revision>,
@@ -54,6 +56,19 @@ enum Sweep {
 }
 
 impl History {
+    pub(super) fn resume(config: &Config) -> History {
+        let Some(Keep::Period(_)) = config.retention.keep else { return History::default() };
+        let SavedTimers { uptime, samples, .. } = &config.timers;
+        let samples = samples.iter().map(|(at, revision)| (*at.min(uptime), *revision)).collect();
+        History { earlier_uptime: *uptime, samples, ..History::default() }
+    }
+
+    /// The uptime and the samples, if any history waits for its period to pass.
+    pub(super) fn progress(&self, now: Duration) -> Option<(Duration, Vec<(Duration, Revision)>)> {
+        (!self.samples.is_empty() && self.revision > self.compacted.unwrap_or(Revision::FIRST))
+            .then(|| (self.earlier_uptime + now, self.samples.iter().copied().collect()))
+    }
+
     pub(super) fn follow(&mut self, report: &Report) {
         (self.revision, self.compacted, self.usage) = (report.revision, report.meta.compacted, report.usage);
     }
@@ -141,12 +156,12 @@ impl History {
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn due_compaction(&self) -> Option<Command> {
-        self.history.due(self.config.retention, self.now).map(Command::Compact)
+        self.history.due(self.config.retention, self.history.earlier_uptime + self.now).map(Command::Compact)
     }
 
     pub(super) fn advance_sweep(&mut self, out: &mut Output) {
         if let Some(Keep::Period(period)) = self.config.retention.keep {
-            self.history.sample(period, self.now);
+            self.history.sample(period, self.history.earlier_uptime + self.now);
         }
         self.history.sweep(self.now, self.config.timeouts.heartbeat, &mut out.effects);
     }

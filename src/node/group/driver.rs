@@ -24,6 +24,7 @@ use super::clock::Clock;
 use super::pulse::Pulse;
 use super::recorder::Recorder;
 use super::snapshot_worker::Job;
+use super::timers::TimerFile;
 use super::waiters::{Waiter, Waiters};
 use crate::handoff::{Publisher, Receiver, Responder, Sender, Wakeups, Watch, answer};
 use crate::host::admission::LogPosition;
@@ -82,6 +83,7 @@ pub(super) struct Channels {
     pub(super) status: Publisher<u64, Arc<RaftStatus>>,
     /// This member's durable position while it leads, for the transport to send to the peers.
     pub(super) position: Publisher<LogPosition, ()>,
+    pub(super) timers: TimerFile,
     /// How long a sample may wait for a heartbeat to wake the loop.
     pub(super) sample_slack: Duration,
     pub(super) heartbeat: Duration,
@@ -191,7 +193,7 @@ impl<R: Rules> Driver<R> {
                 return;
             }
             self.follow_disk();
-            self.sample_threads();
+            let has_sampled = self.sample_threads();
             self.cancel_abandoned();
             reports.drain(..).for_each(|report| self.step(report));
             self.backlog.applied(self.host.replica().node().applied_index());
@@ -204,6 +206,9 @@ impl<R: Rules> Driver<R> {
             self.publish();
             self.execute();
             self.recorder.flush();
+            if has_sampled {
+                self.channels.timers.save(self.host.saved_timers(), &self.channels.process);
+            }
             // A busy loop never waits, but it must notice a shutdown.
             consume_budget().await;
         }
@@ -222,9 +227,11 @@ impl<R: Rules> Driver<R> {
         }
     }
 
-    fn sample_threads(&mut self) {
+    /// Returns whether a sample was due.
+    fn sample_threads(&mut self) -> bool {
         let now = Instant::now();
-        if self.sample_at <= now {
+        let is_due = self.sample_at <= now;
+        if is_due {
             self.sample_at = now + SAMPLE_INTERVAL;
             self.clock.align();
             let mut are_stuck: [bool; Thread::ALL.len()] =
@@ -236,6 +243,7 @@ impl<R: Rules> Driver<R> {
                 self.channels.running.0.pulse.is_stuck(&mut self.store_sample);
             self.step(Input::Stuck(are_stuck));
         }
+        is_due
     }
 
     /// Keeps the host from retrying for clients that have gone.

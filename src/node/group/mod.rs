@@ -28,6 +28,7 @@ pub(crate) mod pulse;
 pub mod recorder;
 mod snapshot_worker;
 pub(super) mod thread;
+mod timers;
 pub(super) mod waiters;
 
 use std::collections::BTreeMap;
@@ -203,6 +204,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             }
             None => Recorder::default(),
         };
+        let timers = timers::TimerFile::open(&directory, wal.id());
         let (report, reports) = queue(UNBOUNDED);
         let guard = Guard::spawn(directory.tracker(), report.clone(), process)?;
         let pulses: [Arc<Pulse>; Thread::ALL.len()] = Default::default();
@@ -337,6 +339,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             forwarded_changes,
             status,
             position,
+            timers,
             sample_slack: SAMPLE_INTERVAL.max(client.poll_interval(SAMPLE_INTERVAL) - SAMPLE_INTERVAL),
             heartbeat: client.timeouts.heartbeat,
             verdicts: client.verdicts.clone(),
@@ -352,6 +355,7 @@ impl<R: Rules> Standby<R> {
     pub(crate) fn start(self, config: host::Config, process: &Process) -> Driver<R> {
         let Standby { replica, roster, channels, recorder } = self;
         let mut output = Output { effects: Vec::new(), journal: recorder.is_on().then(Vec::new) };
+        let config = host::Config { timers: channels.timers.saved.clone(), ..config };
         let host = Host::start(Duration::ZERO, config, replica, roster, &mut output);
         Driver::new((host, output), channels, recorder, Arc::clone(&process.metrics))
     }

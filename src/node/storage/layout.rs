@@ -41,6 +41,8 @@ const FIXED_NAMES: &[&str] = &[
     "snapshot-writing",
     "spare",
     "spare-writing",
+    "timers",
+    "timers-writing",
     "told",
     "told-writing",
 ];

@@ -16,7 +16,7 @@ use crate::codec::from_bytes;
 use crate::codec::packet::{open_snapshot_file, snapshot_file};
 use crate::host::admission::{Admission, Incarnation, LogPosition, Record};
 use crate::host::metadata::Roster;
-use crate::host::{ApplyWork, Host, Input, Packet, ReplicaInput, Rules, SnapshotWork};
+use crate::host::{ApplyWork, Host, Input, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork};
 use crate::machine::watch::{Message, Watchers};
 use crate::machine::{self, Command, Level, Machine, Meta, Snapshot, TableEngine};
 use crate::raft::{Bytes, Entry, EntryId, Index, NodeId, Payload, Raft};
@@ -52,6 +52,7 @@ pub(super) struct Directory {
     pub(super) disk: Disk<Bytes>,
     pub(super) record: Record,
     pub(super) positions: BTreeMap<NodeId, LogPosition>,
+    pub(super) timers: SavedTimers,
     /// The last applied entry, as far as the member remembers it.
     pub(super) applied: EntryId,
     /// How often the member has run from this directory. Only the checks use it.

@@ -25,3 +25,4 @@ mod space;
 mod stalls;
 mod strangers;
 mod threads;
+mod timers;

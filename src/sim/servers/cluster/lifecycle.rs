@@ -12,7 +12,7 @@ use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::codec::to_bytes;
 use crate::host::admission::{Admission, Answer, Claim, Identity, Incarnation, LogPosition, Record, Refusal};
 use crate::host::metadata::{Metadata, Roster};
-use crate::host::{Config, Host, Input, Output, Packet, Rules};
+use crate::host::{Config, Host, Input, Output, Packet, Rules, SavedTimers};
 use crate::kv::{Command, Op};
 use crate::machine::watch::Watchers;
 use crate::machine::{self, Level, Machine, TableEngine};
@@ -32,7 +32,14 @@ fn metadata(id: NodeId) -> Metadata {
 
 fn new_directory(id: NodeId, number: u64, log: Durable<Bytes>) -> Directory {
     let record = Record::new(Identity { cluster: 1, member: id }, number);
-    Directory { disk: Disk::new(log), record, positions: BTreeMap::new(), applied: EntryId::ZERO, runs: 0 }
+    Directory {
+        disk: Disk::new(log),
+        record,
+        positions: BTreeMap::new(),
+        timers: SavedTimers::default(),
+        applied: EntryId::ZERO,
+        runs: 0,
+    }
 }
 
 impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
@@ -123,6 +130,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             is_spare,
             is_sharded,
             region: self.region(id).filter(|_| !is_old).map(region_name),
+            timers: directory.timers.clone(),
             ..config
         };
         let mut output = Output::default();
@@ -280,9 +288,10 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         let Some(server) = self.server_mut(id) else { return false };
         let Some(process) = server.process.take() else { return false };
         server.directory.disk.crash::<FaithfulDisk>(keep);
-        // The positions are not synced either, so they share the fate of the log's tail.
+        // The positions and the timers are not synced either, so they share the fate of the log's tail.
         if keep > 0 {
             server.directory.positions.clone_from(process.admission.positions());
+            server.directory.timers = process.host.saved_timers();
         }
         self.checker.abandon(id);
         for watch in self.watches.values_mut() {

@@ -1,0 +1,86 @@
+//! Keeps the host's [`SavedTimers`] in the file `timers`.
+//!
+//! The file and its thread exist only once a timer has run. Updates are not synced and errors are ignored, because an
+//! older or missing value is safe.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::handoff::{Receiver, Sender, block_on, queue};
+use crate::host::SavedTimers;
+use crate::kv::Revision;
+use crate::node::process::Process;
+use crate::node::storage::disk::Disk;
+use crate::node::storage::disk::any::AnyDisk;
+use crate::node::storage::two_slot::TwoSlotFile;
+
+const FILE: &str = "timers";
+const MAGIC: &[u8; 8] = b"DKVTIME1";
+
+/// The event loop's handle of the file.
+pub(super) struct TimerFile {
+    log: u64,
+    pub(super) saved: SavedTimers,
+    updates: Sender<Vec<u8>>,
+    /// What the thread needs, until it starts.
+    unstarted: Option<(AnyDisk, Receiver<Vec<u8>>)>,
+}
+
+impl TimerFile {
+    /// Reads what was saved beside the log with this id.
+    pub(super) fn open<D: Disk<File: Send> + Send + Sync + 'static>(disk: &Arc<D>, log: u64) -> TimerFile {
+        let (disk, (updates, received)) = (AnyDisk::new(Arc::clone(disk)), queue(1));
+        let found = TwoSlotFile::open(&disk, FILE).ok().flatten();
+        let saved = found.and_then(|(_, content)| decode(&content, log).ok()).unwrap_or_default();
+        TimerFile { log, saved, updates, unstarted: Some((disk, received)) }
+    }
+
+    /// Begins an update, unless nothing has changed or an update still waits.
+    pub(super) fn save(&mut self, timers: SavedTimers, process: &Process) {
+        if timers == self.saved || self.updates.push(encode(&timers, self.log)).is_err() {
+            return;
+        }
+        self.saved = timers;
+        if let Some((disk, updates)) = self.unstarted.take() {
+            drop(process.spawn("timers", move || {
+                write_all(&disk, updates);
+                Ok(())
+            }));
+        }
+    }
+}
+
+fn write_all(disk: &AnyDisk, mut updates: Receiver<Vec<u8>>) {
+    let (mut file, mut batch) =
+        (TwoSlotFile::open(disk, FILE).ok().flatten().map(|(file, _)| file), Vec::new());
+    while block_on(updates.take(&mut batch)).is_ok() {
+        for content in batch.drain(..) {
+            match &mut file {
+                Some(file) => drop(file.write(&content)),
+                None => file = TwoSlotFile::create(disk, FILE, &content).ok(),
+            }
+        }
+    }
+}
+
+fn encode(timers: &SavedTimers, log: u64) -> Vec<u8> {
+    let (mut bytes, nanos) = (MAGIC.to_vec(), |time: Duration| time.as_nanos() as u64);
+    let head = [log, timers.ticks, nanos(timers.since_tick), nanos(timers.uptime)];
+    let samples = timers.samples.iter().flat_map(|(at, revision)| [nanos(*at), revision.0]);
+    head.into_iter().chain(samples).for_each(|word| bytes.put_u64(word));
+    bytes
+}
+
+/// The file of another log or of an unknown version counts as empty.
+fn decode(content: &[u8], log: u64) -> Result<SavedTimers, DecodeError> {
+    let (mut reader, mut timers) = (Reader::new(content), SavedTimers::default());
+    if reader.take(MAGIC.len())? == MAGIC && reader.u64()? == log {
+        timers.ticks = reader.u64()?;
+        [timers.since_tick, timers.uptime] = [reader.u64()?, reader.u64()?].map(Duration::from_nanos);
+        while let Ok(at) = reader.u64() {
+            timers.samples.push((Duration::from_nanos(at), Revision(reader.u64()?)));
+        }
+    }
+    Ok(timers)
+}

@@ -1,0 +1,116 @@
+//! Timers that are longer than a member's runs or a leader's terms. The simulated cluster checks that no lease ends early.
+
+use std::time::{Duration, Instant};
+
+use dkv::host::Shipped;
+use dkv::machine::ReferenceEngine;
+use dkv::raft::NodeId;
+use dkv::sim::servers::{Action, Call, Cluster, Release, Settings};
+
+use crate::release::program::{Program, eventually, initial_cluster};
+use crate::server::free_port;
+
+const STEP: Duration = Duration::from_millis(100);
+const LEASE: u64 = 1000;
+
+/// Simulated servers at the latest feature level. Member 1 leads at first.
+pub(super) struct Servers(pub(super) Cluster<ReferenceEngine, Shipped>);
+
+impl Servers {
+    pub(super) fn start(mut settings: Settings) -> Servers {
+        settings.release = Release::Latest;
+        let mut servers = Servers(Cluster::new(settings, ReferenceEngine::default(), 1));
+        servers.pass(15);
+        servers
+    }
+
+    /// Performs an action, and all work that follows from it.
+    pub(super) fn perform(&mut self, action: Action) {
+        self.0.perform(action);
+        while self.0.next_in_order().is_some_and(|next| self.0.perform(next)) {}
+        assert_eq!(self.0.violation(), None);
+    }
+
+    /// Lets tenths of a second pass.
+    pub(super) fn pass(&mut self, steps: u64) {
+        (0..steps).for_each(|_| self.on_all(|id| Action::Elapse(id, STEP)));
+    }
+
+    fn on_all(&mut self, action: impl Fn(NodeId) -> Action) {
+        Vec::from_iter(self.0.members()).into_iter().for_each(|id| self.perform(action(id)));
+    }
+
+    fn with_lease(members: u64) -> Servers {
+        let mut servers = Servers::start(Settings::new(members));
+        servers.perform(Action::Call(NodeId(1), LEASE, Call::Grant(10)));
+        assert_eq!(servers.0.leases().count(), 1);
+        servers
+    }
+
+    fn restart(&mut self, round: u64) {
+        self.on_all(|id| Action::Crash(id, usize::MAX));
+        self.on_all(|id| Action::Start(id, round << 8 | id.0));
+        while self.0.leader().is_none() {
+            self.pass(1);
+        }
+    }
+}
+
+#[test]
+fn a_lease_ends_while_all_members_keep_restarting() {
+    for (members, steps) in [(1, 40), (1, 8), (3, 30)] {
+        let mut servers = Servers::with_lease(members);
+        for round in 0..250 / steps {
+            servers.pass(steps);
+            servers.restart(round);
+        }
+        assert_eq!(servers.0.leases().count(), 0, "{members} members, runs of {steps} steps");
+    }
+}
+
+#[test]
+fn a_lease_that_is_renewed_late_survives_restarts() {
+    let mut servers = Servers::with_lease(1);
+    for round in 1..=30 {
+        servers.restart(round);
+        servers.pass(32);
+        if round % 3 == 0 {
+            servers.perform(Action::Call(NodeId(1), round, Call::Renew(LEASE)));
+        }
+    }
+    assert_eq!(servers.0.leases().count(), 1);
+}
+
+#[test]
+fn a_lease_ends_while_leadership_keeps_moving() {
+    let mut servers = Servers::with_lease(2);
+    for round in 0..75 {
+        let [from, to] = [round, round + 1].map(|turn| NodeId(1 + turn % 2));
+        servers.pass(4);
+        servers.perform(Action::Call(from, round, Call::Transfer(to)));
+        assert_eq!(servers.0.leader(), Some(to));
+    }
+    assert_eq!(servers.0.leases().count(), 0);
+}
+
+#[test]
+fn a_member_that_is_killed_again_and_again_compacts_and_advances_the_lease_clock() {
+    let dkv = Program::current("saved-timers");
+    let flags = format!("{} --auto-compaction-retention 4s", initial_cluster(&[("a", free_port())]));
+    let (member, begun) = (dkv.serve("a", &flags, &[]), Instant::now());
+    for line in ["put key old", "put key new", "lease grant 600"] {
+        dkv.retry(&member, line);
+    }
+    drop(member);
+    eventually("a compaction and a tick", || {
+        let member = dkv.serve("a", &flags, &[]);
+        // The length of a run is the fault: it is shorter than both timers.
+        std::thread::sleep(Duration::from_millis(1500));
+        let read = dkv.run(&format!("get key --rev 2 --endpoints {}", member.endpoint()));
+        let is_compacted = String::from_utf8_lossy(&read.stderr).contains("compacted");
+        let has_ticked =
+            String::from_utf8_lossy(&dkv.run("wal dump a").stdout).contains("lease clock from 0");
+        assert!(begun.elapsed().as_secs() >= 4 || !(is_compacted || has_ticked), "a timer was early");
+        (is_compacted && has_ticked).then_some(())
+    });
+}
