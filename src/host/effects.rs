@@ -127,6 +127,8 @@ pub enum Input {
     },
     /// A peer has connected, and agrees to this feature level. This comes before the packets of that connection.
     PeerLevel(NodeId, Level),
+    /// A connection to or from this peer has been replaced. The packets on the old one may be lost.
+    Reconnected(NodeId),
     /// Gossip reports these members as dead. This replaces the previous hints.
     Hints(BTreeSet<NodeId>),
     /// These members of a [sharded](super::Config::is_sharded) cluster hold no replica of a data group.

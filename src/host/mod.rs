@@ -382,6 +382,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::Machine(report) => self.take_machine_report(&report),
             Input::Swept { is_complete } => self.history.take_swept(is_complete, self.now),
             Input::PeerLevel(peer, level) => _ = self.levels.of_peers.insert(peer, level),
+            Input::Reconnected(peer) => self.repeat_forwards(peer, out),
             Input::Hints(dead) => self.steward.hinted = dead,
             Input::Released(members) => self.steward.released = members,
             Input::DiskFull(is_full) => self.full_disk.is_full = is_full,

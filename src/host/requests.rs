@@ -22,9 +22,10 @@ use core::time::Duration;
 
 use super::chores::Chore;
 use super::forwards::Forwards;
-use super::{Effect, Host, Leadership, Outcome, Output, Repair, ReplicaInput, Rules, Ticket};
+use super::{Effect, Host, Leadership, Outcome, Output, Packet, Repair, ReplicaInput, Rules, Ticket};
+use crate::machine::Level;
 use crate::raft::{Bytes, MemberChange, NodeId, Refusal, RequestId, Term};
-use crate::replica::{self, Failure};
+use crate::replica::{self, Failure, Forward};
 
 /// Names a request in the table. Keys ascend, and so do the deadlines of their requests.
 pub(super) type Key = u64;
@@ -94,7 +95,10 @@ impl Requests {
 
     pub(super) fn deadline(&self) -> Option<Duration> {
         let oldest = self.pending.first_key_value().map(|(_, pending)| pending.deadline);
-        [oldest, self.retry_at, self.grace_until].into_iter().flatten().min()
+        [oldest, self.retry_at, self.grace_until, self.forwards.doubted.map(|(_, until)| until)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Whether an entry of `term` is applied.
@@ -331,6 +335,27 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
+    /// Recovers the [forwards](super::forwards) that a broken connection with `peer` may have lost.
+    pub(super) fn repeat_forwards(&mut self, peer: NodeId, out: &mut Output) {
+        let (leader, from) = (self.node().leader(), self.node().id());
+        let Requests { forwards, attempts, pending, .. } = &mut self.requests;
+        let Some(&last) = forwards.in_flight.last().filter(|_| leader == Some(peer)) else { return };
+        forwards.doubted = Some((last, self.now + self.config.timeouts.election));
+        // With a full disk, release 0.1.0 refuses the copy of a forward that it has accepted.
+        if self.levels.of_peers.get(&peer).is_none_or(|level| *level == Level::FIRST) {
+            return;
+        }
+        for &request in &forwards.in_flight {
+            if let Some(Pending {
+                operation: Operation::Propose(command), forwarded_in: Some(term), ..
+            }) = attempts.get(&request).and_then(|key| pending.get(key))
+            {
+                let forward = Forward::Propose { request, term: *term, command: command.clone() };
+                out.effects.push(Effect::Send(Packet::Forward { from, to: peer, forward }));
+            }
+        }
+    }
+
     /// Gives up on requests that have waited too long, and retries the parked ones when it is time.
     pub(super) fn expire_requests(&mut self, out: &mut Output) {
         let now = self.now;
@@ -344,6 +369,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             let is_orphan = |pending: &Pending| pending.forwarded_in.is_some_and(|term| term < *applied_term);
             let orphans = pending.iter().filter(|(_, pending)| is_orphan(pending)).map(|(key, _)| *key);
             orphans.collect::<Vec<_>>().into_iter().for_each(|key| self.give_up(key, out));
+        }
+        if let Some((last, _)) = self.requests.forwards.doubted.take_if(|(_, until)| *until <= now) {
+            let Requests { forwards, attempts, .. } = &self.requests;
+            let lost = forwards.in_flight.range(..=last).filter_map(|request| attempts.get(request).copied());
+            lost.collect::<Vec<_>>().into_iter().for_each(|key| self.give_up(key, out));
         }
         let has_leader = self.node().leader().is_some();
         let requests = &mut self.requests;

@@ -182,6 +182,8 @@ pub enum Action {
     Drop(Link),
     /// Send the oldest packet of a link again, behind the others.
     Duplicate(Link),
+    /// Tell the first member that a connection with the second has been replaced.
+    Reconnect(NodeId, NodeId),
     /// Cut a link, or restore it.
     Cut(Link, bool),
     /// Let a member's worker do its next piece of work.
@@ -236,6 +238,7 @@ impl fmt::Display for Action {
             Action::Deliver((from, to), 0) => write!(f, "deliver {from} -> {to}"),
             Action::Deliver((from, to), ahead) => write!(f, "deliver {from} -> {to}, overtaking {ahead}"),
             Action::Drop((from, to)) => write!(f, "drop {from} -> {to}"),
+            Action::Reconnect(at, peer) => write!(f, "reconnect {at} with {peer}"),
             Action::Duplicate((from, to)) => write!(f, "duplicate {from} -> {to}"),
             Action::Cut((from, to), true) => write!(f, "cut {from} -> {to}"),
             Action::Cut((from, to), false) => write!(f, "restore {from} -> {to}"),

@@ -16,6 +16,7 @@ pub(crate) mod lost_directory;
 mod passing_conditions;
 mod refused_starts;
 pub(crate) mod replies;
+mod resets;
 mod restarts;
 pub(crate) mod restore;
 mod settings;

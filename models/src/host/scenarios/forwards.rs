@@ -2,8 +2,9 @@
 
 use dkv::raft::Refusal;
 use dkv::replica::Failure;
-use dkv::sim::servers::Action::{Abandon, Call, Cut, Elapse};
+use dkv::sim::servers::Action::{Abandon, Call, Cut, Elapse, Reconnect};
 use dkv::sim::servers::Call::{Transfer, Write};
+use dkv::sim::servers::Release;
 
 use super::Step::Now;
 use super::{A, B, C, DEFAULT, REQUEST_TIMEOUT, Scenario};
@@ -46,5 +47,17 @@ pub(super) const NEW_LEADER: Scenario = Scenario {
     sequences: &[&[Now(Call(B, 1, Write))], &[Now(Call(A, 3, Transfer(C)))]],
     is_in_order: true,
     must_succeed: &[1],
+    ..DEFAULT
+};
+
+pub(super) const RECONNECTION: Scenario = Scenario {
+    name: "host-window-reconnect",
+    pinned: (128, 219),
+    reason: "a follower repeats a lost forward, and then one that the leader may have taken",
+    releases: &[Release::Latest; 2],
+    forwards_max: Some(1),
+    prelude: &[Cut((B, A), true), Call(B, 1, Write), Cut((B, A), false)],
+    sequences: &[&[Now(Call(B, 2, Write))], &[Now(Reconnect(B, A)), Now(Reconnect(B, A))]],
+    must_succeed: &[1, 2],
     ..DEFAULT
 };

@@ -132,7 +132,7 @@ const DEFAULT: Scenario = Scenario {
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 50] = [
+pub static SCENARIOS: [Scenario; 51] = [
     Scenario {
         name: "host-restart",
         pinned: (16_985, 33_960),
@@ -378,6 +378,7 @@ pub static SCENARIOS: [Scenario; 50] = [
     forwards::WINDOW,
     forwards::TIMEOUT,
     forwards::NEW_LEADER,
+    forwards::RECONNECTION,
     leases::RENEWAL,
     leases::PAUSE,
     leases::OLD_LEADER,

@@ -1,6 +1,6 @@
 //! The incoming connections of one group: handshakes, admission, RPCs, and the packets of admitted peers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
@@ -15,10 +15,11 @@ use super::port::Opening;
 use super::{FRAME_HEADER_BYTES, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, position};
 use crate::codec::{crc32c, from_bytes};
 use crate::handoff::{Publisher, Refused, Sender, watch};
-use crate::host::Packet;
 use crate::host::admission::{Answer, Identity, LogPosition, PEERS_MAX};
+use crate::host::{Input, Packet};
 use crate::machine::Level;
 use crate::node::client::Client;
+use crate::node::group::driver::Call;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::monitor::metrics::Metrics;
@@ -82,7 +83,7 @@ impl Acceptor {
         mut connections: mpsc::Receiver<(Stream, Opening)>,
         mut publisher: Publisher<u64, Advertised>,
     ) {
-        let (mut advertised, mut version) = (BTreeMap::new(), 0);
+        let (mut advertised, mut version, mut connected) = (BTreeMap::new(), 0, BTreeSet::new());
         let (acceptor, mut handshakes, mut receivers) = (Arc::new(self), JoinSet::new(), JoinSet::new());
         loop {
             tokio::select! {
@@ -99,6 +100,9 @@ impl Acceptor {
                     if advertised.insert(peer, address.clone()).as_ref() != Some(address) {
                         version += 1;
                         publisher.publish(version, Arc::new(advertised.clone()));
+                    }
+                    if connection.hello.lane == Lane::Packets && !connected.insert(peer) {
+                        drop(acceptor.client.calls.push(Call::Input(Input::Reconnected(peer))));
                     }
                     while receivers.try_join_next().is_some() {}
                     if receivers.len() < RECEIVERS_MAX {

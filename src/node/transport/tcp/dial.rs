@@ -13,11 +13,12 @@ use tokio::time::{sleep, timeout};
 use super::{HANDSHAKE_TIMEOUT, put_frame, put_position};
 use crate::codec::Wire;
 use crate::handoff::{Receiver, Sender, Watch};
-use crate::host::Packet;
 use crate::host::address::Address;
 use crate::host::admission::{Incarnation, LogPosition};
+use crate::host::{Input, Packet};
 use crate::node::client::Client;
 use crate::node::error::ServerError;
+use crate::node::group::driver::Call;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::process::{Event, Process};
@@ -188,8 +189,11 @@ impl Dialer {
     /// Sends a queue's packets, reconnecting as needed, until the queue closes or the peer is removed.
     pub(super) async fn send_all(self: Arc<Self>, Outgoing { to, lane, mut packets }: Outgoing) {
         let send = async {
-            let mut last_address = None;
+            let (mut last_address, mut was_connected) = (None, false);
             while let Some((link, version)) = self.reconnect(to, lane, &mut last_address).await {
+                if std::mem::replace(&mut was_connected, true) && lane == Lane::Packets {
+                    drop(self.client.calls.push(Call::Input(Input::Reconnected(to))));
+                }
                 if self.stream_packets(link, version, (to, lane), &mut packets).await.is_ok() {
                     return;
                 }

@@ -242,6 +242,8 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
                 };
                 self.links.entry(link).or_default().push_back(copy);
             }
+            Action::Reconnect(at, _) if self.process(at).is_none() => return Ok(false),
+            Action::Reconnect(at, peer) => self.step(at, Input::Reconnected(peer))?,
             Action::Cut(link, true) => {
                 self.links.remove(&link);
                 return Ok(self.cuts.insert(link));
