@@ -12,6 +12,7 @@
 //! | `machine` | applies entries, and stamps local writes |
 //! | `source`, `merge` | reads a batch, and merges one |
 //! | `tidy` | stamps existing keys, collects tombstones, and forgets a prefix |
+//! | `revisit` | returns to the tombstones that a collection had to keep |
 //! | `rules` | the decisions that a checker overrides one at a time |
 //!
 //! # What an executor does
@@ -24,7 +25,7 @@
 //! * The leader proposes [`Command::Merge`] for each batch that [has news](State::has_news) and
 //!   [is not too far ahead](Batch::is_too_far_ahead). If its own pull then differs from the batch's next, it pulls anew.
 //! * From time to time the leader proposes [`Command::Tidy`] if that [is due](State::is_tidy_due), and at once after a
-//!   link or a [`Reply::More`].
+//!   link or a [`Reply::More`]. It also proposes what `revisit` finds.
 //!
 //! # Guarantees
 //!
@@ -41,6 +42,7 @@ mod codec;
 mod machine;
 mod merge;
 mod message;
+mod revisit;
 mod rows;
 mod rules;
 mod source;
@@ -50,6 +52,7 @@ mod tidy;
 
 pub use self::machine::{apply_entry, detach, is_command, unwrap};
 pub use self::message::{Batch, Change, Command, Conflict, Cursor, Pull, Refusal, Reply};
+pub(crate) use self::revisit::revisit;
 pub use self::rows::versions;
 pub use self::rules::{Rules, Shipped};
 pub use self::source::read_batch;

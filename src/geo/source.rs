@@ -61,7 +61,7 @@ fn empty_batch<'a, R: Rules>(state: &'a State, pull: &Pull) -> Result<(&'a Space
 }
 
 /// Adds a change to `size_bytes`, and returns whether it fits into the batch.
-fn fits(change: &Change, size_bytes: &mut usize) -> bool {
+pub(super) fn fits(change: &Change, size_bytes: &mut usize) -> bool {
     let is_first = *size_bytes == 0;
     *size_bytes += change.key.len() + change.version.value.as_ref().map_or(0, |value| value.len());
     is_first || *size_bytes <= BATCH_BYTES

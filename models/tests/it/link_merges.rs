@@ -74,6 +74,9 @@ fn regions_converge_after_restores_and_changes_of_links() {
                 28 => regions.all[a] = backups[b].restored(),
                 _ => _ = regions.work(a, b),
             }
+            for command in regions.all[a].revisits::<SmallBatches>() {
+                regions.execute(a, &command);
+            }
         }
         regions.link(0, 1);
         regions.link(1, 2);
@@ -99,6 +102,33 @@ fn a_cursor_behind_collected_tombstones_gets_a_merge_of_whole_states() {
         (regions.all[2].state().spaces[0].links[0].state_merges, regions.all[2].values().len()),
         (2, 0)
     );
+}
+
+#[test]
+fn a_tombstone_that_a_collection_had_to_keep_is_collected_later() {
+    let mut regions = Regions::new(1);
+    let tombstones = |regions: &Regions| regions.all.each_ref().map(|it| it.state().spaces[0].tombstones);
+    regions.link(0, 1);
+    regions.link(1, 2);
+    (0..5).for_each(|key| drop(regions.execute(2, &write(&format!("/old{key}"), Some("1"), 4))));
+    regions.settle();
+    (0..5).for_each(|key| drop(regions.execute(0, &write(&format!("/{key}"), Some("1"), 5))));
+    // The value comes in an incomplete batch, so no frontier but its writer's covers it.
+    regions.work(0, 1);
+    while regions.work(1, 2) {}
+    regions.execute(2, &write("/0", None, 6));
+    while regions.work(2, 1) | regions.work(1, 2) | regions.work(2, 2) {}
+    assert_eq!(regions.all[2].revisits::<SmallBatches>(), [], "the tombstone is still needed");
+    regions.settle();
+    assert_eq!(tombstones(&regions), [0, 0, 1]);
+
+    let (values, commands) = (regions.all[2].values(), regions.all[2].revisits::<SmallBatches>());
+    for command in commands.iter().chain(&commands) {
+        assert_eq!(regions.execute(2, command), Some(Reply::Merged(Vec::new())));
+    }
+    regions.settle();
+    assert_eq!(tombstones(&regions), [0; 3]);
+    assert!(regions.all.iter().all(|region| region.values() == values));
 }
 
 #[test]

@@ -26,6 +26,7 @@ pub(super) async fn run(client: Client, access: LinkAccess) {
     tokio::select! {
         () = client.stopped() => {}
         () = supervise(&client, access) => {}
+        () = super::tombstones::run(&client) => {}
     }
 }
 

@@ -16,6 +16,7 @@ mod puller;
 mod remote;
 mod source;
 mod status;
+mod tombstones;
 mod user;
 
 use std::hash::{BuildHasher, RandomState};

@@ -134,6 +134,15 @@ impl Region {
             .filter(|batch| state.has_news(batch))
     }
 
+    /// What a leader proposes during one search for the tombstones that collections had to keep.
+    #[must_use]
+    pub fn revisits<R: Rules>(&self) -> Vec<Command> {
+        let step =
+            |after| geo::revisit::<R>(self.machine.engine(), PREFIX.as_bytes(), after).expect(IN_MEMORY);
+        let steps = core::iter::successors(Some(step(0)), |(_, next)| (*next > 0).then(|| step(*next)));
+        steps.filter_map(|(command, _)| command).collect()
+    }
+
     /// The cluster that a restore makes of a backup of this one.
     #[must_use]
     pub fn restored(&self) -> Region {

@@ -1,0 +1,60 @@
+//! Returns to the tombstones that a collection has passed because they were still needed.
+//!
+//! A collection visits each place of the feed once, and every member of feature level 2 must collect alike. But a
+//! tombstone that defeats a merged value moves to the end of the feed. So the leader proposes a merge of its own, with
+//! values that lose to everything. It changes no key, cursor or frontier.
+
+use alloc::vec::Vec;
+
+use super::message::{Batch, Change, Command};
+use super::rows::{Stamped, feed};
+use super::rules::Rules;
+use super::source::fits;
+use super::stamp::{Frontier, Stamp, Version};
+use super::state::State;
+use crate::kv::EngineError;
+use crate::machine::Tables;
+use crate::raft::Bytes;
+
+/// Searches a part of the feed after the place `after`. Returns the command for the tombstones there that are no longer
+/// needed, and the place at which to go on, which is 0 at the end.
+pub(crate) fn revisit<R: Rules>(
+    view: &impl Tables,
+    prefix: &[u8],
+    after: u64,
+) -> Result<(Option<Command>, u64), EngineError> {
+    let state = State::of(view)?;
+    let Some(space) = state.space(prefix) else { return Ok((None, 0)) };
+    let pull = space.links.first().and_then(|link| state.pull(link.peer, prefix));
+    let Some(pull) = pull.filter(|_| !space.is_rolled_back) else { return Ok((None, 0)) };
+    // Every frontier covers this stamp, so the value counts as replaced even if the tombstone is gone by then.
+    let loser = Version { stamp: Stamp::default(), value: Some(Bytes::default()) };
+    let (mut changes, mut size_bytes, mut next) = (Vec::new(), 0, 0);
+    for (visited, listed) in feed(view, space.first_origin, after).enumerate() {
+        let listed = listed?;
+        let change = Change { key: listed.key, version: loser.clone() };
+        if listed.sequence > space.swept {
+            break;
+        } else if visited == R::keys_per_step() || !fits(&change, &mut size_bytes) {
+            next = listed.sequence - 1;
+            break;
+        } else if listed.is_deleted
+            && Stamped::get(view, &change.key)?
+                .is_some_and(|found| space.frontier.covers_all(&found.unsettled))
+        {
+            changes.push(change);
+        }
+    }
+    let batch = Batch {
+        next: pull.cursor.clone(),
+        pull,
+        copied_from: None,
+        changes,
+        is_complete: false,
+        clock: 0,
+        frontier: Frontier::default(),
+        gaps: Vec::new(),
+        acknowledged: 0,
+    };
+    Ok(((!batch.changes.is_empty()).then_some(Command::Merge(batch)), next))
+}
