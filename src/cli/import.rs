@@ -127,12 +127,16 @@ fn describe(progress: &Progress) -> String {
             "the source has compacted a needed revision; comparing all keys again".to_owned()
         }
         Progress::Verifying { keys, total } => format!("verifying: {keys} of {total} keys"),
-        Progress::Finished { revision, keys, leases, behind } => {
+        Progress::Finished { revision, keys, leases, lengthened_leases, behind } => {
+            let lengthened = (*lengthened_leases > 0).then(|| {
+                format!("\nWarning: the target has raised {lengthened_leases} leases to its least TTL, which follows from its --election-timeout")
+            });
             let warning = (*behind > 0).then(|| {
                 format!("\nWarning: the target lacks {behind} later revisions. A client still writes to the source, or leases expire there")
             });
             format!(
-                "finished: the target equals revision {revision} of the source, with {keys} keys and {leases} leases{}",
+                "finished: the target equals revision {revision} of the source, with {keys} keys and {leases} leases{}{}",
+                lengthened.unwrap_or_default(),
                 warning.unwrap_or_default()
             )
         }

@@ -1,6 +1,6 @@
 //! One side of an import: calls that survive the failure of a member, and reading all keys in pages.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost::Message;
 use tokio::task::JoinSet;
@@ -13,18 +13,24 @@ use crate::api::messages::{KeyValue, RangeRequest, RangeResponse, ResponseHeader
 use crate::api::proto::watch_request::RequestUnion;
 use crate::api::proto::{
     Event, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use crate::api::sharded::admin::LIST;
 use crate::client::{ClientError, Endpoints, Failover, TIMEOUT, call, call_streaming, requiring_leader};
 use crate::tools::shards::unless_unsharded;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(super) const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
+
+pub(super) const CONCURRENT_CALLS: usize = 256;
 
 /// The size that a page aims at. A request can limit only the number of keys.
 const PAGE_BYTES: usize = 4 << 20;
 const FIRST_PAGE_KEYS: usize = 16;
 const PAGE_KEYS_MAX: usize = 4096;
+
+/// The granted times to live of leases, in seconds, by id.
+pub(super) type Ttls = BTreeMap<i64, i64>;
 
 pub(super) struct Cluster<'a> {
     side: Side,
@@ -141,12 +147,54 @@ impl<'a> Cluster<'a> {
         Ok(response.leases.iter().map(|lease| lease.id).collect())
     }
 
-    /// Makes one attempt to renew leases, all at once.
-    pub(super) async fn renew(&mut self, ids: &[i64]) -> Result<Vec<LeaseKeepAliveResponse>, ClientError> {
+    /// The content of a key, if it exists.
+    pub(super) async fn get(&mut self, key: &[u8]) -> Result<Option<Content>, Error> {
+        let mut response: RangeResponse =
+            self.call(RANGE, RangeRequest { key: key.to_vec(), ..RangeRequest::default() }).await?;
+        Ok(response.kvs.pop().map(|kv| (kv.value, kv.lease)))
+    }
+
+    /// The granted time to live of each of these leases that exists.
+    pub(super) async fn granted_ttls(&mut self, ids: &[i64]) -> Result<Ttls, Error> {
+        let request = |id| LeaseTimeToLiveRequest { id, keys: false };
+        let found: Vec<LeaseTimeToLiveResponse> = self.call_each(TIME_TO_LIVE, ids, request).await?;
+        Ok(found.iter().map(|lease| (lease.id, lease.granted_ttl)).filter(|(_, ttl)| *ttl > 0).collect())
+    }
+
+    /// The same, and renews them.
+    pub(super) async fn renew(&mut self, ids: &[i64]) -> Result<Ttls, Error> {
+        let found: Vec<LeaseKeepAliveResponse> = self
+            .call_each("/etcdserverpb.Lease/LeaseKeepAlive", ids, |id| LeaseKeepAliveRequest { id })
+            .await?;
+        Ok(found.iter().map(|lease| (lease.id, lease.ttl)).filter(|(_, ttl)| *ttl > 0).collect())
+    }
+
+    /// Makes a call for each lease, many at a time. The responses come in any order.
+    async fn call_each<I: Message + Clone + 'static, O: Message + Default + 'static>(
+        &mut self,
+        method: &'static str,
+        ids: &[i64],
+        request: fn(i64) -> I,
+    ) -> Result<Vec<O>, Error> {
+        let mut responses = Vec::new();
+        for ids in ids.chunks(CONCURRENT_CALLS) {
+            responses.extend(loop {
+                match self.attempt_all(method, ids.iter().copied().map(request)).await {
+                    Ok(responses) => break responses,
+                    Err(error) => self.recover(error).await?,
+                }
+            });
+        }
+        Ok(responses)
+    }
+
+    async fn attempt_all<I: Message + Clone + 'static, O: Message + Default + 'static>(
+        &mut self,
+        method: &'static str,
+        requests: impl Iterator<Item = I>,
+    ) -> Result<Vec<O>, ClientError> {
         let channel = self.failover.channel().await?;
-        let renew =
-            |&id| call(channel.clone(), "/etcdserverpb.Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id });
-        let calls = JoinSet::from_iter(ids.iter().map(renew));
+        let calls = JoinSet::from_iter(requests.map(|request| call(channel.clone(), method, request)));
         let answers = timeout(TIMEOUT, calls.join_all()).await.map_err(|_| self.failover.timed_out())?;
         let responses =
             answers.into_iter().collect::<Result<_, _>>().map_err(|status| self.members.failed(status))?;

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `cluster` | calls with retries, and reading all keys in pages |
 //! | `batch` | groups changes into transactions |
-//! | `leases` | copies leases and keeps them alive |
+//! | `leases` | copies leases, keeps them alive, and compares them |
 
 mod batch;
 mod cluster;
@@ -98,7 +98,7 @@ pub(crate) enum Progress {
     Reconnecting { side: Side, reason: String },
     Compacted,
     Verifying { keys: i64, total: i64 },
-    Finished { revision: i64, keys: i64, leases: usize, behind: i64 },
+    Finished { revision: i64, keys: i64, leases: usize, lengthened_leases: usize, behind: i64 },
 }
 
 type Report<'a> = &'a dyn Fn(Progress);
@@ -167,13 +167,16 @@ impl Import<'_> {
         self.applied = self.source.revision().await?;
         self.compare(Pass::Copy).await?;
         self.follow().await?;
+        let originals = self.correct_leases().await?;
         let keys = self.compare(Pass::Verify).await?;
+        let (leases, lengthened_leases) = self.verify_leases(&originals).await?;
         self.check_target().await?;
         let behind = self.source.revision().await? - self.applied;
         (self.plan.report)(Progress::Finished {
             revision: self.applied,
             keys,
-            leases: self.leases.count(),
+            leases,
+            lengthened_leases,
             behind,
         });
         Ok(())

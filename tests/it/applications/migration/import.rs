@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use super::{Process, Server, dkv, eventually, fails, parse, scratch, succeeds};
+use crate::release::program::http;
 
 fn import(source: &Server, target: &Server, flags: &str) -> Command {
     let from = source.credentials.replace("--", "--from-");
@@ -119,4 +120,40 @@ fn an_import_recovers_from_a_compaction() {
     eventually("the notice", || running.errors().contains("finishing").then_some(()).ok_or(String::new()));
     running.interrupt();
     assert_eq!(running.wait().code(), Some(130));
+}
+
+fn grant_with_id(server: &Server, id: u8, ttl_seconds: u32) {
+    let port = server.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("it has a port");
+    let body = format!(r#"{{"ID":{id},"TTL":{ttl_seconds}}}"#);
+    assert_eq!(http(port, "POST /v3/lease/grant", "", &body).status, "200");
+}
+
+#[test]
+fn an_import_compares_the_leases_themselves() {
+    let Some(scratch) = scratch("leases") else { return };
+    let (target, etcd) = (Server::dkv(&scratch.0, "dkv", ""), Server::etcd(&scratch.0, "etcd"));
+    (1..=4).for_each(|id| grant_with_id(&etcd, id, 1000));
+    etcd.run("put first value --lease 1");
+    grant_with_id(&target, 1, 2000);
+    let mut running = Process::start("the import", &mut import(&etcd, &target, "--overwrite --json"));
+    wait_until_caught_up(&mut running, &etcd);
+    for id in [2, 3] {
+        etcd.run(&format!("lease revoke {id}"));
+        grant_with_id(&etcd, id, 3000);
+    }
+    etcd.run("put second value --lease 2");
+    target.run("lease revoke 4");
+    running.interrupt();
+    assert!(running.wait().success(), "{}", running.errors());
+    assert_equal(&etcd, &target);
+    let granted = |id| parse(&target.run(&format!("lease timetolive {id} -w json")))["granted-ttl"].clone();
+    assert_eq!([1, 2, 3, 4].map(granted), [1000, 3000, 3000, 1000]);
+
+    // A lease without keys takes no revision.
+    let mut running = Process::start("the import", &mut import(&etcd, &target, "--overwrite --json"));
+    wait_until_caught_up(&mut running, &etcd);
+    target.grant(1000);
+    running.interrupt();
+    assert_eq!(running.wait().code(), Some(1));
+    assert!(running.errors().contains("the target has changed"));
 }
