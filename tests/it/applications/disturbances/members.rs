@@ -1,5 +1,6 @@
 //! A cluster of etcd or of dkv, with the same flags, and the commands that connect to its first member.
 
+use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -113,6 +114,13 @@ impl Members {
             .lines()
             .map(str::to_owned)
             .collect()
+    }
+
+    pub(super) fn set_password(&self) {
+        let file = self.scratch.0.join("password");
+        fs::write(&file, "secret\n").expect("there is space");
+        let mut passwd = self.etcdctl_as("root:secret", "user passwd app --interactive=false");
+        eventually("the password", || run(passwd.stdin(File::open(&file).expect("the file exists"))));
     }
 
     pub(super) fn etcdctl(&self, line: &str) -> Process {

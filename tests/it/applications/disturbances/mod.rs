@@ -34,6 +34,8 @@ enum Step {
     /// A waiter cannot resume a watch from before a compaction, even on etcd. So no restart may follow this step.
     Compact,
     ExpireTokens,
+    /// Sets the clients' password again, unchanged, which revokes their tokens.
+    SetPassword,
     /// This many new clients connect and write at once.
     Burst(usize),
     /// Keeps several outages from adding up to a lease's TTL.
@@ -67,6 +69,7 @@ fn disturb(step: Step, members: &mut Members, clients: &mut Clients) {
         }
         Compact => drop(members.as_root(&format!("compact --physical {}", clients.revision))),
         ExpireTokens => assert!(members.etcd3gw(&format!("expire {TOKEN_TTL}")).wait().success()),
+        SetPassword => members.set_password(),
         Burst(count) => {
             for mut writer in Vec::from_iter((0..count).map(|_| members.etcdctl(&format!("put {KEY} burst"))))
             {
@@ -122,7 +125,7 @@ fn clients_survive_the_outages_of_a_cluster() {
 
 #[test]
 fn users_survive_a_restart_and_the_expiry_of_their_tokens() {
-    compare(Setup { members: 1, has_users: true }, &[Crash(1), Compact, ExpireTokens, Burst(8)]);
+    compare(Setup { members: 1, has_users: true }, &[Crash(1), Compact, SetPassword, ExpireTokens, Burst(8)]);
 }
 
 #[test]
@@ -138,7 +141,9 @@ fn clients_survive_all_disturbances_in_every_setup() {
             }
             let mut steps = Vec::from_iter(outages.into_iter().flat_map(|outage| [outage, AwaitRenewals]));
             steps.push(Compact);
-            steps.extend(has_users.then_some(ExpireTokens));
+            if has_users {
+                steps.extend([SetPassword, ExpireTokens]);
+            }
             steps.extend([Burst(100), OutliveLeases]);
             scope.spawn(move || compare(Setup { members, has_users }, &steps));
         }
