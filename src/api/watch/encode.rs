@@ -63,7 +63,8 @@ impl Encoder<'_> {
             }
             Body::Progress => {}
             Body::Cancelled => response.canceled = true,
-            Body::Denied(error) if is_cured_by_login(*error) => return Err(errors::login_outdated()),
+            // The stream is about to end. Without this progress report, an idle watcher would resume from a compacted revision.
+            Body::Denied(error) if is_cured_by_login(*error) => {}
             Body::Denied(error) => {
                 (response.canceled, response.cancel_reason) = (true, reason(Rejection::Denied(*error)))
             }

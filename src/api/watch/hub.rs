@@ -4,7 +4,7 @@
 //! one batch of encoded messages. A round may be long, because a revision may have any number of events, so it does not
 //! run on a thread that serves connections. The thread starts with the first stream, and ends with the API or the server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -208,7 +208,7 @@ struct Stream {
     credit_max: usize,
     /// What the stream gets at the end of this round.
     batch: Option<Batch>,
-    /// Whether its caller has been allowed a watcher.
+    /// Whether its client has been allowed a watcher.
     was_admitted: bool,
 }
 
@@ -341,29 +341,34 @@ impl Worker {
     async fn encode_within_backlog(&mut self) {
         let backlog = self.backlog.clone();
         let mut encoder = Encoder::new(self.header(), &backlog);
-        for mut message in std::mem::take(&mut self.unencoded) {
+        let mut outdated = BTreeSet::new();
+        for message in std::mem::take(&mut self.unencoded) {
             while backlog.is_full() {
                 self.deliver();
                 sleep(BACKLOG_POLL).await;
             }
-            self.end_if_outdated(&mut message);
+            match (&message.body, self.streams.get_mut(&message.stream)) {
+                (Body::Created, Some(stream)) => stream.was_admitted = matches!(stream.sink, Sink::Client(_)),
+                (Body::Denied(error), _) if is_cured_by_login(*error) => _ = outdated.insert(message.stream),
+                // A rejected watcher is lost for good, but one without an answer is created again on the next stream.
+                (Body::Rejected(Rejection::Denied(error)), Some(stream))
+                    if is_cured_by_login(*error) && stream.was_admitted =>
+                {
+                    outdated.insert(message.stream);
+                    continue;
+                }
+                _ => {}
+            }
             self.route(&message, &mut encoder);
         }
+        outdated.into_iter().for_each(|stream| self.fail(stream, errors::login_outdated()));
     }
 
-    /// A rejected watcher is lost for good. If its stream's token has been valid, the stream ends instead.
-    fn end_if_outdated(&mut self, message: &mut Message) {
-        match message.body {
-            Body::Created if let Some(stream) = self.streams.get_mut(&message.stream) => {
-                stream.was_admitted = true
-            }
-            Body::Rejected(Rejection::Denied(error))
-                if is_cured_by_login(error)
-                    && self.streams.get(&message.stream).is_some_and(|stream| stream.was_admitted) =>
-            {
-                message.body = Body::Denied(error)
-            }
-            _ => {}
+    /// Ends a client's stream after its batch.
+    fn fail(&mut self, id: StreamId, status: Status) {
+        self.deliver();
+        if let Some(Sink::Client(sink)) = self.close(id) {
+            drop(sink.send(Err(status)));
         }
     }
 
@@ -372,10 +377,7 @@ impl Worker {
         batch.cost += message.cost;
         batch.messages += 1;
         if let Err(status) = encoder.message(message, &mut batch.parts) {
-            self.deliver();
-            if let Some(Sink::Client(sink)) = self.close(message.stream) {
-                drop(sink.send(Err(status)));
-            }
+            self.fail(message.stream, status);
         } else if let Body::Events { events, .. } = &message.body {
             self.counters.events_total.fetch_add(events.len() as u64, Ordering::Relaxed);
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::backlog::Backlog;
@@ -162,6 +162,8 @@ struct Stream {
     next_id: WatchId,
     progress: watch::Sender<()>,
     out: mpsc::Sender<Sent>,
+    /// When the stream ends, because its token was revoked. The other watchers first get time to report their progress.
+    ends_at: Option<Instant>,
 }
 
 impl Stream {
@@ -241,6 +243,10 @@ impl Stream {
         } else if matches!(message.body, Body::Compacted(_) | Body::Denied(_)) {
             self.watchers.remove(&id);
         }
+        if matches!(message.body, Body::Denied(error) if is_cured_by_login(error)) {
+            let wait = if self.watchers.is_empty() { Duration::ZERO } else { REPORT_INTERVAL };
+            self.ends_at = Some(Instant::now() + wait);
+        }
         self.send(&message).await
     }
 }
@@ -264,6 +270,7 @@ impl Api {
             next_id: 0,
             progress: watch::Sender::new(()),
             out,
+            ends_at: None,
         };
         // A client that has closed its side still gets its events.
         let mut is_open = true;
@@ -274,6 +281,9 @@ impl Api {
                     request => is_open = request.is_some(),
                 },
                 Some(sent) = unsent.recv() => stream.pass(sent?).await?,
+                () = sleep_until(stream.ends_at.unwrap_or_else(Instant::now)), if stream.ends_at.is_some() => {
+                    return Err(errors::login_outdated());
+                }
             }
         }
     }

@@ -223,7 +223,7 @@ impl<R: Rules> Watchers<R> {
         self.end(Message::new(stream, Some(id), view.position().revision, Body::Cancelled), out);
     }
 
-    /// Ends each watcher for which `denial` gives a reason. Its last message has revision 0, since it may be behind.
+    /// Ends each watcher for which `denial` gives a reason. Its last message has the revision after which it can resume.
     pub(crate) fn end_denied(
         &mut self,
         denial: impl Fn(StreamId, &KeyRange) -> Option<AuthError>,
@@ -233,7 +233,8 @@ impl<R: Rules> Watchers<R> {
         for (stream, open) in &self.streams {
             for (id, watcher) in &open.watchers {
                 let body = denial(*stream, &watcher.selector.keys).map(Body::Denied);
-                denied.extend(body.map(|body| Message::new(*stream, Some(*id), Revision(0), body)));
+                let next = if open.behind.contains(id) { watcher.next } else { watcher.next.max(self.next) };
+                denied.extend(body.map(|body| Message::new(*stream, Some(*id), before(next), body)));
             }
         }
         denied.into_iter().for_each(|message| self.end(message, out));

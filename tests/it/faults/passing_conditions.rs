@@ -140,8 +140,10 @@ fn a_revoked_token_ends_only_the_stream(name: &str, flags: &str) {
     let mut outdated = open(&app).expect("the user may watch");
     change(member, &root, "user/changepw", json!({ "name": "app", "password": PASSWORD }));
     put(&root);
-    for last in [anonymous.next(), outdated.next()] {
-        assert_eq!(last.expect("it ends with an error")["error"]["code"], Code::Unavailable as i32);
+    for watch in [&mut anonymous, &mut outdated] {
+        let progress = watch.next().expect("it reports its progress")["result"].take();
+        assert!(progress["header"]["revision"].is_string() && progress["events"].is_null(), "{progress}");
+        assert_eq!(watch.next().expect("it ends with an error")["error"]["code"], Code::Unavailable as i32);
     }
     assert!(open("").is_none() && open(&app).is_none() && open(&login(member, "app")).is_some());
     denies(member, &app, "kv/range", &key("a"), "invalid auth token");
