@@ -230,7 +230,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         let is_on_disk = engine.is_on_disk();
         let is_checkpoint = is_on_disk && Meta::of(engine).map_err(engine_failed)?.level >= Level::HISTORY;
         if !is_checkpoint {
-            out.snapshots.push(Job::Write(engine.view(), configuration));
+            out.snapshots.push(Job::Write(Box::new(engine.view()), configuration));
         }
         if is_on_disk { self.flush(is_checkpoint, out) } else { Ok(()) }
     }

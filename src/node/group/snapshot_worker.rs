@@ -24,7 +24,7 @@ const WAITING_CHUNKS_MAX: usize = 4;
 /// Work on snapshot files, done in order.
 pub(super) enum Job {
     /// Write a snapshot of this view.
-    Write(SharedEngine, Configuration),
+    Write(Box<SharedEngine>, Configuration),
     /// Attach a chunk to this message and push it to this queue.
     Send(Envelope<Bytes>, Sender<Packet>),
     /// Store a received chunk.
@@ -87,7 +87,7 @@ impl<D: Disk> Worker<D> {
         Ok(match job {
             Job::Write(view, configuration) => {
                 let last = view.position().applied;
-                let state = |put: Put<'_>| write_snapshot::<Shipped, _>(&view, CHUNK_BYTES, put);
+                let state = |put: Put<'_>| write_snapshot::<Shipped, _>(&*view, CHUNK_BYTES, put);
                 Some(match self.files.write_file(last, &configuration, state) {
                     Ok((size_bytes, checksum)) => {
                         self.files.sync_names()?;
