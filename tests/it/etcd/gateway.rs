@@ -141,7 +141,7 @@ kv/compaction 1 {"revision":4}
 watch 2 {"create_request":{"key":"YQ==","start_revision":2}}
 maintenance/alarm 1 {"action":"GET"}
 maintenance/defragment 1
-maintenance/hash 0
+maintenance/hash 1
 maintenance/snapshot 0
 maintenance/transfer-leadership 1 {"targetID":99}
 cluster/member/add 1 {"peerURLs":[]}

@@ -84,6 +84,8 @@ fn disturb(step: Step, members: &mut Members, clients: &mut Clients) {
     // Two watchers end by design: etcd3gw never reconnects, and etcdctl asks to be ended if there is no leader.
     let ended = match step {
         Restart(_) | Crash(_) | ReturnAlone(_) => Client::GatewayWatch,
+        // A listed difference: dkv ends the streams of a revoked token, and etcd does not.
+        SetPassword => Client::GatewayWatch,
         LoseQuorum => Client::Watch,
         _ => return,
     };
