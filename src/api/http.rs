@@ -145,7 +145,10 @@ impl Api {
             "/metrics" => text(StatusCode::OK, super::metrics::CONTENT_TYPE, self.metrics().await),
             "/version" => json(StatusCode::OK, &Version { etcdserver: ETCD_VERSION, etcdcluster: "3.5.0" }),
             path => match checks(path) {
-                Some(checks) => self.examine(&checks, query).await,
+                Some(checks) => {
+                    self.examine(if path.starts_with("/livez") { "livez" } else { "readyz" }, &checks, query)
+                        .await
+                }
                 None => self.browse(path).await,
             },
         }
@@ -188,7 +191,7 @@ impl Api {
     }
 
     /// Makes the checks that the query does not exclude.
-    async fn examine(&self, checks: &[Check], query: &str) -> Response<Body> {
+    async fn examine(&self, probe: &'static str, checks: &[Check], query: &str) -> Response<Body> {
         let is_verbose = query.split('&').any(|part| part == "verbose" || part.starts_with("verbose="));
         let (mut told, mut is_well) = (String::new(), true);
         for check in checks {
@@ -196,7 +199,9 @@ impl Api {
             if excludes(query, name) {
                 continue;
             }
-            match self.check_one(*check).await {
+            let result = self.check_one(*check).await;
+            self.intake.calls.probes.count(probe, name, result.is_ok());
+            match result {
                 Ok(()) => told.push_str(&format!("[+]{name} ok\n")),
                 Err(reason) => {
                     is_well = false;

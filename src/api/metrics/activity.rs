@@ -68,6 +68,11 @@ pub(super) fn of_calls(out: &mut Exporter<'_>, calls: &Calls) -> fmt::Result {
     ] {
         out.counter(name, help, method(path).count(Code::Ok))?;
     }
+    out.counter(
+        "etcd_server_learner_promote_failures",
+        "Refused promotions.",
+        method("Cluster/MemberPromote").failed(),
+    )?;
     out.gauge(
         "etcd_disk_defrag_inflight",
         "Defragmentations in progress.",

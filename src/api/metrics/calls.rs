@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use tonic::Code;
 
+use super::probes::Probes;
 use crate::node::metrics::{Counter, Times};
 
 /// The methods whose series exist from the start, so that `rate` sees their first call and their first failure.
@@ -66,6 +67,10 @@ impl Method {
         self.handled[code as usize].get()
     }
 
+    pub(super) fn failed(&self) -> u64 {
+        self.handled[1..].iter().map(Counter::get).sum()
+    }
+
     pub(super) fn running(&self) -> u64 {
         self.started.get().saturating_sub(self.handled.iter().map(Counter::get).sum())
     }
@@ -86,6 +91,7 @@ pub(in crate::api) struct Calls {
     others: Mutex<BTreeMap<String, Arc<Method>>>,
     pub(in crate::api) received_bytes: Counter,
     pub(in crate::api) sent_bytes: Counter,
+    pub(in crate::api) probes: Probes,
     /// When the server started.
     pub(super) start: SystemTime,
 }
@@ -97,6 +103,7 @@ impl Default for Calls {
             others: Mutex::default(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
+            probes: Probes::default(),
             start: SystemTime::now(),
         }
     }

@@ -14,6 +14,7 @@ mod calls;
 mod certificates;
 mod groups;
 mod links;
+mod probes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -182,6 +183,7 @@ impl Collector for MemberMetrics {
         links::export(out, &self.client)?;
         self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.standing().id))?;
         self.grpc(out)?;
+        self.calls.probes.export(out)?;
         activity::of_calls(out, &self.calls)?;
         process(out, self.calls.start)
     }

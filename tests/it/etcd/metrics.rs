@@ -50,6 +50,7 @@ async fn the_metrics_of_etcd_exist_and_count_alike() {
         ] {
             post(server, path, &[], body).await.json().await;
         }
+        http(server.port, "GET /livez", "", "");
         for (start, method, end) in [
             ("etcd_mvcc_put_total", "", " 3"),
             ("etcd_mvcc_delete_total", "", " 1"),
