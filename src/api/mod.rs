@@ -76,6 +76,7 @@ mod workers;
 mod writes;
 
 use std::pin::{Pin, pin};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
 
 use ::http::{Request, Response, Version, header};
@@ -119,6 +120,8 @@ pub struct Api {
     closing: tokio::sync::watch::Sender<bool>,
     /// Whether the member has known a leader since its start.
     had_leader: tokio::sync::watch::Sender<bool>,
+    /// Whether the member has applied all that was committed before its first start.
+    has_caught_up: AtomicBool,
     hub: watch::Hub,
     /// Has a receiver for each key of a lock or an election that a call may still have to give up.
     unsettled: tokio::sync::watch::Sender<()>,
@@ -157,6 +160,7 @@ impl Api {
             http_access: gateway::Access::default(),
             connections: Limits::of_process(None),
             closing,
+            has_caught_up: AtomicBool::new(false),
             had_leader: tokio::sync::watch::Sender::new(false),
             unsettled: tokio::sync::watch::Sender::new(()),
             reporter,

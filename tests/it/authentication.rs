@@ -12,7 +12,7 @@ use dkv::shard::{self, Coordinator, Map, Next, Procedure, Reply, Request};
 use serde_json::{Value, json};
 
 use crate::leases::Cluster;
-use crate::release::program::{Member, eventually, http, initial_cluster};
+use crate::release::program::{Member, Program, eventually, http, initial_cluster};
 use crate::server::free_port;
 
 pub(crate) const PASSWORD: &str = "correct-horse";
@@ -170,6 +170,21 @@ fn every_group_enforces_the_accounts() {
     a_revocation_ends_a_watch(&cluster, &tokens);
     cluster.members.clear();
     a_restore_keeps_the_accounts(&cluster, "--shards 2", &tokens[0]);
+}
+
+#[test]
+fn a_new_member_serves_no_keys_from_before_authentication() {
+    let (dkv, peers) = (Program::current("authentication-join"), [("a", free_port()), ("b", free_port())]);
+    let first = dkv.serve("a", &initial_cluster(&peers[..1]), &[]);
+    // The replay must take a while.
+    let put = json!({ "key": "YQ==", "value": "A".repeat(1 << 20) });
+    (0..20).for_each(|_| _ = eventually("a put", || call(&first, "", "kv/put", &put).ok()));
+    enable(&first);
+    let add = json!({ "peerURLs": [format!("http://127.0.0.1:{}", peers[1].1)], "isLearner": true });
+    call(&first, &login(&first, "root"), "cluster/member/add", &add).expect("root adds members");
+    let new = dkv.serve("b", &format!("{} --initial-cluster-state existing", initial_cluster(&peers)), &[]);
+    let read = json!({ "key": "YQ==", "serializable": true, "keys_only": true });
+    denies(&new, "", "kv/range", &read, "user name is empty");
 }
 
 fn apply(machine: &mut Machine, command: Vec<u8>) -> Option<Reply> {

@@ -90,6 +90,7 @@ fn keys_of_openssl_sign_and_verify() {
         "pkey -in rsa -pubout -out rsa.pub",
         "req -x509 -key rsa -subj /CN=tokens -out rsa.crt",
         "ecparam -genkey -name prime256v1 -out p256",
+        "ecparam -genkey -name prime256v1 -out other",
         "pkey -in p256 -pubout -out p256.pub",
         "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384 -out p384",
         "genpkey -algorithm ed25519 -out ed",
@@ -121,7 +122,8 @@ fn keys_of_openssl_sign_and_verify() {
         ("none", "sign-method must be"),
         ("HS256,pub-key=rsa.pub", "priv-key must name"),
         ("ES384,priv-key=p256", "p256 has no unencrypted private key"),
-        ("RS256,priv-key=rsa,pub-key=p256.pub", "does not belong"),
+        ("ES256,priv-key=other,pub-key=p256.pub", "does not belong"),
+        ("ES256,pub-key=rsa.pub", "rsa.pub has no public key"),
         ("RS256,priv-key=rsa,tll=1m", "unknown or repeated option"),
     ] {
         let output = dkv.run(&format!("serve --name a --data-dir a {}", flags(options)));

@@ -50,7 +50,7 @@ pub(crate) enum JwtError {
         "{0} has no unencrypted private key in PEM for this sign-method; an RSA key needs 2048, 3072 or 4096 bits"
     )]
     PrivateKey(String),
-    #[error("{0} has no public key or certificate in PEM")]
+    #[error("{0} has no public key or certificate in PEM for this sign-method")]
     PublicKey(String),
     #[error("pub-key does not belong to priv-key")]
     Mismatch,
@@ -169,7 +169,11 @@ impl Keys {
             })
             .transpose()?;
         let public = public
-            .map(|path| public_key(&pem(path)?).ok_or_else(|| JwtError::PublicKey(path.to_owned())))
+            .map(|path| {
+                public_key(&pem(path)?)
+                    .filter(|key| suits(method, key))
+                    .ok_or_else(|| JwtError::PublicKey(path.to_owned()))
+            })
             .transpose()?;
         let public = match (public, private.as_ref().map(PrivateKey::public_key)) {
             (Some(given), Some(derived)) if given != derived => return Err(JwtError::Mismatch),
@@ -239,6 +243,16 @@ fn split_ec_key(der: &[u8]) -> Option<(&[u8], BitString<'_>)> {
     let (rest, _curve) = Any::from_der(rest).ok()?;
     let (_, public) = Any::from_der(rest).ok()?;
     Some((private.data, BitString::from_der(public.data).ok()?.1))
+}
+
+/// Whether a public key has the size that an algorithm needs. ring looks at the key only when it verifies a token.
+fn suits(method: &str, key: &[u8]) -> bool {
+    match method {
+        "EdDSA" => key.len() == 32,
+        "ES256" => key.len() == 65,
+        "ES384" => key.len() == 97,
+        _ => key.len() > 2048 / 8,
+    }
 }
 
 /// The first public key in a PEM file.

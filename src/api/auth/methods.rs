@@ -29,3 +29,15 @@ impl Audience {
         }
     }
 }
+
+/// Whether a method shows only the member's own condition, which operators need while the member catches up.
+pub(super) fn shows_condition(path: &str) -> bool {
+    matches!(
+        path,
+        "/etcdserverpb.Maintenance/Status"
+            | "/etcdserverpb.Maintenance/Alarm"
+            | "/etcdserverpb.Cluster/MemberList"
+            | "/dkv.Diagnostics/Problems"
+            | "/dkv.Shards/List"
+    )
+}

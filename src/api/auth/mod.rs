@@ -17,6 +17,7 @@ mod service;
 mod tokens;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::{Extensions, HeaderMap, header};
@@ -30,6 +31,8 @@ pub(super) use self::service::SERVICE;
 pub(super) use self::tokens::Tokens;
 use super::Api;
 use crate::auth::{Caller, Need, Shipped, Summary, permits};
+use crate::host::metadata::Metadata;
+use crate::kv::View;
 use crate::machine::Tables;
 use crate::node::client::clock_micros;
 use crate::tls::ClientName;
@@ -44,6 +47,7 @@ pub(super) struct Context {
     /// `None` saves an allocation for an anonymous call.
     caller: Option<Arc<Caller>>,
     audience: Audience,
+    shows_condition: bool,
 }
 
 tokio::task_local! {
@@ -76,8 +80,11 @@ pub(super) fn require(view: &impl Tables, need: Need<'_>) -> Result<(), Status> 
 /// Checks that the caller may use the method at all. This runs when the request has arrived in full, so a client cannot
 /// hold a call open across a revocation.
 pub(super) async fn admit() -> Result<(), Status> {
-    let context = CONTEXT.try_with(|context| context.as_ref().map(|it| (Arc::clone(&it.api), it.audience)));
-    let (api, audience) = context.ok().flatten().ok_or_else(|| Status::internal("the call has no caller"))?;
+    let context = CONTEXT.try_with(|context| {
+        context.as_ref().map(|it| (Arc::clone(&it.api), it.audience, it.shows_condition))
+    });
+    let (api, audience, shows_condition) =
+        context.ok().flatten().ok_or_else(|| Status::internal("the call has no caller"))?;
     let need = match audience {
         Audience::Anyone => return Ok(()),
         Audience::Users => Need::User,
@@ -86,6 +93,9 @@ pub(super) async fn admit() -> Result<(), Status> {
             return require(&Box::pin(api.client.read()).await.map_err(super::errors::failed)?, Need::Root);
         }
     };
+    if !shows_condition {
+        api.await_first_catch_up().await?;
+    }
     if require(&*api.client.latest(), need).is_ok() {
         return Ok(());
     }
@@ -115,7 +125,12 @@ impl Api {
             }),
             None => extensions.get().map(|ClientName(name)| Arc::new(Caller::Certificate(name.to_string()))),
         };
-        Context { api: Arc::clone(self), caller, audience: Audience::of(path) }
+        Context {
+            api: Arc::clone(self),
+            caller,
+            audience: Audience::of(path),
+            shows_condition: methods::shows_condition(path),
+        }
     }
 
     async fn verify(&self, token: &[u8]) -> Arc<Caller> {
@@ -125,6 +140,28 @@ impl Api {
         }
         let Summary { token_key, .. } = self.client.accounts();
         self.tokens.verify(token, &token_key, now()).unwrap_or_else(|| Arc::new(Caller::InvalidToken))
+    }
+
+    /// Holds calls back while a new member replays the log. It passes through old accounts then, and through the time before
+    /// authentication was on. A member that has applied its own announcement is past that, even after a restart.
+    pub(super) async fn await_first_catch_up(&self) -> Result<(), Status> {
+        if self.has_caught_up.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let (view, status) = (self.client.latest(), self.client.raft_status());
+        let is_announcement = |note: &[u8]| Metadata::of(note).is_ok_and(|it| !it.client_urls.is_empty());
+        if !view.members().get(status.id).is_some_and(|note| is_announcement(note)) {
+            // An initial member has replayed nothing until the announcements of the others arrive.
+            if status.configuration.is_voter(status.id)
+                && !view.members().iter().any(|(_, note)| is_announcement(note))
+            {
+                return Ok(());
+            }
+            drop(view);
+            Box::pin(self.client.catch_up()).await.map_err(super::errors::failed)?;
+        }
+        self.has_caught_up.store(true, Ordering::Release);
+        Ok(())
     }
 
     /// Fails if this member may deny the caller only because it lags. Clients do not retry a denied watcher.

@@ -8,6 +8,7 @@ use tonic::Status;
 use super::queue::{candidates, guarded, lowest, watcher};
 use super::{FEATURE, as_in_etcd, one_key};
 use crate::api::budget::Share;
+use crate::api::login::needs_login;
 use crate::api::proto::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
@@ -109,7 +110,8 @@ impl Api {
 
     /// Waits for the next event. Returns `None` for a delete or a compaction.
     async fn next_put(&self, watcher: Create) -> Result<Option<(Revision, KeyValue)>, Status> {
-        let Some(event) = self.first_event(vec![watcher]).await? else { return Ok(None) };
+        let resumable = |error: Status| if needs_login(&error) { errors::login_outdated() } else { error };
+        let Some(event) = self.first_event(vec![watcher]).await.map_err(resumable)? else { return Ok(None) };
         Ok(event.record.clone().map(|record| (event.revision, KeyValue { key: event.key.clone(), record })))
     }
 
