@@ -150,7 +150,7 @@ fn a_joiner_keeps_its_ports_and_can_correct_its_address() {
     seed.ask(&dkv, "config set open-join on");
     let flags = format!("{} --learner", seeds(&[peer]));
     let unreachable = format!("{flags} --initial-advertise-peer-urls 127.0.0.1:{}", free_port());
-    spawn(&dkv, "b", free_port(), &unreachable).ask(&dkv, "get none --serializable");
+    spawn(&dkv, "b", free_port(), &unreachable).ask(&dkv, "status");
     let run = || {
         let mut command = dkv.command(&format!("serve --until-input-ends --data-dir b {PACE} {flags}"));
         let (process, line) = start(&mut command, " serves clients on ").expect("it starts");

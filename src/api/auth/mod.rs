@@ -31,8 +31,6 @@ pub(super) use self::service::SERVICE;
 pub(super) use self::tokens::Tokens;
 use super::Api;
 use crate::auth::{Caller, Need, Shipped, Summary, permits};
-use crate::host::metadata::Metadata;
-use crate::kv::View;
 use crate::machine::Tables;
 use crate::node::client::clock_micros;
 use crate::tls::ClientName;
@@ -148,16 +146,11 @@ impl Api {
         if self.has_caught_up.load(Ordering::Acquire) {
             return Ok(());
         }
-        let (view, status) = (self.client.latest(), self.client.raft_status());
-        let is_announcement = |note: &[u8]| Metadata::of(note).is_ok_and(|it| !it.client_urls.is_empty());
-        if !view.members().get(status.id).is_some_and(|note| is_announcement(note)) {
-            // An initial member has replayed nothing until the announcements of the others arrive.
-            if status.configuration.is_voter(status.id)
-                && !view.members().iter().any(|(_, note)| is_announcement(note))
-            {
-                return Ok(());
-            }
-            drop(view);
+        let (announced, status) = (self.client.announced_members(), self.client.raft_status());
+        if announced.is_empty() && status.configuration.is_voter(status.id) {
+            // This is an initial member that has replayed nothing yet.
+            return Ok(());
+        } else if !announced.contains(&status.id) {
             Box::pin(self.client.catch_up()).await.map_err(super::errors::failed)?;
         }
         self.has_caught_up.store(true, Ordering::Release);

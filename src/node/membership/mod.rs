@@ -14,9 +14,10 @@ use tokio::time::timeout;
 
 use super::client::Client;
 use crate::handoff::Watch;
-use crate::host::metadata::{Listed, Roster};
+use crate::host::metadata::{Listed, Metadata, Roster};
 pub use crate::host::{MembershipError, MembershipError as Denial};
 use crate::host::{Reply, Request};
+use crate::kv::View;
 use crate::raft::{Index, NodeId};
 use crate::replica::Failure;
 
@@ -25,6 +26,13 @@ impl Client {
     #[must_use]
     pub fn members(&self) -> Vec<Listed> {
         self.roster.latest().value.list(&self.initial_members)
+    }
+
+    /// The members whose own announcement is in this member's store.
+    pub(crate) fn announced_members(&self) -> Vec<NodeId> {
+        let view = self.latest();
+        let is_announcement = |note: &[u8]| Metadata::of(note).is_ok_and(|it| !it.client_urls.is_empty());
+        view.members().iter().filter(|(_, note)| is_announcement(note)).map(|(id, _)| id).collect()
     }
 
     /// Lists the members with a linearizable read.

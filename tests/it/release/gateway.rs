@@ -72,3 +72,8 @@ pub(super) fn assert_answers_and_disable_auth(members: &[Member], expected: &Val
     members.iter().for_each(|member| logins.assert_answers(member, expected));
     logins.disable(&members[0]);
 }
+
+/// The hash of a member's keys, which only root may see.
+pub(super) fn hash_as_root(member: &Member) -> Value {
+    call(member, &Logins::new(member).0["root"], "maintenance/hash", &json!({}))["hash"].take()
+}

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 
 use super::fixtures::{RELEASES, Release, V0_1_0, V0_1_1};
-use super::gateway::assert_answers_and_disable_auth;
+use super::gateway::{assert_answers_and_disable_auth, hash_as_root};
 use super::program::{Member, Program, eventually, initial_cluster};
 use super::{assert_includes, get_json, items, json, text};
 use crate::directory::copy;
@@ -71,9 +71,14 @@ fn each_killed_member_has_its_keys_without_a_quorum() {
             dkv.succeed(&format!("wal verify {name}"));
             let member = dkv.serve(name, &format!("{cluster} {}", release.engine_flag(name)), &[]);
             eventually(&format!("{name} of {} has the hash of the backup", release.0), || {
-                (get_json(&member, "/status")["hash"]["keys"] == expected["backup"]["hash"]).then_some(())
+                // Later fixtures have authentication on.
+                let hash = if release == V0_1_0 {
+                    get_json(&member, "/status")["hash"]["keys"].take()
+                } else {
+                    hash_as_root(&member)
+                };
+                (hash == expected["backup"]["hash"]).then_some(())
             });
-            // Later fixtures have authentication on.
             if release == V0_1_0 {
                 let keys = json(&dkv.retry(&member, "get '' --prefix --json --serializable"));
                 assert_includes(&keys, &expected["keys"], name);
