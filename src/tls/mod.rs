@@ -332,7 +332,11 @@ mod tests {
         let [certificate, key] = ["crt", "key"].map(|kind| directory.join(kind));
         let files = Files { authorities: Some(certificate.clone()), certificate, key };
         issue(&files, "127.0.0.1");
-        let read = || Credentials::read(files.clone(), &[]).expect("they make sense");
+        // A client keeps what it has read, because its reloading thread is stopped.
+        let read = || Credentials {
+            _stop: mpsc::channel().0,
+            ..Credentials::read(files.clone(), &[]).expect("they make sense")
+        };
         let (server, before) = (reloading(&files), read());
         talk(&server, &before).await.expect("both have the same");
 
