@@ -189,7 +189,9 @@ async fn a_lagging_follower_gets_the_history_in_a_snapshot() {
         read(member, at(0)).await.expect("it has applied them");
         defragment(member).await;
     }
-    let c = cluster.starts(2, &[0, 1, 2]);
+    // The leader still has appends in its queue for the follower, which could make a snapshot needless.
+    drop((a, b));
+    let [_a, _b, c] = start_all(&cluster).await;
     eventually("it catches up", async || read(&c, at(13)).await.is_ok()).await;
     recorded.check(&c, 5).await;
     let mut files = fs::read_dir(cluster.directory(2)).expect("it exists").flatten();
