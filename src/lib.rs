@@ -63,6 +63,8 @@ pub mod replica;
 pub mod shard;
 #[doc(hidden)]
 pub mod sim;
+#[doc(hidden)]
+pub mod state_machine;
 #[cfg(feature = "std")]
 pub mod tls;
 #[cfg(feature = "std")]

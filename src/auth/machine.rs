@@ -53,6 +53,13 @@ pub fn apply_entry<R: Rules, E: TableEngine, M: machine::Rules>(
     machine: &mut Machine<E, M>,
     entry: &Entry<Bytes>,
 ) -> Result<Option<Response>, ApplyError> {
+    apply_with::<R, geo::Shipped, shard::Shipped, E, M>(machine, entry)
+}
+
+pub(crate) fn apply_with<R: Rules, G: geo::Rules, S: shard::Rules, E: TableEngine, M: machine::Rules>(
+    machine: &mut Machine<E, M>,
+    entry: &Entry<Bytes>,
+) -> Result<Option<Response>, ApplyError> {
     let Payload::Command(bytes) = &entry.payload else { return machine.apply_entry(entry) };
     let view = machine.engine();
     let verdict = if is_command(bytes) {
@@ -60,11 +67,14 @@ pub fn apply_entry<R: Rules, E: TableEngine, M: machine::Rules>(
     } else if Summary::is_enabled_in(view).map_err(ApplyError::Engine)? && !is_internal(bytes) {
         execute::<R>(view, entry.id.index, Command::As(Caller::Anonymous, bytes.clone()))
     } else {
-        return pass_on(machine, entry);
+        return pass_on::<G, S, E, M>(machine, entry);
     };
     let (outcome, rows) = match verdict {
         Ok(Verdict::Pass(command)) => {
-            return pass_on(machine, &Entry { id: entry.id, payload: Payload::Command(command) });
+            return pass_on::<G, S, E, M>(
+                machine,
+                &Entry { id: entry.id, payload: Payload::Command(command) },
+            );
         }
         Ok(Verdict::Done(outcome, rows)) => (outcome, rows),
         Err(Halt::Refused(refusal)) => (Outcome::Refused(refusal), Vec::new()),
@@ -75,15 +85,13 @@ pub fn apply_entry<R: Rules, E: TableEngine, M: machine::Rules>(
     Ok(Some(Response { revision, outcome }))
 }
 
-fn pass_on<E: TableEngine, M: machine::Rules>(
+fn pass_on<G: geo::Rules, S: shard::Rules, E: TableEngine, M: machine::Rules>(
     machine: &mut Machine<E, M>,
     entry: &Entry<Bytes>,
 ) -> Result<Option<Response>, ApplyError> {
     match &entry.payload {
-        Payload::Command(bytes) if shard::is_command(bytes) => {
-            shard::apply_entry::<shard::Shipped, _, _>(machine, entry)
-        }
-        _ => geo::apply_entry::<geo::Shipped, _, _>(machine, entry),
+        Payload::Command(bytes) if shard::is_command(bytes) => shard::apply_entry::<S, _, _>(machine, entry),
+        _ => geo::apply_entry::<G, _, _>(machine, entry),
     }
 }
 

@@ -32,6 +32,7 @@ pub use self::accounts::{
     ACCOUNTS_BYTES_MAX, Access, Accounts, NAME_BYTES_MAX, Permission, ROOT, Secret, Summary, User, end_tokens,
 };
 pub use self::change::Change;
+pub(crate) use self::machine::apply_with;
 pub use self::machine::{Command, apply_entry, is_command};
 pub use self::permits::{Need, permits};
 pub use self::rights::Caller;
