@@ -40,6 +40,8 @@ pub mod cli;
 mod client;
 pub mod cluster;
 pub mod codec;
+#[cfg(feature = "std")]
+mod embed;
 #[doc(hidden)]
 pub mod engine;
 #[doc(hidden)]

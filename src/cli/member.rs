@@ -11,7 +11,6 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::initial_cluster::{self, InitialClusterError};
 use super::request::{leader_id, run};
 use crate::api::diagnostics::{self, Problems};
 use crate::api::messages::{
@@ -19,6 +18,7 @@ use crate::api::messages::{
     MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 use crate::client::{ClientError, Endpoints, submit};
+use crate::embed::initial_cluster::{self, InitialClusterError};
 use crate::node::{Address, Liveness};
 use crate::tools::{escape, json};
 

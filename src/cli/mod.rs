@@ -3,28 +3,20 @@
 //! The status is 0 for success, 1 for a failed operation or check, 2 for invalid arguments and 130 for an
 //! interrupt. `dkv torture` returns 3 if its harness fails.
 
-mod api_flags;
-mod auto_tls;
 mod bench;
 mod cert;
 mod client_variables;
 mod compact;
 mod completions;
 mod config;
-mod corruption_flags;
-mod credentials;
 mod del;
 mod demo;
 mod doctor;
-mod engine_flags;
 mod entries;
 mod geo;
 mod get;
-mod history_flags;
 mod import;
-mod initial_cluster;
 mod lease;
-mod listen;
 mod log;
 mod member;
 mod output;

@@ -11,7 +11,6 @@ use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 use tonic::Streaming;
 
-use super::initial_cluster::{self, InitialClusterError};
 use super::request::run as run_request;
 use super::revision_bump::{BumpError, RevisionBump};
 use super::snapshot_file::{SnapshotFile, progress};
@@ -20,6 +19,7 @@ use crate::api::messages::{SnapshotResponse, StatusRequest, StatusResponse};
 use crate::auth::{ACCOUNTS_BYTES_MAX, Accounts};
 use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, stream, submit};
 use crate::codec::to_bytes;
+use crate::embed::initial_cluster::{self, InitialClusterError};
 use crate::geo;
 use crate::kv::{EngineError, Revision, View};
 use crate::machine::{Level, Meta};

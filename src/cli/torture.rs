@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::{FAILED, USAGE, engine_flags, fail, fail_with_report, print};
+use super::{FAILED, USAGE, fail, fail_with_report, print};
+use crate::embed::config::engine;
 use crate::machine::Region;
 use crate::node::EngineKind;
 use crate::tools::json;
@@ -68,7 +69,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "KIND,…", value_delimiter = ',')]
     faults: Vec<Kind>,
     /// Engine of all members, or of each one: memory, redb, fjall or disk; members that join take the list in turn
-    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = engine_flags::engine)]
+    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = engine::engine)]
     engine: Vec<EngineKind>,
     /// Members take a snapshot after this many entries
     #[arg(long, value_name = "ENTRIES", default_value_t = 500)]

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::{FAILED, USAGE, engine_flags, fail, print, warn};
+use super::{FAILED, USAGE, fail, print, warn};
 use crate::client::Login;
+use crate::embed::config::engine;
 use crate::node::EngineKind;
 use crate::shard::GROUPS_MAX;
 use crate::tools::certificates;
@@ -35,10 +36,10 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=60_000))]
     ports: Option<u16>,
     /// Engine of all members, or of each one: memory, redb, fjall or disk; a member keeps its engine unless this names another [default: memory]
-    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', value_parser = engine_flags::engine)]
+    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', value_parser = engine::engine)]
     engine: Vec<EngineKind>,
     /// Size of the cache of each member on disk, such as 64MiB; at least 1MiB [default: 128MiB]
-    #[arg(long, value_name = "SIZE", value_parser = engine_flags::cache_size)]
+    #[arg(long, value_name = "SIZE", value_parser = engine::cache_size)]
     cache_bytes: Option<u64>,
     /// Use TLS for peers and clients in this and all later runs; certificates are created in the data
     /// directory
@@ -127,7 +128,7 @@ fn show(scope: &str, notice: Notice<'_>) {
         Notice::Converting { name, from, to } => {
             warn(&format_args!("{scope}{name} converts its data from {from} to {to}"))
         }
-        Notice::UnusedCache => eprintln!("dkv: {}", engine_flags::UNUSED_CACHE),
+        Notice::UnusedCache => eprintln!("dkv: {}", engine::UNUSED_CACHE),
         Notice::StillStarting { names, elapsed } => {
             warn(&format_args!(
                 "still waiting for {scope}{} after {} s",

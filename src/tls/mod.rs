@@ -8,6 +8,7 @@
 mod error;
 pub(crate) mod expiry;
 mod files;
+mod issue;
 mod names;
 mod policy;
 pub(crate) mod refusals;
@@ -31,6 +32,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub use self::error::{CredentialsError, EXPIRED, HandshakeError, explain};
 pub(crate) use self::files::{certificates, read as read_file, read_pem, system_authorities};
+pub(crate) use self::issue::certificate_parameters;
 pub(crate) use self::names::{AllowedNames, ClientName, names_host};
 pub(crate) use self::policy::Policy;
 use self::refusals::Ends;

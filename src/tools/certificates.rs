@@ -9,15 +9,13 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, date_time_ymd,
+    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 
-use crate::tls::{is_same_authority, read_pem};
+use crate::tls::{certificate_parameters, is_same_authority, read_pem};
 
 /// The file stems of the CA and of the clients. No member can have these names.
 pub(crate) const AUTHORITY: &str = "ca";
@@ -25,8 +23,6 @@ pub(crate) const CLIENTS: &str = "client";
 
 /// The default validity of a member or client certificate.
 pub(crate) const DAYS: u32 = 730;
-
-const DAY: Duration = Duration::from_secs(86_400);
 
 /// The CA outlives the certificates that it issues.
 const AUTHORITY_DAYS: u32 = 3650;
@@ -116,10 +112,10 @@ pub(crate) fn make(directory: &Path, members: &[Holder], days: u32) -> Result<()
 }
 
 /// A certificate and its key, in PEM.
-pub(crate) struct Issued {
+struct Issued {
     name: String,
-    pub(crate) key: String,
-    pub(crate) certificate: String,
+    key: String,
+    certificate: String,
 }
 
 impl Issued {
@@ -128,16 +124,9 @@ impl Issued {
     }
 }
 
-/// The subject and the validity of a certificate. It is valid from yesterday, to tolerate clock skew.
 fn parameters(name: &str, hosts: &[String], days: u32) -> Result<CertificateParams, Error> {
     let invalid = |source| Error::InvalidHosts { name: name.to_owned(), hosts: hosts.to_vec(), source };
-    let mut parameters = CertificateParams::new(hosts).map_err(invalid)?;
-    parameters.distinguished_name = DistinguishedName::new();
-    parameters.distinguished_name.push(DnType::CommonName, name);
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    parameters.not_before = date_time_ymd(1970, 1, 1) + now.saturating_sub(DAY);
-    parameters.not_after = date_time_ymd(1970, 1, 1) + now + DAY * days;
-    Ok(parameters)
+    certificate_parameters(name, hosts, days).map_err(invalid)
 }
 
 /// Loads the CA, or creates one and returns its files too.
@@ -176,13 +165,6 @@ fn issue(
     let key = KeyPair::generate().map_err(failed)?;
     let certificate = parameters.signed_by(&key, issuer).map_err(failed)?;
     Ok(Issued::new(name, &key, &certificate))
-}
-
-/// Generates a key and a certificate that is signed with it.
-pub(crate) fn self_signed(name: &str, hosts: &[String], days: u32) -> Result<Issued, Error> {
-    let failed = |source| Error::Sign { name: name.to_owned(), source };
-    let key = KeyPair::generate().map_err(failed)?;
-    Ok(Issued::new(name, &key, &parameters(name, hosts, days)?.self_signed(&key).map_err(failed)?))
 }
 
 /// Writes a new file. Fails if it exists.

@@ -9,9 +9,11 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+pub(crate) use crate::embed::config::engine::{engine_at, stored_engine as engine};
 use crate::engine::is_checkpoint;
 use crate::kv::{KeyRange, View};
 use crate::machine::{Table, Tables};
+use crate::node::committed;
 use crate::node::damage::{Corruption, Kind};
 use crate::node::disk::{Directory, Disk};
 use crate::node::member::Record;
@@ -20,7 +22,6 @@ use crate::node::storage::corruption::system_remedy;
 use crate::node::storage::engine::start;
 use crate::node::storage::layout::{GROUPS, LOCK, MEMBER, image_end, store_of};
 use crate::node::wal::{self, OpenError, Summary};
-use crate::node::{EngineKind, committed};
 use crate::raft::{Bytes, Durable, EntryId, Index};
 
 /// The time between two messages about the verification of a store.
@@ -75,17 +76,6 @@ pub(crate) fn group_directories(path: &Path) -> io::Result<Vec<PathBuf>> {
     paths.retain(|path| group_of(path).is_some());
     paths.sort_by_cached_key(|path| group_of(path));
     Ok(paths)
-}
-
-/// The engine that wrote a directory. After an interrupted conversion it is the engine of the older store.
-pub(crate) fn engine(disk: &Directory) -> io::Result<EngineKind> {
-    let oldest = disk.names()?.iter().filter_map(|name| store_of(name)).min_by_key(|(number, _)| *number);
-    Ok(oldest.map_or(EngineKind::Memory, |(_, kind)| kind))
-}
-
-/// The same for a path, unless that cannot be listed.
-pub(crate) fn engine_at(path: &Path) -> Option<EngineKind> {
-    Directory::look_at(path).and_then(|disk| engine(&disk)).ok()
 }
 
 /// Verifies the log and the snapshot file, but no store.

@@ -74,16 +74,18 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("client", &["api", "tls"]),
+    ("embed", &["raft", "kv", "machine", "shard", "replica", "node", "api", "client", "tls"]),
     (
         "tools",
         &[
-            "raft", "kv", "codec", "machine", "engine", "replica", "host", "cluster", "sim", "node", "api",
-            "tls", "client", "shard", "geo", "auth",
+            "embed", "raft", "kv", "codec", "machine", "engine", "replica", "host", "cluster", "sim", "node",
+            "api", "tls", "client", "shard", "geo", "auth",
         ],
     ),
     (
         "cli",
         &[
+            "embed",
             "raft",
             "kv",
             "codec",
@@ -110,6 +112,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 const SHELL: &[&str] = &[
     "src/cli/",
     "src/client/",
+    "src/embed/",
     "src/tools/",
     "src/node/",
     "src/api/",

@@ -9,7 +9,8 @@ use clap::ValueEnum;
 
 use super::engine::create_directory;
 use crate::api::Workers;
-use crate::cli::{USAGE, engine_flags, fail, print};
+use crate::cli::{USAGE, fail, print};
+use crate::embed::config;
 use crate::node::EngineKind;
 use crate::tools::bench::compare::{self, Comparison, Idle, Name, Row, Settings, Spreads, Summary};
 use crate::tools::bench::engine::rounded;
@@ -20,7 +21,7 @@ use crate::tools::json;
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
     /// Engines to compare with etcd, each in its own cluster: memory, redb or fjall
-    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = engine_flags::engine)]
+    #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = config::engine::engine)]
     engine: Vec<EngineKind>,
     /// Loads to run [default: all]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use clap::ValueEnum;
 use serde::Serialize;
 
-use crate::cli::engine_flags::size;
 use crate::cli::print;
+use crate::embed::config::engine::size;
 use crate::tools::bench::engine::{self, Axis, Experiment, Figure, rounded};
 use crate::tools::bench::{Error, svg};
 use crate::tools::json;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::cli::engine_flags::{cache_size, engine, size};
 use crate::cli::print;
+use crate::embed::config::engine::{cache_size, engine, size};
 use crate::node::EngineKind;
 use crate::tools::bench::Error;
 use crate::tools::bench::large::{self, Event, Joined, Phase, Point, Report, Settings, Shrunk};

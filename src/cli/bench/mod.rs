@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::engine_flags;
 use super::{FAILED, fail, fail_with_report, print};
 use crate::client::Endpoints;
+use crate::embed::config;
 use crate::node::EngineKind;
 use crate::tools::bench::catch_up::{self, CatchUp};
 use crate::tools::bench::failover::{self, Failover};
@@ -115,7 +115,7 @@ struct LoadArguments {
 #[derive(clap::Args, Debug)]
 struct LocalArguments {
     /// Engine of the dkv members: memory, redb or fjall
-    #[arg(long, value_name = "ENGINE", default_value = "memory", value_parser = engine_flags::engine)]
+    #[arg(long, value_name = "ENGINE", default_value = "memory", value_parser = config::engine::engine)]
     engine: EngineKind,
     /// Directory for temporary data, on a disk that honours fsync [default: dkv in the user's data directory]
     #[arg(long, value_name = "DIRECTORY")]

@@ -1,11 +1,7 @@
 //! `dkv serve`: validates the configuration of one member and runs it.
 
-mod force;
 pub(super) mod help;
-mod join;
-mod ports;
 mod run;
-mod urls;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -17,20 +13,20 @@ use std::time::Duration;
 use clap::ArgAction::Set;
 use clap::builder::BoolishValueParser;
 
-use self::join::{JoinFlags, JoinFlagsError, Joining};
-use self::ports::{CLIENT_ADDRESS, Ports};
 use self::run::{ServeError, TRANSFER_ELECTIONS, serve};
-use self::urls::{ClientUrl, keep_first_peer_urls};
-use super::api_flags::ApiFlags;
-use super::corruption_flags::CorruptionFlags;
-use super::credentials::{MemberTls, TlsFlagsError};
-use super::engine_flags::{EngineFlags, NoDirectIo};
-use super::history_flags::{HistoryFlags, RetentionIsTime};
-use super::initial_cluster::{InitialClusterError, Url, alone, id, identity, members};
 use super::service::Signals;
 use super::settings::{Program, SettingsError};
 use super::{FAILED, USAGE, fail, log, settings};
 use crate::api::geo::{LinkTls, UserFile, UserFileError};
+use crate::embed::config::api::ApiFlags;
+use crate::embed::config::corruption::CorruptionFlags;
+use crate::embed::config::engine::{EngineFlags, NoDirectIo};
+use crate::embed::config::history::{HistoryFlags, RetentionIsTime};
+use crate::embed::config::tls::{MemberTls, TlsFlagsError};
+use crate::embed::initial_cluster::{InitialClusterError, Url, alone, id, identity, members};
+use crate::embed::join::{JoinFlags, JoinFlagsError, Joining};
+use crate::embed::ports::{CLIENT_ADDRESS, Ports};
+use crate::embed::urls::{ClientUrl, keep_first_peer_urls};
 use crate::machine::{Level, Region};
 use crate::node::Pace;
 use crate::node::disk::{Directory, Disk};

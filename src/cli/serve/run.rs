@@ -11,16 +11,17 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::Level;
 
-use super::join::{self, Joining};
-use super::ports::Ports;
-use super::urls::ClientUrl;
-use super::{Plan, force};
+use super::Plan;
 use crate::api::{self, Api, Listener, Service, Workers};
-use crate::cli::listen::listen_unix;
 use crate::cli::print;
-use crate::cli::recover::RecoverError;
 use crate::cli::service::{self, Signals, Stop};
 use crate::cli::settings::Program;
+use crate::embed::force;
+use crate::embed::join::{self, Joining};
+use crate::embed::listen::listen_unix;
+use crate::embed::ports::Ports;
+use crate::embed::recover::RecoverError;
+use crate::embed::urls::ClientUrl;
 use crate::kv::{Revision, View};
 use crate::node::client::Client;
 use crate::node::disk::{Directory, Disk};
@@ -152,7 +153,7 @@ async fn listen(
 ) -> Result<Vec<TcpListener>, ServeError> {
     let listeners = match held.take(address) {
         Some(listener) => listener.map(|listener| vec![listener]),
-        None => crate::cli::listen::listen(address, configured).await,
+        None => crate::embed::listen::listen(address, configured).await,
     };
     listeners.map_err(|source| {
         Event::ListenFailed { address: address.to_owned() }.report();

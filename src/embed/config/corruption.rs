@@ -8,7 +8,7 @@ use clap::builder::BoolishValueParser;
 use crate::node::monitor::integrity::Checks;
 
 #[derive(clap::Args, Debug, Clone)]
-pub(super) struct CorruptionFlags {
+pub(crate) struct CorruptionFlags {
     /// Compare this member's keys with its peers' at startup; requests wait up to 3 s for the result
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     initial_corrupt_check: bool,
@@ -24,7 +24,7 @@ pub(super) struct CorruptionFlags {
 }
 
 impl CorruptionFlags {
-    pub(super) fn checks(&self) -> Checks {
+    pub(crate) fn checks(&self) -> Checks {
         Checks {
             initial: self.initial_corrupt_check,
             periodic: Some(self.corrupt_check_time).filter(|time| !time.is_zero()),

@@ -1,19 +1,21 @@
 //! The flags that choose a member's engine.
 
+use std::io;
 use std::path::Path;
 
 use clap::ArgAction::Set;
 use clap::builder::BoolishValueParser;
 
+use crate::node::disk::{Directory, Disk};
 use crate::node::server::Extras;
+use crate::node::storage::layout::store_of;
 use crate::node::{EngineKind, EngineOptions};
-use crate::tools::inspect;
 
-pub(super) const UNUSED_CACHE: &str = "ignoring --cache-bytes: the memory engine keeps all keys in memory. Pass --engine \
+pub(crate) const UNUSED_CACHE: &str = "ignoring --cache-bytes: the memory engine keeps all keys in memory. Pass --engine \
      disk, or limit the keys with --quota-backend-bytes";
 
 #[derive(clap::Args, Debug, Clone)]
-pub(super) struct EngineFlags {
+pub(crate) struct EngineFlags {
     /// Where to keep the keys: memory, redb (a B-tree on disk), fjall (an LSM tree on disk), or disk, which means
     /// redb; a data directory keeps its engine unless this names another [default: memory]
     #[arg(long, value_name = "ENGINE", value_parser = engine)]
@@ -28,10 +30,10 @@ pub(super) struct EngineFlags {
 
 #[derive(Debug, thiserror::Error)]
 #[error("--direct-io needs --engine redb, but the engine is {0}")]
-pub(super) struct NoDirectIo(EngineKind);
+pub(crate) struct NoDirectIo(EngineKind);
 
 /// Parses the name of an engine.
-pub(super) fn engine(text: &str) -> Result<EngineKind, &'static str> {
+pub(crate) fn engine(text: &str) -> Result<EngineKind, &'static str> {
     match text.trim().to_ascii_lowercase().as_str() {
         "memory" => Ok(EngineKind::Memory),
         "redb" | "disk" => Ok(EngineKind::Redb),
@@ -41,7 +43,7 @@ pub(super) fn engine(text: &str) -> Result<EngineKind, &'static str> {
 }
 
 /// Parses a number of bytes, with an optional unit.
-pub(super) fn size(text: &str) -> Result<u64, &'static str> {
+pub(crate) fn size(text: &str) -> Result<u64, &'static str> {
     let text = text.trim();
     let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let factor: Option<u64> = match unit.trim_start().to_ascii_lowercase().as_str() {
@@ -59,16 +61,27 @@ pub(super) fn size(text: &str) -> Result<u64, &'static str> {
 }
 
 /// Parses the size of a cache.
-pub(super) fn cache_size(text: &str) -> Result<u64, &'static str> {
+pub(crate) fn cache_size(text: &str) -> Result<u64, &'static str> {
     Some(size(text)?)
         .filter(|bytes| *bytes >= EngineOptions::CACHE_BYTES_MIN)
         .ok_or("the cache must have at least 1MiB")
 }
 
+/// The engine that wrote a directory. After an interrupted conversion it is the engine of the older store.
+pub(crate) fn stored_engine(disk: &Directory) -> io::Result<EngineKind> {
+    let oldest = disk.names()?.iter().filter_map(|name| store_of(name)).min_by_key(|(number, _)| *number);
+    Ok(oldest.map_or(EngineKind::Memory, |(_, kind)| kind))
+}
+
+/// The same for a path, unless that cannot be listed.
+pub(crate) fn engine_at(path: &Path) -> Option<EngineKind> {
+    Directory::look_at(path).and_then(|disk| stored_engine(&disk)).ok()
+}
+
 impl EngineFlags {
     /// Adds these settings to those of a server with this data directory.
-    pub(super) fn apply(&self, extras: Extras, directory: &Path) -> Result<Extras, NoDirectIo> {
-        let engine = self.engine.or_else(|| inspect::engine_at(directory)).unwrap_or_default();
+    pub(crate) fn apply(&self, extras: Extras, directory: &Path) -> Result<Extras, NoDirectIo> {
+        let engine = self.engine.or_else(|| engine_at(directory)).unwrap_or_default();
         if self.direct_io && engine != EngineKind::Redb {
             return Err(NoDirectIo(engine));
         }
@@ -77,7 +90,7 @@ impl EngineFlags {
     }
 
     /// The warning for a flag that has no effect on the chosen engine.
-    pub(super) fn warning(&self, extras: &Extras) -> Option<String> {
+    pub(crate) fn warning(&self, extras: &Extras) -> Option<String> {
         (self.cache_bytes.is_some() && !extras.engine.is_on_disk()).then(|| UNUSED_CACHE.to_owned())
     }
 }

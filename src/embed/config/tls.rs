@@ -17,7 +17,7 @@ const CLIENT_PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
 
 /// The client port, the peer port and the links to other clusters have separate flags.
 #[derive(clap::Args, Debug, Clone)]
-pub(super) struct MemberTls {
+pub(crate) struct MemberTls {
     /// Certificate for the client port, in PEM; enables TLS there
     #[arg(long, value_name = "FILE")]
     cert_file: Option<PathBuf>,
@@ -100,7 +100,7 @@ pub(super) struct MemberTls {
 
 /// Why the TLS flags of a port are unusable. `prefix` is `peer-` for the peer port, `geo-` for links, and empty otherwise.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum TlsFlagsError {
+pub(crate) enum TlsFlagsError {
     #[error(
         "--{prefix}client-cert-auth needs --{prefix}trusted-ca-file, the CA of the certificates to accept"
     )]
@@ -175,7 +175,7 @@ fn allowed_hosts(hosts: &[String]) -> Result<AllowedNames, TlsFlagsError> {
 impl MemberTls {
     /// Checks how the flags combine, and puts self-signed certificates in the place of missing ones. Call this first.
     /// Returns warnings.
-    pub(super) fn prepare(
+    pub(crate) fn prepare(
         &mut self,
         directory: &Path,
         client_urls: &[String],
@@ -280,18 +280,18 @@ impl MemberTls {
     }
 
     /// The certificate files of links.
-    pub(super) fn link_files(&self) -> Vec<(PathBuf, Kind)> {
+    pub(crate) fn link_files(&self) -> Vec<(PathBuf, Kind)> {
         let files = [(&self.geo_cert_file, Kind::Certificate), (&self.geo_trusted_ca_file, Kind::Authority)];
         files.into_iter().filter_map(|(file, kind)| Some((file.clone()?, kind))).collect()
     }
 
     /// Whether clients on a TLS port need a certificate.
-    pub(super) fn authenticates_clients(&self) -> bool {
+    pub(crate) fn authenticates_clients(&self) -> bool {
         self.trusted_ca_file.is_some()
     }
 
     /// The credentials of the client port, if it uses TLS.
-    pub(super) fn for_clients(&self) -> Result<Option<Credentials>, TlsFlagsError> {
+    pub(crate) fn for_clients(&self) -> Result<Option<Credentials>, TlsFlagsError> {
         let MemberTls { cert_file, key_file, trusted_ca_file, client_cert_auth, .. } = self.clone();
         let outgoing =
             files("client-", self.client_cert_file.clone(), self.client_key_file.clone(), None, false)?;
@@ -309,7 +309,7 @@ impl MemberTls {
     }
 
     /// The files for links to other clusters, if any are set.
-    pub(super) fn for_links(&self) -> Result<Option<LinkTls>, TlsFlagsError> {
+    pub(crate) fn for_links(&self) -> Result<Option<LinkTls>, TlsFlagsError> {
         let MemberTls { geo_trusted_ca_file, geo_cert_file, geo_key_file, .. } = self.clone();
         let identity =
             files("geo-", geo_cert_file, geo_key_file, None, false)?.map(|it| (it.certificate, it.key));
@@ -322,7 +322,7 @@ impl MemberTls {
     }
 
     /// The credentials of the peer port, if it uses TLS.
-    pub(super) fn for_members(&self) -> Result<Option<Credentials>, TlsFlagsError> {
+    pub(crate) fn for_members(&self) -> Result<Option<Credentials>, TlsFlagsError> {
         let MemberTls { peer_cert_file, peer_key_file, peer_trusted_ca_file, peer_client_cert_auth, .. } =
             self.clone();
         let (certificate, key) = (self.peer_client_cert_file.clone(), self.peer_client_key_file.clone());

@@ -11,7 +11,7 @@ use crate::raft::NodeId;
 
 /// Why an address, a name or a list of members is invalid.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum InitialClusterError {
+pub(crate) enum InitialClusterError {
     #[error("{0:?} is not an address such as 127.0.0.1:2379")]
     InvalidAddress(String),
     #[error("{0:?} is a list, but a member has only one peer address: pass the first one")]
@@ -40,15 +40,15 @@ pub(super) enum InitialClusterError {
 
 /// An address, and whether it uses TLS.
 #[derive(Clone, Debug)]
-pub(super) struct Url {
+pub(crate) struct Url {
     /// A host and a port.
-    pub(super) address: String,
-    pub(super) uses_tls: bool,
+    pub(crate) address: String,
+    pub(crate) uses_tls: bool,
 }
 
 impl Url {
     /// Parses an address. `uses_tls` applies if the address has no scheme.
-    pub(super) fn parse(text: &str, uses_tls: bool) -> Result<Url, InitialClusterError> {
+    pub(crate) fn parse(text: &str, uses_tls: bool) -> Result<Url, InitialClusterError> {
         if text.contains(',') {
             return Err(InitialClusterError::SeveralAddresses(text.to_owned()));
         }
@@ -71,18 +71,18 @@ impl Url {
     }
 
     /// Parses `--listen-peer-urls`. A member must not serve plain text where it was asked for TLS.
-    pub(super) fn parse_peer_listener(text: &str, has_certificate: bool) -> Result<Url, InitialClusterError> {
+    pub(crate) fn parse_peer_listener(text: &str, has_certificate: bool) -> Result<Url, InitialClusterError> {
         match Url::parse(text, has_certificate)? {
             url if url.uses_tls && !has_certificate => Err(InitialClusterError::MissingPeerCertificate(url)),
             url => Ok(url),
         }
     }
 
-    pub(super) fn parsed(&self) -> Address {
+    pub(crate) fn parsed(&self) -> Address {
         Address::of(&self.address)
     }
 
-    pub(super) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<Url>, InitialClusterError> {
+    pub(crate) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<Url>, InitialClusterError> {
         texts.iter().map(|text| Url::parse(text, uses_tls)).collect()
     }
 }
@@ -101,7 +101,7 @@ impl fmt::Display for Url {
 
 /// Parses `NAME=ADDRESS` entries. For an existing cluster, `etcdctl member add` lists members that have not
 /// started yet without a name; their addresses serve as their names.
-pub(super) fn members(
+pub(crate) fn members(
     list: &[String],
     peers_use_tls: bool,
     is_new_cluster: bool,
@@ -137,12 +137,12 @@ pub(super) fn members(
 }
 
 /// The default `--initial-cluster`: this member alone.
-pub(super) fn alone(name: &str, address: Option<&str>) -> Vec<String> {
+pub(crate) fn alone(name: &str, address: Option<&str>) -> Vec<String> {
     vec![format!("{name}={}", address.unwrap_or("127.0.0.1:2380"))]
 }
 
 /// Checks that a name can appear in `--initial-cluster` and in the name of a directory.
-pub(super) fn check_name(name: &str) -> Result<(), InitialClusterError> {
+pub(crate) fn check_name(name: &str) -> Result<(), InitialClusterError> {
     if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c)) {
         return Err(InitialClusterError::InvalidName(name.to_owned()));
     }
@@ -161,17 +161,17 @@ fn cluster_id<'a>(token: &str, names: impl Iterator<Item = &'a String>) -> u64 {
 }
 
 /// Ids follow the order of the names. They start at 1, because clients read 0 as "no member".
-pub(super) fn id(position: usize) -> NodeId {
+pub(crate) fn id(position: usize) -> NodeId {
     NodeId(position as u64 + 1)
 }
 
 /// The ids of these members.
-pub(super) fn ids<A>(members: &BTreeMap<String, A>) -> BTreeSet<NodeId> {
+pub(crate) fn ids<A>(members: &BTreeMap<String, A>) -> BTreeSet<NodeId> {
     (0..members.len()).map(id).collect()
 }
 
 /// The cluster id and the member id of `name`.
-pub(super) fn identity<A>(
+pub(crate) fn identity<A>(
     name: &str,
     members: &BTreeMap<String, A>,
     token: &str,

@@ -13,7 +13,7 @@ use crate::kv::check::TXN_OPS_CEILING;
 const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
 
 #[derive(clap::Args, Debug, Clone)]
-pub(super) struct ApiFlags {
+pub(crate) struct ApiFlags {
     /// Number of threads that serve clients; at most 256 [default: one per core]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=i64::from(Workers::MAX)))]
     threads: Option<u16>,
@@ -67,7 +67,7 @@ fn keepalive(text: &str) -> Result<Duration, &'static str> {
 }
 
 impl ApiFlags {
-    pub(super) fn threads(&self) -> Option<NonZeroU16> {
+    pub(crate) fn threads(&self) -> Option<NonZeroU16> {
         self.threads.and_then(NonZeroU16::new)
     }
 
@@ -78,13 +78,13 @@ impl ApiFlags {
         }
     }
 
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let calls = self.calls();
         (calls != self.max_concurrent_streams)
             .then(|| format!("--max-concurrent-streams is limited to {calls}: clients queue further calls"))
     }
 
-    pub(super) fn apply(self, api: Api) -> Api {
+    pub(crate) fn apply(self, api: Api) -> Api {
         let limits = RequestLimits {
             request_bytes: self.max_request_bytes,
             txn_ops: self.max_txn_ops,

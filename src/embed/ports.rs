@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 
-use crate::cli::initial_cluster::Url;
+use super::initial_cluster::Url;
 
-pub(super) const CLIENT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
+pub(crate) const CLIENT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
 
 const PEER_PORT: u16 = 2380;
 
 /// The listeners on the chosen addresses.
 #[derive(Default)]
-pub(super) struct Ports {
+pub(crate) struct Ports {
     held: BTreeMap<String, TcpListener>,
     /// All addresses that the member listens on, each with its purpose.
     planned: Vec<(String, &'static str)>,
@@ -40,12 +40,12 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 
 impl Ports {
     /// Records that the member will listen on `address`.
-    pub(super) fn plan(&mut self, address: &str, purpose: &'static str) {
+    pub(crate) fn plan(&mut self, address: &str, purpose: &'static str) {
         self.planned.push((address.to_owned(), purpose));
     }
 
     /// Adds the cause to the error of a listener, if the member's own addresses clash.
-    pub(super) fn explain(&self, address: &str, error: io::Error) -> io::Error {
+    pub(crate) fn explain(&self, address: &str, error: io::Error) -> io::Error {
         if error.kind() != io::ErrorKind::AddrInUse {
             return error;
         }
@@ -63,7 +63,7 @@ impl Ports {
     }
 
     /// The listener on an address, if this has chosen it.
-    pub(super) fn take(&mut self, address: &str) -> Option<io::Result<tokio::net::TcpListener>> {
+    pub(crate) fn take(&mut self, address: &str) -> Option<io::Result<tokio::net::TcpListener>> {
         let listener = self.held.remove(address)?;
         Some(listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener)))
     }
@@ -79,13 +79,13 @@ impl Ports {
         })
     }
 
-    pub(super) fn for_clients(&mut self, last: Option<String>) -> String {
+    pub(crate) fn for_clients(&mut self, last: Option<String>) -> String {
         let defaults = [CLIENT_ADDRESS, (CLIENT_ADDRESS.ip(), 0).into()].map(|address| address.to_string());
         self.hold_first(last.into_iter().chain(defaults)).unwrap_or_else(|| CLIENT_ADDRESS.to_string())
     }
 
     /// The address at which peers can reach a process that listens on `listen`, or wherever it likes.
-    pub(super) fn for_peers(
+    pub(crate) fn for_peers(
         &mut self,
         (seeds, is_a_seed): (&[Url], bool),
         listen: Option<&Url>,

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
+use super::initial_cluster::{InitialClusterError, Url, check_name, id};
 use super::ports::Ports;
-use crate::cli::initial_cluster::{InitialClusterError, Url, check_name, id};
 use crate::node::Address;
 use crate::node::disk::Directory;
 use crate::node::links::Links;
@@ -19,7 +19,7 @@ use crate::node::transport::rpc::Introduction;
 use crate::raft::NodeId;
 
 #[derive(clap::Args, Debug, Clone)]
-pub(super) struct JoinFlags {
+pub(crate) struct JoinFlags {
     /// Peer addresses of members; a new process asks them to add it, and needs no --initial-cluster
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', conflicts_with = "initial_cluster")]
     join: Vec<String>,
@@ -31,12 +31,12 @@ pub(super) struct JoinFlags {
     learner: bool,
     /// Stay a learner until the leader needs a replacement for a dead voter
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL")]
-    pub(super) spare: bool,
+    pub(crate) spare: bool,
 }
 
 /// Why the flags for joining are invalid.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum JoinFlagsError {
+pub(crate) enum JoinFlagsError {
     #[error(transparent)]
     Address(#[from] InitialClusterError),
     #[error("--bootstrap-expect {0} needs --join with {0} different addresses, one for each initial member")]
@@ -58,21 +58,21 @@ pub(super) enum JoinFlagsError {
 }
 
 /// How a process finds its cluster.
-pub(super) struct Joining {
-    pub(super) seeds: Vec<String>,
-    pub(super) bootstraps: bool,
+pub(crate) struct Joining {
+    pub(crate) seeds: Vec<String>,
+    pub(crate) bootstraps: bool,
     is_learner: bool,
     /// Whether the member is named after its id.
     is_unnamed: bool,
     /// The peer URL that it advertises.
-    pub(super) own: Url,
+    pub(crate) own: Url,
     /// The client address, if it has chosen one.
-    pub(super) clients: Option<String>,
+    pub(crate) clients: Option<String>,
 }
 
 impl JoinFlags {
     /// Validates the flags. Returns nothing without `--join`.
-    pub(super) fn plan(
+    pub(crate) fn plan(
         &self,
         (name, directory): (Option<&str>, &Path),
         (advertise, listen, has_clients): (Option<&str>, Option<&Url>, bool),
@@ -120,7 +120,7 @@ impl JoinFlags {
 
 /// Why a process with `--join` has no identity.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum JoinError {
+pub(crate) enum JoinError {
     #[error(transparent)]
     Disk(#[from] io::Error),
     #[error("cannot join the cluster: {0}")]
@@ -152,7 +152,7 @@ impl Joining {
     }
 
     /// Completes the settings of a directory that has a member already.
-    pub(super) async fn resume(
+    pub(crate) async fn resume(
         &self,
         settings: &mut Settings,
         links: &Links,
@@ -185,7 +185,7 @@ impl Joining {
     }
 
     /// Bootstraps a cluster or joins one, and completes the settings. Returns whether that cluster is sharded.
-    pub(super) async fn enter(
+    pub(crate) async fn enter(
         &self,
         settings: &mut Settings,
         port: (&Links, &tokio::net::TcpListener),

@@ -8,7 +8,7 @@ use crate::node::server::{Extras, Keep};
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args, Debug, Clone)]
-pub(super) struct HistoryFlags {
+pub(crate) struct HistoryFlags {
     /// Keep the cluster from rising above this feature level; 1 keeps a rollback to 0.1.0 possible, without
     /// history, watches and leases [default: the latest level]
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u8).range(1..))]
@@ -43,7 +43,7 @@ enum Retention {
     "--auto-compaction-retention is {}, but --auto-compaction-mode revision needs a number of revisions",
     humantime::format_duration(*.0)
 )]
-pub(super) struct RetentionIsTime(Duration);
+pub(crate) struct RetentionIsTime(Duration);
 
 fn retention(text: &str) -> Result<Retention, &'static str> {
     let number = text.parse().map(Retention::Number);
@@ -61,13 +61,13 @@ fn progress_interval(text: &str) -> Result<Duration, &'static str> {
 
 impl HistoryFlags {
     /// The settings for the server.
-    pub(super) fn extras(&self) -> Result<Extras, RetentionIsTime> {
+    pub(crate) fn extras(&self) -> Result<Extras, RetentionIsTime> {
         let extras = Extras::default().max_level(self.max_level.unwrap_or(u8::MAX));
         Ok(extras.compact_by_size(self.auto_compaction == "size").keep(self.keep()?))
     }
 
     /// The interval between progress notifications, unless it is the default. As in etcd, 0 asks for the default.
-    pub(super) fn progress_interval(&self) -> Option<Duration> {
+    pub(crate) fn progress_interval(&self) -> Option<Duration> {
         let intervals =
             [self.watch_progress_notify_interval, self.experimental_watch_progress_notify_interval];
         intervals.into_iter().flatten().find(|interval| !interval.is_zero())

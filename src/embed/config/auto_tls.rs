@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 use crate::node::disk::Directory;
 use crate::tls::{self, names_host};
-use crate::tools::certificates;
 
 /// The name is hidden, so a data directory that holds nothing else still counts as empty.
 const DIRECTORY: &str = ".auto-tls";
@@ -17,9 +16,9 @@ const DIRECTORY: &str = ".auto-tls";
 const RENEWAL_DAYS: i64 = 30;
 
 /// Returns the certificate and the key called `name`. Issues them unless they are valid for loopback and all `urls`.
-pub(super) fn ensure(data: &Path, name: &str, urls: &[String], years: u32) -> io::Result<(PathBuf, PathBuf)> {
+pub(crate) fn ensure(data: &Path, name: &str, urls: &[String], years: u32) -> io::Result<(PathBuf, PathBuf)> {
     let directory = data.join(DIRECTORY);
-    let [certificate, key] = ["crt", "key"].map(|kind| certificates::file(&directory, name, kind));
+    let [certificate, key] = ["crt", "key"].map(|kind| directory.join(format!("{name}.{kind}")));
     let addresses = urls.iter().filter_map(|url| url.rsplit("://").next());
     let hosts: Vec<_> =
         addresses.chain(["localhost:0", "127.0.0.1:0", "[::1]:0"]).filter_map(tls::host).collect();
@@ -32,12 +31,14 @@ pub(super) fn ensure(data: &Path, name: &str, urls: &[String], years: u32) -> io
     if !is_usable || !key.exists() {
         let _lock = Directory::take(data)?;
         let hosts: Vec<_> = hosts.iter().map(|host| host.to_str().into_owned()).collect();
-        let issued = certificates::self_signed(name, &hosts, 365 * years).map_err(io::Error::other)?;
+        let pair = rcgen::KeyPair::generate().map_err(io::Error::other)?;
+        let parameters = tls::certificate_parameters(name, &hosts, 365 * years).map_err(io::Error::other)?;
+        let issued = parameters.self_signed(&pair).map_err(io::Error::other)?;
         fs::create_dir_all(&directory)?;
         // A crash must not leave the old certificate beside the new key.
         write(&certificate, "", 0o644)?;
-        write(&key, &issued.key, 0o600)?;
-        write(&certificate, &issued.certificate, 0o644)?;
+        write(&key, &pair.serialize_pem(), 0o600)?;
+        write(&certificate, &issued.pem(), 0o644)?;
     }
     Ok((certificate, key))
 }
