@@ -105,6 +105,7 @@ fn reason(rejection: Rejection) -> String {
             let status = Status::from(error);
             format!("rpc error: code = {} desc = {}", errors::code_name(status.code()), status.message())
         }
+        Rejection::SpansGroups => crate::api::sharded::errors::WATCH_SPANS_GROUPS.to_owned(),
         Rejection::TooMany => errors::too_many().message().to_owned(),
     }
 }

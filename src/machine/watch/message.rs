@@ -1,6 +1,7 @@
 //! What a client asks of the watchers, and what they send back.
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use crate::kv::{KeyRange, Record, Revision};
 use crate::machine::{AuthError, Event};
@@ -67,6 +68,8 @@ pub enum Rejection {
     NegativeStart,
     /// The caller may not read the range.
     Denied(AuthError),
+    /// The range lies in several groups of a sharded cluster.
+    SpansGroups,
 }
 
 /// A message on a stream.
@@ -110,6 +113,53 @@ pub enum Body {
     Denied(AuthError),
     /// The watcher has ended, because the events that it needs are compacted. A new one can start at this revision.
     Compacted(Revision),
+}
+
+/// A fed watcher's request for its next events.
+#[derive(Debug)]
+pub struct Fetch {
+    /// The stream.
+    pub stream: StreamId,
+    /// The watcher.
+    pub watch: WatchId,
+    /// The events to read. The group may ignore the filters.
+    pub selector: Selector,
+    /// The first revision to read.
+    pub from: Revision,
+    /// Unique within the stream, whereas a client may use a watcher's id again.
+    pub(super) ticket: u64,
+}
+
+/// A group's answer to a [`Fetch`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Page {
+    /// A run of whole revisions, which may be empty.
+    Events {
+        /// All events of the watched keys in that run, in order.
+        events: Vec<Event>,
+        /// The first revision after the run. It is at least [`Fetch::from`], even if the replica lags.
+        next: Revision,
+    },
+    /// The group has the events of these keys only from this revision on.
+    Compacted(Revision),
+    /// The client may not read the keys.
+    Denied(AuthError),
+}
+
+impl Page {
+    /// Roughly the memory that the page takes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let Page::Events { events, .. } = self else { return 0 };
+        events.iter().map(|event| event_cost(event, true)).sum()
+    }
+}
+
+/// Whether a denial is about the stream's token, and not about the rights of its user.
+#[must_use]
+pub fn is_cured_by_login(error: AuthError) -> bool {
+    matches!(error, AuthError::InvalidToken | AuthError::NoUserName)
 }
 
 impl Message {

@@ -5,24 +5,32 @@
 //! A watcher that has events but no credit falls *behind*, as does one that starts in the past. The watchers of a stream
 //! that are behind read the history together, and rejoin the others when they have caught up.
 //!
+//! In a sharded cluster the history may be on another member. Its streams are *fed* with pages of events instead of reading
+//! a view, as `feed.rs` describes. Ids, limits, credit and the guarantees are the same.
+//!
 //! # Guarantees
 //!
 //! * A watcher gets each event from its start on once and in order, or it ends as [compacted](Body::Compacted).
 //! * A message holds whole revisions.
 //! * After a message with events or progress, the watcher has had every event up to the message's revision. So a client
 //!   can resume after that revision, at any member.
-//! * A stream exceeds its credit by at most one message with events.
+//! * A stream exceeds its credit by at most one message with events. A fed stream may add one for each of its four turns.
 
+mod feed;
 mod index;
 mod message;
 mod pass;
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 
+use self::feed::Feed;
 use self::index::Index;
-pub use self::message::{Body, Create, Message, Rejection, Selector, StreamId, WatchId};
+pub use self::message::{
+    Body, Create, Fetch, Message, Page, Rejection, Selector, StreamId, WatchId, is_cured_by_login,
+};
 use self::pass::{Pass, Selection};
 use super::history::first_unswept;
 use super::{AuthError, Meta, Rules, Shipped, Tables};
@@ -56,6 +64,15 @@ struct Stream {
     behind: BTreeSet<WatchId>,
     /// The index of the watchers that are behind.
     index: Index,
+    /// Present if the stream is fed. Its watchers are then neither synced nor behind.
+    feed: Option<Box<Feed>>,
+}
+
+impl Stream {
+    /// The revision in a rejection or a cancellation. A fed stream has no revision of its own.
+    fn revision(&self, latest: Revision) -> Revision {
+        if self.feed.is_some() { Revision(0) } else { latest }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -79,6 +96,8 @@ pub struct Watchers<R = Shipped> {
     turn: StreamId,
     /// The streams that wait for a progress report.
     progress: BTreeMap<StreamId, ProgressRequest>,
+    /// The fed watchers whose next fetch is due.
+    due: BTreeSet<(StreamId, WatchId)>,
     count: usize,
     key_bytes: usize,
     rules: PhantomData<R>,
@@ -128,7 +147,7 @@ impl<R: Rules> Watchers<R> {
         self.count
     }
 
-    /// The number of watchers that are behind.
+    /// The number of watchers that are behind or fed.
     #[must_use]
     pub fn count_behind(&self) -> usize {
         self.count - self.synced.len()
@@ -161,24 +180,52 @@ impl<R: Rules> Watchers<R> {
     pub fn create(
         &mut self,
         stream: StreamId,
-        Create { id, selector, start, progress_notify, fragment }: Create,
+        create: Create,
         (view, seen): (&impl Tables, Revision),
         out: &mut Vec<Message>,
     ) -> Result<(), EngineError> {
         let (latest, first_event) = (view.position().revision, Meta::of(view)?.first_event);
-        let (now, bytes) = (latest.max(seen), key_bytes(&selector.keys));
-        let Some(open) = self.streams.get_mut(&stream) else { return Ok(()) };
+        let Some((id, watcher)) = self.admit(stream, create, Ok(latest.max(seen)), out) else {
+            return Ok(());
+        };
+        let open = self.streams.get_mut(&stream).expect("it is open");
+        assert!(open.feed.is_none(), "a fed stream reads no view");
+        if self.synced.is_empty() {
+            self.next = latest.next();
+        }
+        if watcher.next < self.next.max(first_event) {
+            open.behind.insert(id);
+            open.index.insert(&watcher.selector, (stream, id));
+        } else {
+            self.synced.insert(&watcher.selector, (stream, id));
+        }
+        open.watchers.insert(id, watcher);
+        self.schedule(stream);
+        Ok(())
+    }
+
+    /// Checks and answers a create request. The new watcher counts against the limits, and the caller must insert it.
+    fn admit(
+        &mut self,
+        stream: StreamId,
+        Create { id, selector, start, progress_notify, fragment }: Create,
+        latest: Result<Revision, Rejection>,
+        out: &mut Vec<Message>,
+    ) -> Option<(WatchId, Watcher)> {
+        let (now, bytes) = (latest.unwrap_or_default(), key_bytes(&selector.keys));
+        let open = self.streams.get_mut(&stream)?;
         let rejection = if matches!(&selector.keys, KeyRange::Between(from, until) if from >= until) {
             Some(Rejection::EmptyRange)
         } else if id.is_some_and(|id| open.watchers.contains_key(&id)) {
             Some(Rejection::DuplicateId)
         } else {
-            (self.count == WATCHERS_MAX || self.key_bytes + bytes > WATCHED_KEY_BYTES_MAX)
-                .then_some(Rejection::TooMany)
+            let is_full = self.count == WATCHERS_MAX || self.key_bytes + bytes > WATCHED_KEY_BYTES_MAX;
+            latest.err().or(is_full.then_some(Rejection::TooMany))
         };
         if let Some(rejection) = rejection {
-            send(&mut open.credit, Message::new(stream, None, now, Body::Rejected(rejection)), out);
-            return Ok(());
+            let message = Message::new(stream, None, open.revision(now), Body::Rejected(rejection));
+            send(&mut open.credit, message, out);
+            return None;
         }
         let id = id.unwrap_or_else(|| {
             while open.watchers.contains_key(&open.next_id) {
@@ -188,20 +235,9 @@ impl<R: Rules> Watchers<R> {
             open.next_id - 1
         });
         send(&mut open.credit, Message::new(stream, Some(id), now, Body::Created), out);
-        if self.synced.is_empty() {
-            self.next = latest.next();
-        }
-        let next = start.unwrap_or(now.next());
-        if next < self.next.max(first_event) {
-            open.behind.insert(id);
-            open.index.insert(&selector, (stream, id));
-        } else {
-            self.synced.insert(&selector, (stream, id));
-        }
-        open.watchers.insert(id, Watcher { selector, next, progress_notify, fragment, is_idle: true });
         (self.count, self.key_bytes) = (self.count + 1, self.key_bytes + bytes);
-        self.schedule(stream);
-        Ok(())
+        let next = start.unwrap_or(now.next());
+        Some((id, Watcher { selector, next, progress_notify, fragment, is_idle: true }))
     }
 
     /// Answers a create request that the caller refuses, in order with the answers to other requests.
@@ -213,24 +249,29 @@ impl<R: Rules> Watchers<R> {
         out: &mut Vec<Message>,
     ) {
         if let Some(open) = self.streams.get_mut(&stream) {
-            let message = Message::new(stream, None, view.position().revision, Body::Rejected(rejection));
-            send(&mut open.credit, message, out);
+            let revision = open.revision(view.position().revision);
+            send(&mut open.credit, Message::new(stream, None, revision, Body::Rejected(rejection)), out);
         }
     }
 
     /// Ends a watcher. As in etcd, an unknown id gets no answer.
     pub fn cancel(&mut self, stream: StreamId, id: WatchId, view: &impl Tables, out: &mut Vec<Message>) {
-        self.end(Message::new(stream, Some(id), view.position().revision, Body::Cancelled), out);
+        let Some(open) = self.streams.get(&stream) else { return };
+        self.end(
+            Message::new(stream, Some(id), open.revision(view.position().revision), Body::Cancelled),
+            out,
+        );
     }
 
     /// Ends each watcher for which `denial` gives a reason. Its last message has the revision after which it can resume.
+    /// Fed watchers are left to their groups.
     pub(crate) fn end_denied(
         &mut self,
         denial: impl Fn(StreamId, &KeyRange) -> Option<AuthError>,
         out: &mut Vec<Message>,
     ) {
         let mut denied = Vec::new();
-        for (stream, open) in &self.streams {
+        for (stream, open) in self.streams.iter().filter(|(_, open)| open.feed.is_none()) {
             for (id, watcher) in &open.watchers {
                 let body = denial(*stream, &watcher.selector.keys).map(Body::Denied);
                 let next = if open.behind.contains(id) { watcher.next } else { watcher.next.max(self.next) };
@@ -241,9 +282,12 @@ impl<R: Rules> Watchers<R> {
     }
 
     /// Asks for one progress report for all watchers of a stream. [`advance`](Watchers::advance) sends it once they have
-    /// all reached the revision of `view`.
+    /// all reached the revision of `view`. On a fed stream, each watcher reports by itself.
     pub fn request_progress(&mut self, stream: StreamId, view: &impl Tables) {
-        if self.streams.contains_key(&stream) {
+        let Some(open) = self.streams.get_mut(&stream) else { return };
+        if let Some(feed) = &mut open.feed {
+            feed.cursors.values_mut().for_each(|cursor| cursor.is_progress_requested = true);
+        } else {
             self.progress
                 .insert(stream, ProgressRequest { least: view.position().revision, blocked_by: None });
         }
@@ -252,10 +296,15 @@ impl<R: Rules> Watchers<R> {
     /// Reports progress to each watcher that asked for periodic reports and has had no events since the last call.
     pub fn notify_progress(&mut self, out: &mut Vec<Message>) {
         let revision = before(self.next);
-        for (stream, Stream { watchers, credit, behind, .. }) in &mut self.streams {
+        for (stream, Stream { watchers, credit, behind, feed, .. }) in &mut self.streams {
             for (id, watcher) in watchers.iter_mut().filter(|(_, watcher)| watcher.progress_notify) {
                 let is_synced = !behind.contains(id) || R::reports_progress_while_behind();
-                if watcher.is_idle && is_synced && *credit > 0 && R::progress_reaches(revision, watcher.next)
+                if let Some(cursor) = feed.as_mut().and_then(|feed| feed.cursors.get_mut(id)) {
+                    cursor.owes_progress |= watcher.is_idle;
+                } else if watcher.is_idle
+                    && is_synced
+                    && *credit > 0
+                    && R::progress_reaches(revision, watcher.next)
                 {
                     send(credit, Message::new(*stream, Some(*id), revision, Body::Progress), out);
                 }
@@ -404,16 +453,27 @@ impl<R: Rules> Watchers<R> {
         if let Some(request) = self.progress.get_mut(&stream) {
             request.blocked_by.take_if(|start| *start == next);
         }
-        if open.behind.remove(&id) { &mut open.index } else { &mut self.synced }
-            .remove(&selector, (stream, id));
+        if let Some(feed) = &mut open.feed {
+            feed.remove(id);
+            self.due.remove(&(stream, id));
+        } else if open.behind.remove(&id) {
+            open.index.remove(&selector, (stream, id));
+        } else {
+            self.synced.remove(&selector, (stream, id));
+        }
         (self.count, self.key_bytes) = (self.count - 1, self.key_bytes - key_bytes(&selector.keys));
         self.schedule(stream);
         true
     }
 
-    /// Updates whether an open stream is runnable.
+    /// Updates whether an open stream is runnable, and hands out its free turns if it is fed.
     fn schedule(&mut self, stream: StreamId) {
-        let open = &self.streams[&stream];
+        let open = self.streams.get_mut(&stream).expect("it is open");
+        while open.credit > 0
+            && let Some(id) = open.feed.as_mut().and_then(|feed| feed.next_turn())
+        {
+            self.due.insert((stream, id));
+        }
         if open.credit > 0 && !open.behind.is_empty() {
             self.runnable.insert(stream);
         } else {

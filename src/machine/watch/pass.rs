@@ -38,7 +38,7 @@ impl Selection {
     }
 }
 
-fn passes_filter(selector: &Selector, is_delete: bool) -> bool {
+pub(super) fn passes_filter(selector: &Selector, is_delete: bool) -> bool {
     !if is_delete { selector.no_delete } else { selector.no_put }
 }
 

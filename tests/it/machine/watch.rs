@@ -48,19 +48,20 @@ enum Step {
     Reconnect(usize),
 }
 
+pub(super) fn request() -> impl Strategy<Value = Create> {
+    (keys(), option::of(0..20u64), 0..8u8, any::<[bool; 3]>()).prop_map(|(keys, start, filter, flags)| {
+        let mut create = Create::new(match keys {
+            KeyRange::Between(from, until) if from >= until => KeyRange::From(until),
+            keys => keys,
+        });
+        (create.selector.no_put, create.selector.no_delete) = (filter == 0, filter == 1);
+        [create.selector.prev_kv, create.progress_notify, create.fragment] = flags;
+        create.start = start.map(Revision);
+        create
+    })
+}
+
 fn step() -> impl Strategy<Value = Step> {
-    let create = (keys(), option::of(0..20u64), 0..8u8, any::<[bool; 3]>()).prop_map(
-        |(keys, start, filter, flags)| {
-            let mut create = Create::new(match keys {
-                KeyRange::Between(from, until) if from >= until => KeyRange::From(until),
-                keys => keys,
-            });
-            (create.selector.no_put, create.selector.no_delete) = (filter == 0, filter == 1);
-            [create.selector.prev_kv, create.progress_notify, create.fragment] = flags;
-            create.start = start.map(Revision);
-            create
-        },
-    );
     prop_oneof![
         20 => command().prop_map(Step::Apply),
         2 => Just(Step::Sweep),
@@ -68,7 +69,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Reopen),
         12 => Just(Step::Advance),
         1 => Just(Step::ProgressTimeout),
-        10 => (0..STREAMS, create).prop_map(|(client, create)| Step::Create(client, create)),
+        10 => (0..STREAMS, request()).prop_map(|(client, create)| Step::Create(client, create)),
         2 => (0..STREAMS, 0..5i64).prop_map(|(client, id)| Step::Cancel(client, id)),
         2 => (0..STREAMS).prop_map(Step::RequestProgress),
         10 => (0..STREAMS, 1..12usize).prop_map(|(client, count)| Step::Receive(client, count)),

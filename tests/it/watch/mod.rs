@@ -1,6 +1,7 @@
 //! Tests the `Watch` service on real servers.
 
 pub(crate) mod client;
+mod sharded;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
