@@ -56,6 +56,8 @@ pub mod kv;
 pub mod machine;
 #[cfg(feature = "std")]
 pub mod node;
+#[cfg(feature = "std")]
+mod proto;
 pub mod raft;
 mod random;
 #[doc(hidden)]

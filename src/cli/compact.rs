@@ -6,8 +6,8 @@ use serde::Serialize;
 use tonic::Request;
 
 use super::request::{RequestOptions, ShardOption, revision, run};
-use crate::api::proto::{CompactionRequest, CompactionResponse};
 use crate::client::{ClientError, submit};
+use crate::proto::{CompactionRequest, CompactionResponse, method};
 use crate::tools::shards::pinned;
 
 #[derive(clap::Args, Debug)]
@@ -37,7 +37,7 @@ pub(super) fn compact(
         let request =
             pinned(Request::new(CompactionRequest { revision: compacted, physical }), shard.group());
         let response: CompactionResponse =
-            submit::<CompactionRequest, _>(&options.endpoints, "/etcdserverpb.KV/Compact", request).await?;
+            submit::<CompactionRequest, _>(&options.endpoints, method::kv::COMPACT, request).await?;
         let object = CompactJson { compacted, revision: revision(response.header.as_ref()) };
         Ok::<_, ClientError>(options.output(&object, format!("compacted revision {compacted}\n")))
     })

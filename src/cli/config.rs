@@ -7,8 +7,10 @@ use tonic::Code;
 
 use super::request::{RequestOptions, run};
 use super::warn;
-use crate::api::settings::{LIST, NamedValue, SET, SetResponse, SettingList, unknown_name};
+use crate::api::settings::unknown_name;
 use crate::client::{ClientError, submit};
+use crate::proto::dkv::{NamedValue, SetResponse, SettingList};
+use crate::proto::method;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -55,10 +57,11 @@ pub(super) fn config(Arguments { command }: &Arguments) -> ExitCode {
 }
 
 async fn get(name: Option<&str>, options: &RequestOptions) -> Result<Vec<u8>, ConfigError> {
-    let list: SettingList = submit(&options.endpoints, LIST, ()).await.map_err(|error| match error {
-        ClientError::Rejected(status) if status.code() == Code::Unimplemented => ConfigError::Unsupported,
-        error => ConfigError::Client(error),
-    })?;
+    let list: SettingList =
+        submit(&options.endpoints, method::settings::LIST, ()).await.map_err(|error| match error {
+            ClientError::Rejected(status) if status.code() == Code::Unimplemented => ConfigError::Unsupported,
+            error => ConfigError::Client(error),
+        })?;
     let all: BTreeMap<_, _> = list.settings.iter().map(|one| (one.name.as_str(), &one.value)).collect();
     let Some(name) = name else {
         let width = all.keys().map(|name| name.len()).max().unwrap_or_default();
@@ -72,7 +75,7 @@ async fn get(name: Option<&str>, options: &RequestOptions) -> Result<Vec<u8>, Co
 
 async fn set(name: &str, value: &str, options: &RequestOptions) -> Result<Vec<u8>, ConfigError> {
     let request = NamedValue { name: name.to_owned(), value: value.to_owned() };
-    let SetResponse { value, note } = match submit(&options.endpoints, SET, request).await {
+    let SetResponse { value, note } = match submit(&options.endpoints, method::settings::SET, request).await {
         Ok(response) => response,
         Err(error) => {
             // A cluster at feature level 1 answers with this code too, but it lists its settings.

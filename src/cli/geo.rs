@@ -8,10 +8,10 @@ use tonic::Code;
 use super::request::{RequestOptions, run};
 use super::warn;
 use crate::api::geo::messages::{
-    ChangeResponse, FORGET, ForgetRequest, GeoStatus, GeoStatusRequest, LINK, LinkRequest, LinkStatus,
-    STATUS, UNLINK, UnlinkRequest,
+    ChangeResponse, ForgetRequest, GeoStatus, GeoStatusRequest, LinkRequest, LinkStatus, UnlinkRequest,
 };
 use crate::client::{ClientError, Endpoints, Reachable, call, submit};
+use crate::proto::method;
 use crate::tools::escape;
 
 #[derive(clap::Args, Debug)]
@@ -83,14 +83,14 @@ pub(super) fn geo(Arguments { command }: Arguments) -> ExitCode {
     match command {
         Command::Link { name, urls, prefix, options } => {
             let done = format!("Linked to {name}:");
-            run(change(LINK, LinkRequest { name, urls, prefixes: prefix }, &done, &options))
+            run(change(method::geo::LINK, LinkRequest { name, urls, prefixes: prefix }, &done, &options))
         }
         Command::Unlink { name, prefix, options } => {
             let done = format!("Unlinked from {name}:");
-            run(change(UNLINK, UnlinkRequest { name, prefix }, &done, &options))
+            run(change(method::geo::UNLINK, UnlinkRequest { name, prefix }, &done, &options))
         }
         Command::Forget { prefix, options } => {
-            run(change(FORGET, ForgetRequest { prefix }, "No longer replicated:", &options))
+            run(change(method::geo::FORGET, ForgetRequest { prefix }, "No longer replicated:", &options))
         }
         Command::Status { hash, options } => run(async {
             let status = fetch(&options.endpoints, hash).await?;
@@ -113,10 +113,12 @@ async fn change<I: Message + Clone + 'static>(
 /// Asks for the status. A hash reads every key, so it has no timeout.
 pub(super) async fn fetch(members: &Endpoints, hash: bool) -> Result<GeoStatus, ClientError> {
     if !hash {
-        return submit(members, STATUS, GeoStatusRequest { hash }).await;
+        return submit(members, method::geo::STATUS, GeoStatusRequest { hash }).await;
     }
     let (_, channel) = Reachable::of(members).next().await?;
-    call(channel, STATUS, GeoStatusRequest { hash }).await.map_err(|status| members.failed(status))
+    call(channel, method::geo::STATUS, GeoStatusRequest { hash })
+        .await
+        .map_err(|status| members.failed(status))
 }
 
 fn describe(status: &GeoStatus) -> String {

@@ -6,9 +6,8 @@ use serde::Serialize;
 use tonic::Request;
 
 use super::request::{KeyValueJson, Keys, ShardOption, key_value_lines, revision, run};
-use crate::api::LEAST_REVISION;
-use crate::api::messages::{RangeRequest, RangeResponse};
 use crate::client::{ClientError, submit};
+use crate::proto::{RangeRequest, RangeResponse, metadata, method};
 use crate::tools::shards::pinned;
 
 #[derive(clap::Args, Debug)]
@@ -46,10 +45,10 @@ pub(super) fn get(Get { keys, serializable, at_least, rev, shard }: &Get) -> Exi
             ..RangeRequest::default()
         });
         if let Some(revision) = at_least {
-            request.metadata_mut().insert(LEAST_REVISION, (*revision).into());
+            request.metadata_mut().insert(metadata::MIN_REVISION, (*revision).into());
         }
         let (members, request) = (&keys.options.endpoints, pinned(request, shard.group()));
-        let found = submit::<RangeRequest, RangeResponse>(members, "/etcdserverpb.KV/Range", request).await?;
+        let found = submit::<RangeRequest, RangeResponse>(members, method::kv::RANGE, request).await?;
         let lines = found.kvs.iter().map(key_value_lines);
         let kvs = found.kvs.iter().map(KeyValueJson::from).collect();
         let object = GetJson { kvs, revision: revision(found.header.as_ref()) };

@@ -8,12 +8,12 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::request::{HexLease, RequestOptions, TextOrBytes, block_on, key_line, revision, run};
 use super::{FAILED, fail, print, warn};
-use crate::api::proto::{
+use crate::client::{ClientError, Endpoints, Failover, TIMEOUT, call, requiring_leader, submit};
+use crate::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    LeaseTimeToLiveResponse, method,
 };
-use crate::client::{ClientError, Endpoints, Failover, TIMEOUT, call, requiring_leader, submit};
 
 /// A lease is renewed this often per time to live, so that it survives a renewal that fails.
 const RENEWALS_PER_TTL: u32 = 3;
@@ -106,7 +106,7 @@ pub(super) fn lease(Arguments { command }: &Arguments) -> ExitCode {
 async fn grant(ttl: i64, options: &RequestOptions) -> Output {
     let request = LeaseGrantRequest { ttl, id: 0 };
     let LeaseGrantResponse { id, ttl, .. } =
-        submit(&options.endpoints, "/etcdserverpb.Lease/LeaseGrant", request).await?;
+        submit(&options.endpoints, method::lease::LEASE_GRANT, request).await?;
     let id = HexLease(id);
     Ok(options.output(&TtlJson { id, ttl }, format!("lease {id} granted for {ttl} s\n")))
 }
@@ -114,7 +114,7 @@ async fn grant(ttl: i64, options: &RequestOptions) -> Output {
 async fn revoke(&One { id, ref options }: &One) -> Output {
     let request = LeaseRevokeRequest { id: id.0 };
     let LeaseRevokeResponse { header } =
-        submit(&options.endpoints, "/etcdserverpb.Lease/LeaseRevoke", request).await?;
+        submit(&options.endpoints, method::lease::LEASE_REVOKE, request).await?;
     Ok(options
         .output(&RevokeJson { id, revision: revision(header.as_ref()) }, format!("lease {id} revoked\n")))
 }
@@ -122,7 +122,7 @@ async fn revoke(&One { id, ref options }: &One) -> Output {
 async fn time_to_live(&One { id, ref options }: &One, with_keys: bool) -> Output {
     let request = LeaseTimeToLiveRequest { id: id.0, keys: with_keys };
     let LeaseTimeToLiveResponse { ttl, granted_ttl, keys, .. } =
-        submit(&options.endpoints, "/etcdserverpb.Lease/LeaseTimeToLive", request).await?;
+        submit(&options.endpoints, method::lease::LEASE_TIME_TO_LIVE, request).await?;
     let state =
         if ttl < 0 { "does not exist".to_owned() } else { format!("has {ttl} s of {granted_ttl} s left") };
     let mut text = format!("lease {id} {state}\n").into_bytes();
@@ -133,7 +133,7 @@ async fn time_to_live(&One { id, ref options }: &One, with_keys: bool) -> Output
 
 async fn list(options: &RequestOptions) -> Output {
     let LeaseLeasesResponse { leases, .. } =
-        submit(&options.endpoints, "/etcdserverpb.Lease/LeaseLeases", ()).await?;
+        submit(&options.endpoints, method::lease::LEASE_LEASES, ()).await?;
     let leases: Vec<_> = leases.iter().map(|lease| HexLease(lease.id)).collect();
     let lines: Vec<_> = leases.iter().map(|id| format!("{id}\n")).collect();
     Ok(options.output(&ListJson { leases }, lines.concat()))
@@ -177,8 +177,10 @@ async fn keep_alive(&One { id, ref options }: &One, once: bool) -> ExitCode {
 /// Renews a lease once, on a stream of one request. Returns its time to live.
 async fn renew(members: &Endpoints, failover: &mut Failover<'_>, id: HexLease) -> Result<i64, ClientError> {
     let request = requiring_leader(LeaseKeepAliveRequest { id: id.0 });
-    let method = "/etcdserverpb.Lease/LeaseKeepAlive";
-    let response =
-        call::<LeaseKeepAliveRequest, LeaseKeepAliveResponse>(failover.channel().await?, method, request);
+    let response = call::<LeaseKeepAliveRequest, LeaseKeepAliveResponse>(
+        failover.channel().await?,
+        method::lease::LEASE_KEEP_ALIVE,
+        request,
+    );
     Ok(response.await.map_err(|status| members.failed(status))?.ttl)
 }

@@ -13,17 +13,14 @@ use tokio::time::timeout;
 
 use super::request::{leader_id, run};
 use crate::api::diagnostics::{self, Problems};
-use crate::api::messages::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
-    MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
-};
 use crate::client::{ClientError, Endpoints, submit};
 use crate::embed::initial_cluster::{self, InitialClusterError};
 use crate::node::{Address, Liveness};
+use crate::proto::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
+    MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse, method,
+};
 use crate::tools::{escape, json};
-
-const LIST: &str = "/etcdserverpb.Cluster/MemberList";
-const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// How long `member list` waits for the members to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -184,7 +181,7 @@ impl Cluster {
     }
 
     async fn list(&self, linearizable: bool) -> Result<MemberListResponse, ClientError> {
-        submit(&self.endpoints, LIST, MemberListRequest { linearizable }).await
+        submit(&self.endpoints, method::cluster::MEMBER_LIST, MemberListRequest { linearizable }).await
     }
 
     /// The ids of the members that answer. All their client URLs are tried at once, and so are the endpoints, which may
@@ -195,7 +192,9 @@ impl Cluster {
         let probes = addresses.map(|address| {
             let endpoint = self.endpoints.only(address);
             async move {
-                let status = timeout(PROBE_TIMEOUT, submit(&endpoint, STATUS, StatusRequest {})).await;
+                let status =
+                    timeout(PROBE_TIMEOUT, submit(&endpoint, method::maintenance::STATUS, StatusRequest {}))
+                        .await;
                 status.ok()?.ok().and_then(|status: StatusResponse| status.header)
             }
         });
@@ -238,7 +237,8 @@ fn name(member: &Member) -> String {
 }
 
 async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
-    let status: Result<StatusResponse, _> = submit(&cluster.endpoints, STATUS, StatusRequest {}).await;
+    let status: Result<StatusResponse, _> =
+        submit(&cluster.endpoints, method::maintenance::STATUS, StatusRequest {}).await;
     let leader = status.map_or(0, |status| status.leader);
     // Whoever sees no leader would wait for one first.
     let confirmed = if leader == 0 { None } else { cluster.list(true).await.ok() };
@@ -321,8 +321,7 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
     );
     let peer_url = peer_url(address, &running)?;
     let request = MemberAddRequest { peer_urls: vec![peer_url.clone()], is_learner: *learner };
-    let added: MemberAddResponse =
-        submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberAdd", request).await?;
+    let added: MemberAddResponse = submit(&cluster.endpoints, method::cluster::MEMBER_ADD, request).await?;
     let member = added.member.ok_or(MemberCommandError::IncompleteResponse)?;
     let others = added.members.iter().filter(|other| other.id != member.id && !other.name.is_empty());
     let places = others.flat_map(|other| other.peer_urls.iter().map(move |url| (&other.name, url)));
@@ -367,8 +366,7 @@ fn beside(address: &str, running: &[Member]) -> String {
 async fn promote(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommandError> {
     let found = cluster.find(member).await?;
     let request = MemberRequest { id: found.id };
-    let _: MemberListResponse =
-        submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberPromote", request).await?;
+    let _: MemberListResponse = submit(&cluster.endpoints, method::cluster::MEMBER_PROMOTE, request).await?;
     Ok(cluster.output(
         &OutputJson::Promote { promoted: hex_id(&found) },
         &format!("{} is now a voter", name(&found)),
@@ -378,8 +376,7 @@ async fn promote(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommand
 async fn remove(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommandError> {
     let found = cluster.find(member).await?;
     let request = MemberRequest { id: found.id };
-    let _: MemberListResponse =
-        submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberRemove", request).await?;
+    let _: MemberListResponse = submit(&cluster.endpoints, method::cluster::MEMBER_REMOVE, request).await?;
     Ok(cluster.output(
         &OutputJson::Remove { removed: hex_id(&found) },
         &format!("{} was removed from the cluster", name(&found)),
@@ -390,8 +387,7 @@ async fn update(Update { member, address, cluster }: &Update) -> Result<Vec<u8>,
     let found = cluster.find(member).await?;
     let peer_url = peer_url(address, &cluster.members().await?)?;
     let request = MemberUpdateRequest { id: found.id, peer_urls: vec![peer_url.clone()] };
-    let _: MemberListResponse =
-        submit(&cluster.endpoints, "/etcdserverpb.Cluster/MemberUpdate", request).await?;
+    let _: MemberListResponse = submit(&cluster.endpoints, method::cluster::MEMBER_UPDATE, request).await?;
     let sentence = format!("the peer address of {} is now {}", name(&found), escape::line(address));
     Ok(cluster.output(&OutputJson::Update { updated: hex_id(&found), peer_url }, &sentence))
 }
@@ -405,12 +401,11 @@ async fn transfer_leadership(
     // Only who leads can hand over.
     for endpoint in cluster.endpoints.endpoints.iter().chain(advertised) {
         let endpoint = cluster.endpoints.only(endpoint);
-        let asked = submit(&endpoint, STATUS, StatusRequest {}).await;
+        let asked = submit(&endpoint, method::maintenance::STATUS, StatusRequest {}).await;
         let Ok(StatusResponse { header: Some(header), leader, .. }) = asked else { continue };
         if header.member_id == leader {
             let request = MoveLeaderRequest { target_id: to.id };
-            let _: MoveLeaderResponse =
-                submit(&endpoint, "/etcdserverpb.Maintenance/MoveLeader", request).await?;
+            let _: MoveLeaderResponse = submit(&endpoint, method::maintenance::MOVE_LEADER, request).await?;
             return Ok(cluster.output(
                 &OutputJson::MoveLeader { leader: hex_id(&to) },
                 &format!("{} is now the leader", name(&to)),

@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::request::{HexLease, RequestOptions, revision, run};
 use super::{FAILED, fail};
-use crate::api::messages::{PutRequest, PutResponse};
 use crate::client::{ClientError, submit};
+use crate::proto::{PutRequest, PutResponse, method};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Put {
@@ -42,7 +42,7 @@ pub(super) fn put(Put { key, value: argument, lease, options }: &Put) -> ExitCod
     run(async {
         let lease = lease.map_or(0, |lease| lease.0);
         let request = PutRequest { key: key.clone().into_bytes(), value, lease, ..PutRequest::default() };
-        let put: PutResponse = submit(&options.endpoints, "/etcdserverpb.KV/Put", request).await?;
+        let put: PutResponse = submit(&options.endpoints, method::kv::PUT, request).await?;
         Ok::<_, ClientError>(options.output(&PutJson { revision: revision(put.header.as_ref()) }, "OK\n"))
     })
 }

@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 use serde::{Serialize, Serializer};
 
 use super::{FAILED, fail, print};
-use crate::api::messages::{KeyValue, ResponseHeader};
 use crate::client::{Endpoints, prefix_range};
+use crate::proto::{KeyValue, ResponseHeader};
 use crate::tools::{escape, json};
 
 /// The endpoints and the output format.

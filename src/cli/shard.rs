@@ -14,11 +14,10 @@ use tokio::time::sleep;
 
 use super::request::{RequestOptions, block_on, run};
 use super::{FAILED, fail, print, warn};
-use crate::api::sharded::admin::{
-    Action, CHANGE, ChangeRequest, ChangeResponse, LIST, MoveReplica, MoveSlots,
-};
+use crate::api::sharded::admin::{Action, ChangeRequest, ChangeResponse, MoveReplica, MoveSlots};
 use crate::client::{ClientError, Endpoints, Failover, submit};
 use crate::node::shards::report::ClusterReport;
+use crate::proto::method;
 use crate::shard::{Slots, slot_of};
 use crate::tools::campaign::interrupt;
 
@@ -146,7 +145,7 @@ pub(super) fn shard(Arguments { command }: &Arguments) -> ExitCode {
 }
 
 async fn list(key: Option<&str>, options: &RequestOptions) -> Result<Vec<u8>, ListError> {
-    let report: ClusterReport = submit(&options.endpoints, LIST, ()).await?;
+    let report: ClusterReport = submit(&options.endpoints, method::shards::LIST, ()).await?;
     let Some(key) = key else { return Ok(options.output(&report, report.to_string())) };
     let slot = slot_of(key.as_bytes());
     let has_slot = |slots: &str| slots.parse().is_ok_and(|slots: Slots| slots.contains(slot));
@@ -161,7 +160,7 @@ async fn list(key: Option<&str>, options: &RequestOptions) -> Result<Vec<u8>, Li
 async fn change(action: Option<Action>, options: &RequestOptions, waits: bool) -> ExitCode {
     let (members, is_new) = (&options.endpoints, action.is_some());
     let accepted = match action {
-        Some(_) => submit(members, CHANGE, ChangeRequest { action }).await,
+        Some(_) => submit(members, method::shards::CHANGE, ChangeRequest { action }).await,
         None => Ok(ChangeResponse::default()),
     };
     let ChangeResponse { mut version, group } = match accepted {
@@ -207,7 +206,7 @@ async fn wait(members: &Endpoints, mut version: u64, has_answered: bool) -> Resu
     }
     let mut printed: Option<(Vec<String>, Instant)> = None;
     loop {
-        match failover.call::<_, ClusterReport>(LIST, ()).await {
+        match failover.call::<_, ClusterReport>(method::shards::LIST, ()).await {
             // This member lags.
             Ok(report) if report.version < version => failover.rotate(),
             Ok(report) => {

@@ -15,7 +15,6 @@ use super::request::run as run_request;
 use super::revision_bump::{BumpError, RevisionBump};
 use super::snapshot_file::{SnapshotFile, progress};
 use super::{FAILED, USAGE, fail, print};
-use crate::api::messages::{SnapshotResponse, StatusRequest, StatusResponse};
 use crate::auth::{ACCOUNTS_BYTES_MAX, Accounts};
 use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, stream, submit};
 use crate::codec::to_bytes;
@@ -32,6 +31,7 @@ use crate::node::storage::layout::{self, Contents, GROUPS, LOCK};
 use crate::node::storage::restore::{Extract, Layout};
 use crate::node::storage::snapshots::Put;
 use crate::node::wal::SEGMENT_BYTES;
+use crate::proto::{SnapshotResponse, StatusRequest, StatusResponse, method};
 use crate::shard::{ChangeError, GROUPS_MAX};
 use crate::tools::json;
 
@@ -230,7 +230,7 @@ async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError
         let (_, saved) = SnapshotFile::open(&writing, false).map_err(io_error(&writing))?;
         fs::rename(&writing, file).and_then(|()| sync_parent(file)).map_err(here)?;
         let status: Result<StatusResponse, _> =
-            submit(&members.only(address), "/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+            submit(&members.only(address), method::maintenance::STATUS, StatusRequest {}).await;
         let alone = if status.is_ok_and(|status| status.leader != 0) {
             ""
         } else {

@@ -11,9 +11,9 @@ use tokio::task::JoinError;
 use super::request::{RequestOptions, leader_id, run};
 use super::{FAILED, geo, warn};
 use crate::api::geo::messages::{GeoStatus, LinkStatus};
-use crate::api::messages::{StatusRequest, StatusResponse};
 use crate::client::submit;
 use crate::node::shards::report::{ClusterReport, ReplicaState};
+use crate::proto::{StatusRequest, StatusResponse, method};
 use crate::tools::escape;
 use crate::tools::shards::list;
 
@@ -68,7 +68,7 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
         let tasks = members.endpoints.iter().map(|address| {
             let member = members.only(address);
             tokio::spawn(async move {
-                let status = submit(&member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+                let status = submit(&member, method::maintenance::STATUS, StatusRequest {}).await;
                 // etcd and release 0.1.0 lack the method.
                 let geo = if status.is_ok() { geo::fetch(&member, false).await.ok() } else { None };
                 (status, geo.filter(|geo| !geo.links.is_empty()))

@@ -21,11 +21,11 @@ use serde::Serialize;
 
 use super::request::{KeyValueJson, key_value_lines, revision, run};
 use super::{USAGE, fail};
-use crate::api::messages::{
-    Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp,
-    Response, TargetUnion, TxnRequest, TxnResponse,
-};
 use crate::client::{ClientError, Endpoints, prefix_range, submit};
+use crate::proto::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp,
+    Response, TargetUnion, TxnRequest, TxnResponse, method,
+};
 use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
@@ -72,7 +72,7 @@ pub(super) fn txn(arguments: &Arguments) -> ExitCode {
         Err(error) => return fail(USAGE, &error),
     };
     run(async {
-        let answer: TxnResponse = submit(&arguments.endpoints, "/etcdserverpb.KV/Txn", request).await?;
+        let answer: TxnResponse = submit(&arguments.endpoints, method::kv::TXN, request).await?;
         Ok::<_, ClientError>(if arguments.json {
             json::line(&object(&answer)).into_bytes()
         } else {

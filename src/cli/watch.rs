@@ -15,12 +15,11 @@ use tonic::{Code, Status};
 
 use super::request::{KeyValueJson, Keys, ShardOption, block_on, key_value_lines, revision};
 use super::{FAILED, fail, print, warn};
-use crate::api::proto::event::EventType;
-use crate::api::proto::watch_request::RequestUnion;
-use crate::api::proto::{Event, WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::api::sharded::admin::LIST;
 use crate::client::{ClientError, Failover, TIMEOUT, call_streaming, requiring_leader};
 use crate::node::shards::report::ClusterReport;
+use crate::proto::event::EventType;
+use crate::proto::watch_request::RequestUnion;
+use crate::proto::{Event, WatchCreateRequest, WatchRequest, WatchResponse, method};
 use crate::tools::shards::{pinned, unless_unsharded};
 
 /// How often a sharded cluster is asked for new groups.
@@ -90,7 +89,7 @@ pub(super) fn watch(arguments: Watch) -> ExitCode {
 /// The groups, or `None` if the cluster is not sharded.
 async fn list_groups(failover: &mut Failover<'_>) -> Result<Option<ClusterReport>, ClientError> {
     loop {
-        match unless_unsharded(failover.call(LIST, ()).await) {
+        match unless_unsharded(failover.call(method::shards::LIST, ()).await) {
             Err(error) => drop(failover.recover(error).await?),
             listed => return listed,
         }
@@ -188,7 +187,7 @@ impl Watch {
         let request =
             requiring_leader(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
         let request = pinned(request, cursor.group);
-        let call = call_streaming(failover.channel().await?, "/etcdserverpb.Watch/Watch", request);
+        let call = call_streaming(failover.channel().await?, method::watch::WATCH, request);
         let opened = timeout(TIMEOUT, call).await.map_err(|_| failover.timed_out())?;
         let mut responses = opened.map_err(|status| members.failed(status))?;
         while let Some(response) = responses.message().await.map_err(|status| members.failed(status))? {

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Request};
 
 use super::{CONNECT_TIMEOUT, ClientError, Connection, Endpoints, TIMEOUT, Unreachable, call};
+use crate::proto::metadata;
 
 /// How long a connection may be silent before it is tested with a ping. etcd refuses pings more often than every
 /// five seconds.
@@ -153,6 +155,6 @@ fn is_permanent(error: &ClientError) -> bool {
 /// A request that a member refuses or ends when it has no leader, and so may be cut off from the others.
 pub(crate) fn requiring_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
+    request.metadata_mut().insert(metadata::REQUIRE_LEADER, MetadataValue::from_static("true"));
     request
 }

@@ -25,7 +25,7 @@ use self::encoded::{Encoded, decode, encode};
 pub(crate) use self::error::{ClientError, EndpointError, Unreachable};
 pub(crate) use self::failover::{Failover, NO_LEADER, requiring_leader};
 pub(crate) use self::login::{Login, Secret};
-use crate::api::messages::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse};
+use crate::proto::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, method};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Endpoints {
@@ -103,8 +103,7 @@ where
 
 /// Starts streaming a backup from a member.
 pub(crate) async fn stream(connection: impl Into<Connection>) -> Result<Streaming<SnapshotResponse>, Status> {
-    call_streaming(connection.into(), "/etcdserverpb.Maintenance/Snapshot", Request::new(SnapshotRequest {}))
-        .await
+    call_streaming(connection.into(), method::maintenance::SNAPSHOT, Request::new(SnapshotRequest {})).await
 }
 
 impl Endpoints {
@@ -150,17 +149,17 @@ impl Endpoints {
 
 /// The read-only methods, which are safe to retry at another member.
 const READS: [&str; 11] = [
-    crate::api::geo::messages::STAMPS,
-    crate::api::geo::messages::STATUS,
-    crate::api::diagnostics::METHOD,
-    crate::api::settings::LIST,
-    crate::api::sharded::admin::LIST,
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/HashKV",
+    method::geo::STAMPS,
+    method::geo::STATUS,
+    method::diagnostics::PROBLEMS,
+    method::settings::LIST,
+    method::shards::LIST,
+    method::kv::RANGE,
+    method::lease::LEASE_TIME_TO_LIVE,
+    method::lease::LEASE_LEASES,
+    method::cluster::MEMBER_LIST,
+    method::maintenance::STATUS,
+    method::maintenance::HASH_KV,
 ];
 
 /// How long a member has to answer a probe before the next member is tried.
@@ -169,8 +168,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Whether a member answers at all. Connecting does not show this: the kernel accepts connections for a
 /// paused process.
 async fn responds(channel: Channel) -> bool {
-    let probe =
-        call::<_, StatusResponse>(channel, "/etcdserverpb.Maintenance/Status", StatusRequest::default());
+    let probe = call::<_, StatusResponse>(channel, method::maintenance::STATUS, StatusRequest::default());
     timeout(RESPONSE_TIMEOUT, probe).await.is_ok()
 }
 

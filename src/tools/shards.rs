@@ -4,14 +4,13 @@ use std::fmt;
 
 use tonic::{Code, Request};
 
-use crate::api::sharded::PINNED_GROUP;
-use crate::api::sharded::admin::LIST;
 use crate::client::{ClientError, Endpoints, submit};
 use crate::node::shards::report::{ClusterReport, GroupReport, MoveReport, ReplicaReport, ReplicaState};
+use crate::proto::{metadata, method};
 
 /// The report of the first member that answers. `None` means that the cluster is not sharded.
 pub(crate) async fn list(members: &Endpoints) -> Result<Option<ClusterReport>, ClientError> {
-    unless_unsharded(submit(members, LIST, ()).await)
+    unless_unsharded(submit(members, method::shards::LIST, ()).await)
 }
 
 /// Turns the refusal of an unsharded cluster, of release 0.1.0 or of etcd into `None`.
@@ -31,7 +30,7 @@ pub(crate) fn unless_unsharded(
 /// Limits a request to one group, if there is one.
 pub(crate) fn pinned<T>(mut request: Request<T>, group: Option<u32>) -> Request<T> {
     if let Some(group) = group {
-        request.metadata_mut().insert(PINNED_GROUP, group.into());
+        request.metadata_mut().insert(metadata::SHARD, group.into());
     }
     request
 }

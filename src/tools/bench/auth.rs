@@ -12,11 +12,11 @@ use super::cluster::{Cluster, System, wait_for_history};
 use super::load::{Clients, Load, Operation};
 use super::rounds::{Spread, order};
 use super::{Error, Setup, request};
-use crate::api::proto::{
-    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    Permission, permission,
-};
 use crate::client::{Endpoints, Login, prefix_range};
+use crate::proto::{
+    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    Permission, method, permission,
+};
 use crate::tools::up::data_directory;
 
 /// The first member's client port, if it is free.
@@ -62,16 +62,16 @@ async fn enable(cluster: &Cluster) -> Result<Login, Error> {
     let channel = &cluster.connect(0).await?;
     let (key, range_end) = prefix_range(b"bench/");
     let perm = Some(Permission { perm_type: permission::Type::Readwrite.into(), key, range_end });
-    () = request(channel, "/etcdserverpb.Auth/RoleAdd", AuthRoleAddRequest { name: USER.into() }).await?;
+    () = request(channel, method::auth::ROLE_ADD, AuthRoleAddRequest { name: USER.into() }).await?;
     let grant = AuthRoleGrantPermissionRequest { name: USER.into(), perm };
-    () = request(channel, "/etcdserverpb.Auth/RoleGrantPermission", grant).await?;
+    () = request(channel, method::auth::ROLE_GRANT_PERMISSION, grant).await?;
     for name in ["root", USER] {
         let add = AuthUserAddRequest { name: name.into(), password: USER.into(), ..Default::default() };
-        () = request(channel, "/etcdserverpb.Auth/UserAdd", add).await?;
+        () = request(channel, method::auth::USER_ADD, add).await?;
         let grant = AuthUserGrantRoleRequest { user: name.into(), role: name.into() };
-        () = request(channel, "/etcdserverpb.Auth/UserGrantRole", grant).await?;
+        () = request(channel, method::auth::USER_GRANT_ROLE, grant).await?;
     }
-    () = request(channel, "/etcdserverpb.Auth/AuthEnable", ()).await?;
+    () = request(channel, method::auth::AUTH_ENABLE, ()).await?;
     Ok(Login::new(USER, USER))
 }
 

@@ -11,10 +11,9 @@ use tonic::transport::Channel;
 
 use super::usage::Usage;
 use super::{Error, request};
-use crate::api::messages::{StatusRequest, StatusResponse};
-use crate::api::proto::{LeaseLeasesRequest, LeaseLeasesResponse};
 use crate::client::{ClientTls, Endpoints, submit};
 use crate::node::EngineKind;
+use crate::proto::{LeaseLeasesRequest, LeaseLeasesResponse, StatusRequest, StatusResponse, method};
 use crate::tools::certificates;
 use crate::tools::supervisor::ports::{self, MemberPorts};
 use crate::tools::supervisor::{self, MemberFlags, Process};
@@ -208,7 +207,7 @@ impl Cluster {
 
     pub(super) async fn status(&self, member: usize) -> Result<StatusResponse, Error> {
         let endpoint = self.endpoints().only(&self.addresses[member]);
-        Ok(submit(&endpoint, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?)
+        Ok(submit(&endpoint, method::maintenance::STATUS, StatusRequest {}).await?)
     }
 
     /// Waits until every member knows a leader and one of them is that leader. Returns the leader.
@@ -304,7 +303,7 @@ impl Drop for Cluster {
 pub(super) async fn wait_for_history(channel: &Channel) -> Result<(), Error> {
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     loop {
-        match request(channel, "/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await {
+        match request(channel, method::lease::LEASE_LEASES, LeaseLeasesRequest {}).await {
             Err(Error::Status(status))
                 if status.code() == Code::Unimplemented && Instant::now() < deadline =>
             {

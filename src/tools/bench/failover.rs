@@ -12,8 +12,8 @@ use tokio::time::{Instant, interval};
 
 use super::cluster::{Cluster, MEMBERS, System};
 use super::{Error, Setup};
-use crate::api::messages::{PutRequest, PutResponse};
 use crate::client::submit;
+use crate::proto::{PutRequest, PutResponse, method};
 use crate::tools::up::data_directory;
 
 /// The interval between two puts.
@@ -62,7 +62,7 @@ pub(super) async fn round(cluster: &mut Cluster) -> Result<Duration, Error> {
                 let member = remaining.only(addresses.next().expect("two members remain"));
                 puts.spawn(async move {
                     let put = PutRequest { key: b"failover".to_vec(), ..PutRequest::default() };
-                    submit::<_, PutResponse>(&member, "/etcdserverpb.KV/Put", put).await
+                    submit::<_, PutResponse>(&member, method::kv::PUT, put).await
                 });
             }
             Some(put) = puts.join_next() => if let Ok(Ok(_)) = put { break },

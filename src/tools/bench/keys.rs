@@ -1,6 +1,5 @@
 //! Writes numbered keys, and measures how long it takes to list them in pages, as Kubernetes does.
 
-use prost::Message;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -11,8 +10,9 @@ use super::cluster::{Cluster, MEMBERS};
 use super::load::Requester;
 use super::side_by_side::{self, SideBySide};
 use super::{Error, SILENCE_MAX, Setup, dataset, join, request};
-use crate::api::messages::{PutRequest, RangeRequest, Request, RequestOp, ResponseHeader, TxnRequest};
 use crate::client::{Connection, call};
+use crate::proto::counting::{CountedKeys, Skipped};
+use crate::proto::{PutRequest, RangeRequest, Request, RequestOp, TxnRequest, method};
 
 /// The prefix of all keys.
 pub(super) const PREFIX: &[u8] = b"bench/";
@@ -26,21 +26,6 @@ const TXN_BYTES: u32 = 1 << 20;
 
 /// The number of keys that change between the listed revision and the listing.
 const CHANGED_KEYS: u32 = 1000;
-
-/// Stands for any message whose content is not needed. Decoding it allocates nothing.
-#[derive(Message)]
-pub(super) struct Skipped {}
-
-/// A `RangeResponse` whose keys are only counted.
-#[derive(Message)]
-struct Page {
-    #[prost(message, optional, tag = "1")]
-    header: Option<ResponseHeader>,
-    #[prost(message, repeated, tag = "2")]
-    kvs: Vec<Skipped>,
-    #[prost(uint64, tag = "4")]
-    count: u64,
-}
 
 /// Keys sort like their numbers.
 pub(super) fn key(number: u32) -> Vec<u8> {
@@ -69,7 +54,7 @@ pub(super) async fn put(
             for first in (writer * per_revision..keys).step_by((WRITERS * per_revision) as usize) {
                 let success = (first..keys.min(first + per_revision)).map(put).collect();
                 let txn = TxnRequest { success, ..TxnRequest::default() };
-                request::<_, Skipped>(&channel, "/etcdserverpb.KV/Txn", txn).await?;
+                request::<_, Skipped>(&channel, method::kv::TXN, txn).await?;
             }
             Ok(())
         });
@@ -85,7 +70,7 @@ pub(super) async fn fill(cluster: &Cluster, keys: u32, value_bytes: u32) -> Resu
 /// The current revision, from a linearizable read.
 pub(super) async fn revision(channel: &Channel) -> Result<i64, Error> {
     let get = RangeRequest { key: key(0), ..RangeRequest::default() };
-    let page: Page = request(channel, "/etcdserverpb.KV/Range", get).await?;
+    let page: CountedKeys = request(channel, method::kv::RANGE, get).await?;
     Ok(page.header.unwrap_or_default().revision)
 }
 
@@ -122,7 +107,7 @@ impl Requester for Pager {
         let Pager { list: List { keys, page_keys, .. }, first, revision, .. } = *self;
         let (key, range_end, limit) = (key(first), key(keys), page_keys.into());
         let range = RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() };
-        let page: Page = call(self.channel.clone(), "/etcdserverpb.KV/Range", range).await?;
+        let page: CountedKeys = call(self.channel.clone(), method::kv::RANGE, range).await?;
         let remaining = u64::from(keys - first);
         for (what, expected, actual) in [
             ("remaining keys", remaining, page.count),

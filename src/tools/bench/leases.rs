@@ -15,10 +15,10 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 
 use super::cluster::{Cluster, MEMBERS};
-use super::keys::Skipped;
 use super::side_by_side::{self, SideBySide};
 use super::{Error, Setup, bidi_stream, join, request};
-use crate::api::proto::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use crate::proto::counting::Skipped;
+use crate::proto::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, method};
 
 /// The leases to keep alive.
 #[derive(Clone, Copy)]
@@ -57,7 +57,7 @@ async fn keep_alive(
         for &id in &ids {
             ticks.tick().await;
             let grant = LeaseGrantRequest { id, ttl: load.ttl_seconds.into() };
-            request::<_, Skipped>(&channel, "/etcdserverpb.Lease/LeaseGrant", grant).await?;
+            request::<_, Skipped>(&channel, method::lease::LEASE_GRANT, grant).await?;
             counters.granted.fetch_add(1, Ordering::Relaxed);
         }
         for &id in ids.iter().cycle() {
@@ -68,7 +68,7 @@ async fn keep_alive(
         Ok(())
     };
     let receive = async {
-        let (method, queued) = ("/etcdserverpb.Lease/LeaseKeepAlive", UnboundedReceiverStream::new(queued));
+        let (method, queued) = (method::lease::LEASE_KEEP_ALIVE, UnboundedReceiverStream::new(queued));
         let mut responses = bidi_stream(channel.clone(), method, queued).await?;
         while let Some(LeaseKeepAliveResponse { ttl, .. }) = responses.message().await? {
             if ttl <= 0 {

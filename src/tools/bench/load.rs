@@ -13,15 +13,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use super::keys::Skipped;
 use super::rounds::Spread;
 use super::{Error, SILENCE_MAX, dataset};
-use crate::api::messages::{
-    Compare, CompareResult, CompareTarget, PutRequest, RangeRequest, Request, RequestOp, TargetUnion,
-    TxnRequest,
-};
 use crate::client::{Connection, Endpoints, TIMEOUT, call};
 use crate::cluster::random::Random;
+use crate::proto::counting::Skipped;
+use crate::proto::{
+    Compare, CompareResult, CompareTarget, PutRequest, RangeRequest, Request, RequestOp, TargetUnion,
+    TxnRequest, method,
+};
 
 const WARM_UP: Duration = Duration::from_secs(1);
 
@@ -174,13 +174,13 @@ impl Requester for Client {
             operation == Operation::Put || operation == Operation::Mixed && self.random.below(10) == 0;
         let put = |key| PutRequest { key, value: vec![b'v'; value_bytes as usize], ..PutRequest::default() };
         if is_put {
-            call::<_, Skipped>(channel, "/etcdserverpb.KV/Put", put(key)).await.map(drop)
+            call::<_, Skipped>(channel, method::kv::PUT, put(key)).await.map(drop)
         } else if operation == Operation::TwoGroups {
             let tagged = |tag: &[u8]| put([tag, &key].concat());
             let success =
                 DISTANT_TAGS.map(|tag| RequestOp { request: Some(Request::Put(tagged(tag))) }).into();
             let txn = TxnRequest { success, ..TxnRequest::default() };
-            call::<_, Skipped>(channel, "/etcdserverpb.KV/Txn", txn).await.map(drop)
+            call::<_, Skipped>(channel, method::kv::TXN, txn).await.map(drop)
         } else if operation == Operation::Txn {
             let exists = Compare {
                 result: CompareResult::Greater.into(),
@@ -191,11 +191,11 @@ impl Requester for Client {
             };
             let put = vec![RequestOp { request: Some(Request::Put(put(key))) }];
             let txn = TxnRequest { compare: vec![exists], success: put.clone(), failure: put };
-            call::<_, Skipped>(channel, "/etcdserverpb.KV/Txn", txn).await.map(drop)
+            call::<_, Skipped>(channel, method::kv::TXN, txn).await.map(drop)
         } else {
             let serializable = operation == Operation::SerializableGet;
             let get = RangeRequest { key, serializable, ..RangeRequest::default() };
-            call::<_, Skipped>(channel, "/etcdserverpb.KV/Range", get).await.map(drop)
+            call::<_, Skipped>(channel, method::kv::RANGE, get).await.map(drop)
         }
     }
 }

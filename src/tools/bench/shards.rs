@@ -10,8 +10,9 @@ use tokio::time::sleep;
 use super::cluster::{Cluster, MEMBERS, System, wait_for_history};
 use super::load::{Clients, Load, Measurement, Operation, measure};
 use super::{Error, Setup, request};
-use crate::api::sharded::admin::{Action, CHANGE, ChangeRequest, ChangeResponse, LIST};
+use crate::api::sharded::admin::{Action, ChangeRequest, ChangeResponse};
 use crate::node::shards::report::{ClusterReport, GroupReport};
+use crate::proto::method;
 use crate::tools::up::data_directory;
 
 /// The first member's client port, if it is free.
@@ -74,7 +75,7 @@ async fn settle(cluster: &mut Cluster) -> Result<(), Error> {
             && states().flatten().any(|state| state.is_leader)
     };
     while begun.elapsed() < SETTLE_TIMEOUT {
-        let report: Result<ClusterReport, Error> = request(&channel, LIST, ()).await;
+        let report: Result<ClusterReport, Error> = request(&channel, method::shards::LIST, ()).await;
         if report.is_ok_and(|report| report.moves.is_empty() && report.groups.iter().all(serves)) {
             return Ok(());
         }
@@ -124,7 +125,7 @@ pub(crate) async fn run(setup: Setup<'_>, duration: Duration) -> Result<Costs, E
     let before_move = timed(&cluster, Operation::Put, 4).await?;
     let clients = Clients::start(load(Operation::Put, 4), &cluster.endpoints(), Duration::ZERO).await?;
     let add = ChangeRequest { action: Some(Action::Add(())) };
-    let _: ChangeResponse = request(&cluster.connect(0).await?, CHANGE, add).await?;
+    let _: ChangeResponse = request(&cluster.connect(0).await?, method::shards::CHANGE, add).await?;
     settle(&mut cluster).await?;
     let during_move = checked(clients.stop().await)?;
     cluster.stop().await;

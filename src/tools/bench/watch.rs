@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -11,33 +10,19 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::cluster::{Cluster, MEMBERS};
-use super::keys::{self, PREFIX, Skipped};
+use super::keys::{self, PREFIX};
 use super::side_by_side::{self, SideBySide};
 use super::usage::MIB;
 use super::{Error, Setup, bidi_stream, join, next};
-use crate::api::proto::watch_request::RequestUnion;
-use crate::api::proto::{WatchCreateRequest, WatchRequest};
 use crate::client::prefix_range;
-
-/// A `WatchResponse` whose events are only counted.
-#[derive(Message)]
-struct Response {
-    #[prost(int64, tag = "2")]
-    watch_id: i64,
-    #[prost(bool, tag = "3")]
-    created: bool,
-    #[prost(bool, tag = "4")]
-    canceled: bool,
-    #[prost(string, tag = "6")]
-    cancel_reason: String,
-    #[prost(message, repeated, tag = "11")]
-    events: Vec<Skipped>,
-}
+use crate::proto::counting::CountedEvents;
+use crate::proto::watch_request::RequestUnion;
+use crate::proto::{WatchCreateRequest, WatchRequest, method};
 
 /// A watch stream with its own connection.
 struct Stream {
     watchers: u32,
-    responses: Streaming<Response>,
+    responses: Streaming<CountedEvents>,
 }
 
 impl Stream {
@@ -47,8 +32,7 @@ impl Stream {
         let requests = creates
             .into_iter()
             .map(|create| WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let responses =
-            bidi_stream(channel, "/etcdserverpb.Watch/Watch", tokio_stream::iter(requests)).await?;
+        let responses = bidi_stream(channel, method::watch::WATCH, tokio_stream::iter(requests)).await?;
         let mut stream = Stream { watchers, responses };
         let mut created = 0;
         while created < watchers {
@@ -57,7 +41,7 @@ impl Stream {
         Ok(stream)
     }
 
-    async fn next(&mut self) -> Result<Response, Error> {
+    async fn next(&mut self) -> Result<CountedEvents, Error> {
         let response = next(&mut self.responses).await?;
         if response.canceled {
             Err(Error::WatchCanceled { reason: response.cancel_reason })

@@ -6,9 +6,9 @@ use serde::Serialize;
 
 use super::{Finding, Problem};
 use crate::api::diagnostics::Problems;
-use crate::api::messages::StatusResponse;
 use crate::node::EngineKind;
 use crate::node::quota::QuotaUsage;
+use crate::proto::StatusResponse;
 
 /// The engine of a member that has answered.
 #[derive(Serialize)]

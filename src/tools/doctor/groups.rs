@@ -10,11 +10,11 @@ use tonic::Request;
 
 use super::members::{DIVERGENCE_REMEDY, PAUSE, SETTLE_TIMEOUT, TIMEOUT};
 use super::{Finding, Problem};
-use crate::api::messages::{HashKvRequest, HashKvResponse};
 use crate::client::{Endpoints, submit};
 use crate::node::monitor::digest::is_too_large_to_hash;
 use crate::node::quota::QuotaUsage;
 use crate::node::shards::report::{ClusterReport, GroupReport, ReplicaReport, ReplicaState};
+use crate::proto::{HashKvRequest, HashKvResponse, method};
 use crate::tools::shards::{list, pinned};
 
 /// A running member of the meta group.
@@ -199,8 +199,12 @@ async fn hashes(report: &ClusterReport, hosts: &BTreeMap<u64, Host>) -> BTreeMap
             let all = async {
                 for group in groups {
                     let request = pinned(Request::new(HashKvRequest::default()), Some(group));
-                    let method = "/etcdserverpb.Maintenance/HashKV";
-                    let found = submit::<HashKvRequest, HashKvResponse>(&endpoint, method, request).await;
+                    let found = submit::<HashKvRequest, HashKvResponse>(
+                        &endpoint,
+                        method::maintenance::HASH_KV,
+                        request,
+                    )
+                    .await;
                     hashes.extend(found.map(|found| ((group, member), found.hash)));
                 }
             };

@@ -5,8 +5,8 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::api::diagnostics::Levels;
-use crate::api::messages::Member;
 use crate::machine::Level;
+use crate::proto::Member;
 
 /// The levels of a cluster and its members.
 #[derive(Serialize)]

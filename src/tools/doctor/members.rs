@@ -16,15 +16,15 @@ use super::levels::LevelReport;
 use super::{Finding, Problem, regions, repair};
 use crate::api::diagnostics::{self, Problems, RefusalKind};
 use crate::api::login::is_denied;
-use crate::api::messages::{
-    HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusRequest,
-    StatusResponse,
-};
 use crate::client::{self, Endpoints, NO_LEADER, Unreachable, call, call_with_metadata};
 use crate::host::address::Address;
 use crate::node::damage::REPLACE;
 use crate::node::monitor::digest::is_too_large_to_hash;
 use crate::node::shards::report::ClusterReport;
+use crate::proto::{
+    HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusRequest,
+    StatusResponse, method,
+};
 
 /// How long a member may take to answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -230,7 +230,7 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
         Unreachable::Closed { may_need_certificate: members.credentials.may_need_certificate() }
     };
     timeout(client::TIMEOUT, channel.log_in()).await.map_err(silent)?.map_err(refused)?;
-    let (before, method) = (SystemTime::now(), "/etcdserverpb.Maintenance/Status");
+    let (before, method) = (SystemTime::now(), method::maintenance::STATUS);
     let status = call_with_metadata::<_, StatusResponse>(channel.clone(), method, StatusRequest {});
     let status = timeout(TIMEOUT, status).await.map_err(silent)?.map_err(refused)?;
     let date =
@@ -243,14 +243,14 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
         problems => problems.map_err(refused)?,
     };
     let request = MemberListRequest { linearizable: false };
-    let list = call(channel.clone(), "/etcdserverpb.Cluster/MemberList", request);
+    let list = call(channel.clone(), method::cluster::MEMBER_LIST, request);
     let list: MemberListResponse = timeout(TIMEOUT, list).await.map_err(silent)?.map_err(refused)?;
     let mut answer = Answer { status, problems, members: list.members, clock, hash: None };
     // The member would go on reading its store after the timeout. The meta group has no keys.
     if !answer.problems.is_sharded
         && !is_too_large_to_hash(answer.engine().is_on_disk(), answer.status.db_size_in_use.unsigned_abs())
     {
-        let hash = call(channel, "/etcdserverpb.Maintenance/HashKV", HashKvRequest::default());
+        let hash = call(channel, method::maintenance::HASH_KV, HashKvRequest::default());
         let hash = timeout(TIMEOUT, hash).await.ok().and_then(Result::ok);
         answer.hash = hash.map(|found: HashKvResponse| (found.hash, found.hash_revision));
     }
@@ -535,7 +535,7 @@ fn versions(answered: &[(&String, &Answer)]) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::messages::ResponseHeader;
+    use crate::proto::ResponseHeader;
 
     fn answer(cluster_id: u64, applied: u64, revision: i64, hash: u32) -> Answer {
         let header = ResponseHeader { cluster_id, revision, ..ResponseHeader::default() };

@@ -3,8 +3,8 @@
 use super::{Finding, Problem};
 use crate::api::diagnostics::Problems;
 use crate::api::geo::messages::LinkStatus;
-use crate::api::messages::Member;
 use crate::host::critical_regions;
+use crate::proto::Member;
 
 /// Checks the placement of the voters. Those without a region are taken to fail independently.
 pub(super) fn placement(problems: &Problems, members: &[Member]) -> Vec<Finding> {

@@ -2,7 +2,7 @@
 
 use super::{Finding, Problem};
 use crate::api::diagnostics::Problems;
-use crate::api::messages::Member;
+use crate::proto::Member;
 
 /// Checks the settings that one member reports. `answers` tells whether the member with an id has answered the doctor.
 pub(super) fn examine(

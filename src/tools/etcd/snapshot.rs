@@ -16,24 +16,15 @@ use std::io;
 use prost::Message;
 
 use super::bolt::{self, Database, corrupt};
-use crate::api::{messages, proto};
 use crate::auth::{Access, Accounts, Permission, User};
 use crate::kv::{Change, KeyValue, LeaseId, Record, Revision, SESSION_TTL_ENTRIES};
 use crate::machine::{Replay, TTL_SECONDS_MAX, commit_rows};
 use crate::node::SharedEngine;
 use crate::node::backup::{Progress, check_sha256, has_sha256};
+use crate::proto::{self, StoredLease};
 
 /// The highest revision that is accepted. It leaves half of the API's range to the new cluster.
 const REVISION_MAX: u64 = 1 << 62;
-
-/// A lease as etcd stores it.
-#[derive(Message)]
-struct StoredLease {
-    #[prost(int64, tag = "1")]
-    id: i64,
-    #[prost(uint64, tag = "2")]
-    ttl_seconds: u64,
-}
 
 /// The content of a snapshot.
 pub(crate) struct Converted {
@@ -103,7 +94,7 @@ fn compacted(database: &Database<'_>) -> io::Result<Option<Revision>> {
 }
 
 fn change(revision: Revision, is_delete: bool, value: &[u8]) -> io::Result<Change> {
-    let kv = messages::KeyValue::decode(value).map_err(corrupt)?;
+    let kv = proto::KeyValue::decode(value).map_err(corrupt)?;
     let key = kv.key.as_slice().into();
     if is_delete {
         return Ok(Change::Delete(key));

@@ -12,10 +12,9 @@ use tonic::Code;
 pub(crate) use self::round_trips::RoundTrips;
 use self::round_trips::pairs;
 use super::proxy::wan::Line;
-use crate::api::geo::messages::{
-    ChangeResponse, GeoStatus, GeoStatusRequest, HELLO, LINK, LinkRequest, STATUS,
-};
+use crate::api::geo::messages::{ChangeResponse, GeoStatus, GeoStatusRequest, LinkRequest};
 use crate::client::{ClientError, Endpoints, Login, submit};
+use crate::proto::method;
 
 /// The pause between two attempts to link, and between two comparisons of the hashes.
 const POLL: Duration = Duration::from_millis(100);
@@ -34,7 +33,7 @@ impl Region {
         for address in &self.addresses {
             match submit(
                 &Endpoints { login: login.clone(), ..Endpoints::plain(vec![address.clone()]) },
-                HELLO,
+                method::geo::HELLO,
                 (),
             )
             .await
@@ -119,7 +118,9 @@ impl Mesh {
             let request = LinkRequest { name: to.clone(), urls: urls.clone(), prefixes: prefixes.to_vec() };
             let mut members =
                 Endpoints { login: self.login.clone(), ..Endpoints::plain(from.addresses.clone()) };
-            while let Err(error) = submit::<_, ChangeResponse>(&members, LINK, request.clone()).await {
+            while let Err(error) =
+                submit::<_, ChangeResponse>(&members, method::geo::LINK, request.clone()).await
+            {
                 if is_final(&error) || Instant::now() > deadline {
                     return Err(Error::Link {
                         from: from.name.clone(),
@@ -152,8 +153,12 @@ impl Mesh {
     pub(super) async fn hashes(&self) -> Result<Vec<Hashes>, Error> {
         let mut all = Vec::new();
         for Region { name, addresses } in &self.regions {
-            let status =
-                submit(&Endpoints::plain(addresses.clone()), STATUS, GeoStatusRequest { hash: true }).await;
+            let status = submit(
+                &Endpoints::plain(addresses.clone()),
+                method::geo::STATUS,
+                GeoStatusRequest { hash: true },
+            )
+            .await;
             let GeoStatus { prefixes, .. } =
                 status.map_err(|error| Error::Status { region: name.clone(), source: error.into() })?;
             all.push(prefixes.into_iter().filter_map(|status| Some((status.prefix, status.hash?))).collect());

@@ -13,10 +13,10 @@ use super::error::{ClusterError, Error};
 use super::members::Entrance;
 use super::nemesis::Nemesis;
 use super::requests::{endpoint, within};
-use crate::api::messages::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
-};
 use crate::client::call;
+use crate::proto::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest, method,
+};
 
 /// How long one member may take to answer before another one is tried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -82,7 +82,7 @@ impl Nemesis<'_> {
     /// Reads the member list linearizably.
     pub(super) async fn list_members(&mut self) -> Result<Vec<Member>, Status> {
         let list = MemberListRequest { linearizable: true };
-        Ok(self.request::<_, MemberListResponse>("/etcdserverpb.Cluster/MemberList", list).await?.members)
+        Ok(self.request::<_, MemberListResponse>(method::cluster::MEMBER_LIST, list).await?.members)
     }
 
     /// Requests a change of the member in `slot` until the member list shows it. Returns the member's id.
@@ -95,13 +95,13 @@ impl Nemesis<'_> {
             let error = match change {
                 Change::Add { peer_url } => {
                     let add = MemberAddRequest { peer_urls: vec![peer_url.clone()], is_learner: false };
-                    self.request::<_, MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", add).await.err()
+                    self.request::<_, MemberAddResponse>(method::cluster::MEMBER_ADD, add).await.err()
                 }
                 Change::Promote { .. } => None,
-                Change::Remove { id } => {
-                    let method = "/etcdserverpb.Cluster/MemberRemove";
-                    self.request::<_, MemberListResponse>(method, MemberRequest { id }).await.err()
-                }
+                Change::Remove { id } => self
+                    .request::<_, MemberListResponse>(method::cluster::MEMBER_REMOVE, MemberRequest { id })
+                    .await
+                    .err(),
             };
             last = error.map(Box::new).or(last);
             self.members.check()?;

@@ -19,10 +19,10 @@ use super::members::{ELECTION_MS, Members};
 use super::requests::{endpoint, within};
 use super::spares::Spares;
 use super::thread::StoppedThread;
-use crate::api::messages::{MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse};
 use crate::client::call;
 use crate::cluster::random::Random;
 use crate::node::EngineKind;
+use crate::proto::{MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse, method};
 use crate::tools::proxy::{LinkFaults, Proxy};
 
 /// The injector of faults. It identifies a member by its slot.
@@ -70,9 +70,7 @@ async fn statuses(addresses: impl Iterator<Item = String>) -> Vec<StatusResponse
     for address in addresses {
         requests.spawn(timeout(STATUS_TIMEOUT, async move {
             let channel = endpoint(&address).connect().await.ok()?;
-            call::<_, StatusResponse>(channel, "/etcdserverpb.Maintenance/Status", StatusRequest {})
-                .await
-                .ok()
+            call::<_, StatusResponse>(channel, method::maintenance::STATUS, StatusRequest {}).await.ok()
         }));
     }
     requests.join_all().await.into_iter().filter_map(|answer| answer.ok().flatten()).collect()
@@ -364,8 +362,7 @@ impl Nemesis<'_> {
         let what = self.announce(format!("{} transfers the leadership to {}{how}", from.name, to.name));
         let request = MoveLeaderRequest { target_id: to.id.unwrap_or_default() };
         let channel = endpoint(&from.client_address).connect_lazy();
-        let transfer =
-            call::<_, MoveLeaderResponse>(channel, "/etcdserverpb.Maintenance/MoveLeader", request);
+        let transfer = call::<_, MoveLeaderResponse>(channel, method::maintenance::MOVE_LEADER, request);
         // The delay widens the time in which the cut hits a transfer in progress.
         self.proxy.set(|_, to| (is_cut && to == leader).then_some(slow(20)));
         let cut = async {

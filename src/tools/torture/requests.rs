@@ -9,13 +9,12 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
-use crate::api::geo::messages::STAMP_HEADER;
-use crate::api::messages::{
+use crate::client::{call, call_with_metadata, stream};
+use crate::proto::{
     self, Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, Request, RequestOp, ResponseHeader, TargetUnion,
-    TxnRequest, TxnResponse,
+    TxnRequest, TxnResponse, metadata, method,
 };
-use crate::client::{call, call_with_metadata, stream};
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Doing, Found, Return, Step};
 
@@ -103,7 +102,7 @@ pub(super) async fn read_all(
 ) -> Result<(u64, Vec<(Bytes, Found)>), Status> {
     let everything =
         RangeRequest { key: vec![0], range_end: vec![0], serializable, ..RangeRequest::default() };
-    let answer: RangeResponse = call(channel, "/etcdserverpb.KV/Range", everything).await?;
+    let answer: RangeResponse = call(channel, method::kv::RANGE, everything).await?;
     let keys = answer.kvs.iter().map(|kv| (Bytes::from(kv.key.as_slice()), found(kv)));
     Ok((revision(answer.header).unwrap_or_default(), keys.collect()))
 }
@@ -124,7 +123,8 @@ pub(super) async fn execute(channel: Channel, requested: &Call) -> Result<Return
 }
 
 fn take_stamp<T>(response: Response<T>, stamp: &mut Option<String>) -> T {
-    *stamp = response.metadata().get(STAMP_HEADER).and_then(|stamp| stamp.to_str().ok()).map(str::to_owned);
+    *stamp =
+        response.metadata().get(metadata::STAMP).and_then(|stamp| stamp.to_str().ok()).map(str::to_owned);
     response.into_inner()
 }
 
@@ -138,8 +138,7 @@ pub(super) async fn execute_stamped(
     let (compares, then, otherwise) = match requested {
         Call::Read(keys) => match &keys[..] {
             [key] => {
-                let answer: RangeResponse =
-                    call(channel, "/etcdserverpb.KV/Range", range(key, false)).await?;
+                let answer: RangeResponse = call(channel, method::kv::RANGE, range(key, false)).await?;
                 return Ok(plain(answer.header, vec![(key.clone(), answer.kvs.first().map(found))]));
             }
             keys => (&[][..], keys.iter().map(|key| step(&Step::Get(key.clone()))).collect(), Vec::new()),
@@ -149,15 +148,13 @@ pub(super) async fn execute_stamped(
                 let (key_bytes, value) = (key.to_vec(), value.to_vec());
                 let put = PutRequest { key: key_bytes, value, prev_kv: true, ..PutRequest::default() };
                 let answer: PutResponse =
-                    take_stamp(call_with_metadata(channel, "/etcdserverpb.KV/Put", put).await?, stamp);
+                    take_stamp(call_with_metadata(channel, method::kv::PUT, put).await?, stamp);
                 return Ok(plain(answer.header, vec![(key.clone(), answer.prev_kv.as_ref().map(found))]));
             }
             [Step::Get(read), Step::Delete(key)] if compares.is_empty() && read == key => {
                 let delete = DeleteRangeRequest { key: key.to_vec(), range_end: Vec::new(), prev_kv: true };
-                let answer: DeleteRangeResponse = take_stamp(
-                    call_with_metadata(channel, "/etcdserverpb.KV/DeleteRange", delete).await?,
-                    stamp,
-                );
+                let answer: DeleteRangeResponse =
+                    take_stamp(call_with_metadata(channel, method::kv::DELETE_RANGE, delete).await?, stamp);
                 return Ok(plain(answer.header, vec![(key.clone(), answer.prev_kvs.first().map(found))]));
             }
             then => (
@@ -169,12 +166,11 @@ pub(super) async fn execute_stamped(
     };
     let compare = compares.iter().map(compare).collect();
     let txn = TxnRequest { compare, success: then, failure: otherwise };
-    let answer: TxnResponse =
-        take_stamp(call_with_metadata(channel, "/etcdserverpb.KV/Txn", txn).await?, stamp);
+    let answer: TxnResponse = take_stamp(call_with_metadata(channel, method::kv::TXN, txn).await?, stamp);
     let gets =
         requested.steps(answer.succeeded).zip(&answer.responses).filter_map(|(step, response)| {
             match (step, &response.response) {
-                (Doing::Get(key), Some(messages::Response::Range(range))) => {
+                (Doing::Get(key), Some(proto::Response::Range(range))) => {
                     Some((key.clone(), range.kvs.first().map(found)))
                 }
                 _ => None,

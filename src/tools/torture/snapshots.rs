@@ -16,10 +16,10 @@ use tokio::time::{Instant, timeout};
 use super::error::Error;
 use super::nemesis::{Nemesis, slow};
 use super::requests::endpoint;
-use crate::api::messages::{DeleteRangeRequest, DeleteRangeResponse};
 use crate::client::call;
 use crate::node::storage::layout::is_snapshot;
 use crate::node::storage::snapshots::{ARRIVING, WRITING};
+use crate::proto::{DeleteRangeRequest, DeleteRangeResponse, method};
 
 /// How many entries a member falls behind beyond those that the others may still have.
 const MARGIN_ENTRIES: u64 = 200;
@@ -87,7 +87,7 @@ async fn pad_log(address: &str) {
     let delete = |_| {
         let request =
             DeleteRangeRequest { key: b"padding".as_slice().into(), ..DeleteRangeRequest::default() };
-        call::<_, DeleteRangeResponse>(channel.clone(), "/etcdserverpb.KV/DeleteRange", request)
+        call::<_, DeleteRangeResponse>(channel.clone(), method::kv::DELETE_RANGE, request)
     };
     (0..PADDING_ENTRIES).map(delete).collect::<JoinSet<_>>().join_all().await;
 }

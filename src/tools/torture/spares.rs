@@ -15,8 +15,8 @@ use super::error::{ClusterError, Error, HarnessError};
 use super::members::ELECTION_MS;
 use super::nemesis::{CUT, Nemesis};
 use super::upgrade::Release;
-use crate::api::messages::Member;
 use crate::cluster::random::Random;
+use crate::proto::Member;
 use crate::tools::proxy::LinkFaults;
 use crate::tools::supervisor;
 

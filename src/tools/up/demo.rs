@@ -32,12 +32,12 @@ use tonic::body::Body;
 
 use super::Error;
 use super::spares::{Slot, Stage};
-use crate::api::messages::{PutRequest, PutResponse};
 use crate::api::page::events::{self, Viewers};
 use crate::api::page::{PAGE, file, files};
 use crate::client::{Endpoints, Login, submit};
 use crate::node::disk::Directory;
 use crate::node::member::Record;
+use crate::proto::{PutRequest, PutResponse, method};
 use crate::tools::proxy::{LinkFaults, Proxy};
 use crate::tools::supervisor::restart::Desired;
 
@@ -273,7 +273,7 @@ impl Demo {
         let request = PutRequest { key: KEY.into(), value, ..PutRequest::default() };
         let endpoint = Endpoints::plain(vec![self.slots[member].ports.client_address()]);
         let endpoint = Endpoints { login: self.login.clone(), ..endpoint };
-        match submit::<_, PutResponse>(&endpoint, "/etcdserverpb.KV/Put", request).await {
+        match submit::<_, PutResponse>(&endpoint, method::kv::PUT, request).await {
             Ok(answer) => {
                 let revision = answer.header.unwrap_or_default().revision;
                 text(StatusCode::OK, format!("revision {revision}"))

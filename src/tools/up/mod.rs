@@ -28,11 +28,11 @@ pub(crate) use super::supervisor::restart::Change;
 use super::supervisor::restart::{Desired, keep_running};
 use super::supervisor::{self, Engines, MemberFlags, Process, WrongEngineCount};
 use super::{certificates, inspect, mesh};
-use crate::api::messages::{RangeRequest, RangeResponse};
 use crate::client::{ClientTls, Endpoints, Login, submit};
 use crate::node::EngineKind;
 use crate::node::disk::Directory;
 use crate::node::quota;
+use crate::proto::{RangeRequest, RangeResponse, method};
 use crate::shard::ChangeError;
 
 /// etcd's default client port.
@@ -464,7 +464,7 @@ impl<'a> Cluster<'a> {
         let all = async {
             for member in self.members().filter(|member| serving.contains(&member.name)) {
                 let member = self.client(vec![member.client_address()]);
-                while submit::<_, RangeResponse>(&member, "/etcdserverpb.KV/Range", range.clone())
+                while submit::<_, RangeResponse>(&member, method::kv::RANGE, range.clone())
                     .await
                     .is_err_and(|error| !error.is_denied())
                 {

@@ -11,12 +11,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use super::Change;
-use crate::api::messages::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-};
-use crate::api::settings::{self, NamedValue, SetResponse};
 use crate::client::{ClientError, Endpoints, submit};
 use crate::node::Address;
+use crate::proto::dkv::{NamedValue, SetResponse};
+use crate::proto::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, method,
+};
 use crate::tools::proxy::Proxy;
 use crate::tools::supervisor::ports::MemberPorts;
 use crate::tools::supervisor::restart::Desired;
@@ -126,8 +126,7 @@ impl Keeper {
 
     async fn reconcile(&self) -> Result<(), ClientError> {
         let request = MemberListRequest { linearizable: true };
-        let list: MemberListResponse =
-            submit(&self.client, "/etcdserverpb.Cluster/MemberList", request).await?;
+        let list: MemberListResponse = submit(&self.client, method::cluster::MEMBER_LIST, request).await?;
         for (number, slot) in self.slots.iter().enumerate() {
             match (slot.stage(), slot.find_in(&list.members)) {
                 (Stage::Joined, None) => {
@@ -158,13 +157,12 @@ impl Keeper {
     async fn add(&self, spare: &Slot) -> Result<Option<Member>, ClientError> {
         for (name, value) in SETTINGS {
             let request = NamedValue { name: name.to_owned(), value: value.to_owned() };
-            let _: SetResponse = submit(&self.client, settings::SET, request).await?;
+            let _: SetResponse = submit(&self.client, method::settings::SET, request).await?;
         }
         let scheme = if self.peers_use_tls { "https" } else { "http" };
         let peer_urls = vec![format!("{scheme}://{}", spare.ports.peer_address())];
         let request = MemberAddRequest { peer_urls, is_learner: true };
-        let added: MemberAddResponse =
-            submit(&self.client, "/etcdserverpb.Cluster/MemberAdd", request).await?;
+        let added: MemberAddResponse = submit(&self.client, method::cluster::MEMBER_ADD, request).await?;
         Ok(added.member)
     }
 }

@@ -9,9 +9,9 @@ use tonic::transport::Channel;
 
 use super::kubernetes::{self, Cache};
 use super::plan::{Plan, Traffic};
-use crate::api::messages::{PutRequest, PutResponse};
 use crate::client::{Connection, call};
 use crate::cluster::random::Random;
+use crate::proto::{PutRequest, PutResponse, method};
 use crate::tools::bench::cluster::{Cluster, MEMBERS};
 use crate::tools::bench::keys::{self, List, Pager};
 use crate::tools::bench::load::{self, Client, Clients, Load, Measurement, Operation, Requester};
@@ -126,7 +126,7 @@ impl Requester for Publisher {
     async fn request(&mut self) -> Result<(), Status> {
         let key = dataset::key(self.random.below(self.load.keys));
         let put = PutRequest { key, value: vec![b'v'; self.load.value_bytes as usize], ..Default::default() };
-        let response: PutResponse = call(self.channel.clone(), "/etcdserverpb.KV/Put", put).await?;
+        let response: PutResponse = call(self.channel.clone(), method::kv::PUT, put).await?;
         self.watchers.wait_for(response.header.unwrap_or_default().revision).await
     }
 }

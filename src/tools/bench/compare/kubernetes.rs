@@ -9,15 +9,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::api::messages::{
-    Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
-    Request, RequestOp, TargetUnion, TxnRequest, TxnResponse,
-};
-use crate::api::proto::{LeaseGrantRequest, LeaseGrantResponse};
 use crate::client::{Connection, call};
 use crate::cluster::random::Random;
+use crate::proto::counting::Skipped;
+use crate::proto::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
+    PutRequest, RangeRequest, RangeResponse, Request, RequestOp, TargetUnion, TxnRequest, TxnResponse,
+    method,
+};
 use crate::tools::bench::dataset::key;
-use crate::tools::bench::keys::{List, PREFIX, Pager, Skipped};
+use crate::tools::bench::keys::{List, PREFIX, Pager};
 use crate::tools::bench::load::Requester;
 use crate::tools::bench::{Error, request};
 
@@ -40,12 +41,12 @@ impl Cache {
     pub(super) async fn load(channel: &Channel, objects: u64) -> Result<Cache, Error> {
         let all =
             RangeRequest { key: key(0), range_end: key(objects), keys_only: true, ..Default::default() };
-        let RangeResponse { kvs, .. } = request(channel, "/etcdserverpb.KV/Range", all).await?;
+        let RangeResponse { kvs, .. } = request(channel, method::kv::RANGE, all).await?;
         if kvs.len() as u64 != objects {
             return Err(Error::Count { what: "objects", expected: objects, actual: kvs.len() as u64 });
         }
         let grant = LeaseGrantRequest { ttl: EVENT_TTL_SECONDS, id: 0 };
-        let LeaseGrantResponse { id, .. } = request(channel, "/etcdserverpb.Lease/LeaseGrant", grant).await?;
+        let LeaseGrantResponse { id, .. } = request(channel, method::lease::LEASE_GRANT, grant).await?;
         Ok(Cache { revisions: kvs.iter().map(|object| object.mod_revision.into()).collect(), lease: id })
     }
 }
@@ -77,7 +78,7 @@ impl Client {
         let get = Request::Range(RangeRequest { key: key.to_vec(), ..Default::default() });
         let [success, failure] = [write, get].map(|request| vec![RequestOp { request: Some(request) }]);
         let txn = TxnRequest { compare: vec![unchanged], success, failure };
-        let response: TxnResponse = call(self.channel.clone(), "/etcdserverpb.KV/Txn", txn).await?;
+        let response: TxnResponse = call(self.channel.clone(), method::kv::TXN, txn).await?;
         Ok(response.succeeded.then(|| response.header.unwrap_or_default().revision))
     }
 
@@ -120,7 +121,7 @@ impl Requester for Client {
             }
             650..999 => {
                 let get = RangeRequest { key: key(object), ..Default::default() };
-                call::<_, Skipped>(self.channel.clone(), "/etcdserverpb.KV/Range", get).await?;
+                call::<_, Skipped>(self.channel.clone(), method::kv::RANGE, get).await?;
             }
             _ => self.pager.request().await?,
         }

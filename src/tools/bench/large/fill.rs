@@ -9,12 +9,13 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::{Bench, Event, POLL, Phase, Report};
-use crate::api::messages::{PutRequest, RangeRequest, RangeResponse, Request, RequestOp, TxnRequest};
 use crate::client::prefix_range;
 use crate::cluster::random::Random;
 use crate::kv::TXN_OPS_MAX;
+use crate::proto::counting::Skipped;
+use crate::proto::{PutRequest, RangeRequest, RangeResponse, Request, RequestOp, TxnRequest, method};
 use crate::tools::bench::dataset::key;
-use crate::tools::bench::keys::{PREFIX, Skipped};
+use crate::tools::bench::keys::PREFIX;
 use crate::tools::bench::{Error, SILENCE_MAX, request};
 
 /// The number of transactions in flight, and the most that each holds unless one value is larger.
@@ -86,9 +87,7 @@ impl Bench<'_> {
                 && let Some(batch) = pipeline.waiting.pop_front()
             {
                 let (channel, txn) = (self.members[0].channel.clone(), self.transaction(batch.clone()));
-                pipeline
-                    .sent
-                    .spawn(async move { (batch, request(&channel, "/etcdserverpb.KV/Txn", txn).await) });
+                pipeline.sent.spawn(async move { (batch, request(&channel, method::kv::TXN, txn).await) });
             }
             let Some(answer) = pipeline.sent.join_next().await else { return Ok(()) };
             match answer.expect("a request does not panic") {
@@ -147,7 +146,7 @@ impl Bench<'_> {
     pub(super) async fn check_count(&self, expected: u64) -> Result<(), Error> {
         let (key, range_end) = prefix_range(PREFIX);
         let range = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-        let count = self.long_call("counting the keys", &self.members[0], "/etcdserverpb.KV/Range", range);
+        let count = self.long_call("counting the keys", &self.members[0], method::kv::RANGE, range);
         let RangeResponse { count, .. } = count.await?;
         let actual = count.cast_unsigned();
         if actual == expected { Ok(()) } else { Err(Error::Count { what: "keys", expected, actual }) }

@@ -4,10 +4,10 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::{Bench, POLL};
-use crate::api::messages::{HashKvRequest, HashKvResponse, MemberAddRequest, PutRequest};
 use crate::cluster::random::Random;
+use crate::proto::counting::Skipped;
+use crate::proto::{HashKvRequest, HashKvResponse, MemberAddRequest, PutRequest, method};
 use crate::tools::bench::dataset::key;
-use crate::tools::bench::keys::Skipped;
 use crate::tools::bench::load::Measurement;
 use crate::tools::bench::{Error, request, steady};
 
@@ -29,21 +29,22 @@ impl Bench<'_> {
     pub(super) async fn join(&self) -> Result<Joined, Error> {
         let [leader, new] = &self.members;
         let add = MemberAddRequest { peer_urls: vec![new.peer_url.clone()], is_learner: false };
-        request::<_, Skipped>(&leader.channel, "/etcdserverpb.Cluster/MemberAdd", add).await?;
+        request::<_, Skipped>(&leader.channel, method::cluster::MEMBER_ADD, add).await?;
 
         let mut random = Random::new(u64::MAX);
         let put = || {
             let (key, value) = (key(random.below(self.dataset.keys)), self.dataset.value(&mut random));
             let (channel, put) = (leader.channel.clone(), PutRequest { key, value, ..PutRequest::default() });
-            async move { request::<_, Skipped>(&channel, "/etcdserverpb.KV/Put", put).await.map(drop) }
+            async move { request::<_, Skipped>(&channel, method::kv::PUT, put).await.map(drop) }
         };
         let catch_up = self.limited("the catch-up", self.catch_up());
         let (seconds, puts) = steady::during(self.settings.rate, put, catch_up).await?;
 
         let revision = new.wait_for_read(self.settings).await?;
         let hash = async |member| {
-            let method = "/etcdserverpb.Maintenance/HashKV";
-            let response = self.long_call("hashing", member, method, HashKvRequest { revision }).await;
+            let response = self
+                .long_call("hashing", member, method::maintenance::HASH_KV, HashKvRequest { revision })
+                .await;
             response.map(|HashKvResponse { hash, .. }| hash)
         };
         let (hash, other) = tokio::try_join!(hash(leader), hash(new))?;

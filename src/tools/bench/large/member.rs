@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
 use super::{POLL, Settings};
-use crate::api::messages::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 use crate::client::Endpoints;
+use crate::proto::{RangeRequest, RangeResponse, StatusRequest, StatusResponse, method};
 use crate::tools::bench::scratch::{Scratch, disk_bytes};
 use crate::tools::bench::usage::Usage;
 use crate::tools::bench::{Error, request};
@@ -100,7 +100,7 @@ impl Member {
     }
 
     pub(super) async fn status(&self) -> Result<StatusResponse, Error> {
-        request(&self.channel, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await
+        request(&self.channel, method::maintenance::STATUS, StatusRequest {}).await
     }
 
     /// Repeats a linearizable read until it succeeds, and returns the revision.
@@ -109,7 +109,7 @@ impl Member {
         let (start, limit) = (Instant::now(), settings.step_timeout());
         let retry = async {
             loop {
-                match request(&self.channel, "/etcdserverpb.KV/Range", read.clone()).await {
+                match request(&self.channel, method::kv::RANGE, read.clone()).await {
                     Ok(RangeResponse { header, .. }) => return header.unwrap_or_default().revision,
                     Err(_) => sleep((start.elapsed() / 50).min(POLL)).await,
                 }

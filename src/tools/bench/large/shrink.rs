@@ -5,10 +5,11 @@ use tokio::time::{Instant, sleep};
 
 use super::member::Member;
 use super::{Bench, POLL, PROBE_KEY};
-use crate::api::messages::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest};
-use crate::api::proto::CompactionRequest;
+use crate::proto::counting::Skipped;
+use crate::proto::{
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, method,
+};
 use crate::tools::bench::dataset::key;
-use crate::tools::bench::keys::Skipped;
 use crate::tools::bench::load::Measurement;
 use crate::tools::bench::{Error, request, steady};
 
@@ -48,9 +49,9 @@ impl Bench<'_> {
             let channel = self.members[0].channel.clone();
             async move {
                 let put = PutRequest { key: PROBE_KEY.to_vec(), ..PutRequest::default() };
-                request::<_, Skipped>(&channel, "/etcdserverpb.KV/Put", put).await?;
+                request::<_, Skipped>(&channel, method::kv::PUT, put).await?;
                 let get = RangeRequest { key: PROBE_KEY.to_vec(), ..RangeRequest::default() };
-                request::<_, Skipped>(&channel, "/etcdserverpb.KV/Range", get).await.map(drop)
+                request::<_, Skipped>(&channel, method::kv::RANGE, get).await.map(drop)
             }
         };
         let work = async {
@@ -59,7 +60,7 @@ impl Bench<'_> {
             let delete_s = start.elapsed().as_secs_f64();
             let revision = self.members[0].wait_for_read(self.settings).await?;
             let compact = CompactionRequest { revision, physical: false };
-            request::<_, Skipped>(&self.members[0].channel, "/etcdserverpb.KV/Compact", compact).await?;
+            request::<_, Skipped>(&self.members[0].channel, method::kv::COMPACT, compact).await?;
             Ok((live_keys, delete_s, self.limited("freeing the disk space", self.settle(running)).await?))
         };
         let ((live_keys, delete_s, settle_s), probes) = steady::during(PROBE_RATE, probe, work).await?;
@@ -85,7 +86,7 @@ impl Bench<'_> {
             let delete =
                 DeleteRangeRequest { key: key(first), range_end: key(first + count), prev_kv: false };
             let DeleteRangeResponse { .. } =
-                request(&self.members[0].channel, "/etcdserverpb.KV/DeleteRange", delete).await?;
+                request(&self.members[0].channel, method::kv::DELETE_RANGE, delete).await?;
             live_keys -= count;
             self.progress.show(format_args!("deleting: {live_keys} of {keys} keys are left"));
         }

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use super::linked::Linked;
 use super::stretched::{Layout, Stretched};
 use super::{Lab, PREFIX, REGIONS, Report, Summary, Target, VALUE_BYTES, millis};
-use crate::api::messages::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use crate::proto::{PutRequest, PutResponse, RangeRequest, RangeResponse, method};
 use crate::tools::bench::engine::{Axis, Figure, Series};
 use crate::tools::bench::{Error, request};
 use crate::tools::mesh::RoundTrips;
@@ -33,7 +33,7 @@ impl Operation {
         } else {
             let serializable = self == Operation::SerializableGet;
             let range = RangeRequest { key, serializable, ..RangeRequest::default() };
-            let _: RangeResponse = request(client, "/etcdserverpb.KV/Range", range).await?;
+            let _: RangeResponse = request(client, method::kv::RANGE, range).await?;
         }
         let latency = start.elapsed();
         sleep(PAUSE).await;
@@ -45,7 +45,7 @@ impl Operation {
 pub(super) async fn put(client: Channel, key: Vec<u8>, mut value: Vec<u8>) -> Result<(), Error> {
     value.resize(VALUE_BYTES, 0);
     let put = PutRequest { key, value, ..PutRequest::default() };
-    request(&client, "/etcdserverpb.KV/Put", put).await.map(|PutResponse { .. }| ())
+    request(&client, method::kv::PUT, put).await.map(|PutResponse { .. }| ())
 }
 
 /// One deployment, seen from each region.

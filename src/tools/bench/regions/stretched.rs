@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
 use super::{Lab, REGIONS, TIMEOUT};
-use crate::api::messages::{MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse};
-use crate::api::settings::{self, NamedValue, SetResponse};
 use crate::client::submit;
+use crate::proto::dkv::{NamedValue, SetResponse};
+use crate::proto::{MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse, method};
 use crate::tools::bench::Error;
 use crate::tools::bench::cluster::{Cluster, wait_for_history};
 use crate::tools::proxy::Proxy;
@@ -86,7 +86,7 @@ impl<'a> Stretched<'a> {
             }
             let target_id = self.cluster.status(LEADER).await?.header.unwrap_or_default().member_id;
             let leader = self.cluster.endpoints().only(&self.ports[leader].client_address());
-            let (method, request) = ("/etcdserverpb.Maintenance/MoveLeader", MoveLeaderRequest { target_id });
+            let (method, request) = (method::maintenance::MOVE_LEADER, MoveLeaderRequest { target_id });
             if submit::<_, MoveLeaderResponse>(&leader, method, request).await.is_err() {
                 sleep(RETRY).await;
             }
@@ -100,7 +100,7 @@ impl<'a> Stretched<'a> {
         for member in self.voters..self.ports.len() {
             let peer_urls = vec![format!("http://{}", self.ports[member].peer_address())];
             let (method, request) =
-                ("/etcdserverpb.Cluster/MemberAdd", MemberAddRequest { peer_urls, is_learner: true });
+                (method::cluster::MEMBER_ADD, MemberAddRequest { peer_urls, is_learner: true });
             while let Err(error) = submit::<_, MemberAddResponse>(&voters, method, request.clone()).await {
                 if Instant::now() > deadline {
                     return Err(error.into());
@@ -116,7 +116,7 @@ impl<'a> Stretched<'a> {
     pub(super) async fn set_lease(&self, is_on: bool) -> Result<(), Error> {
         let value = if is_on { READ_LEASE } else { "off" };
         let request = NamedValue { name: "read-lease".to_owned(), value: value.to_owned() };
-        let _: SetResponse = submit(&self.cluster.endpoints(), settings::SET, request).await?;
+        let _: SetResponse = submit(&self.cluster.endpoints(), method::settings::SET, request).await?;
         Ok(())
     }
 

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{mem, slice};
 
-use crate::api::messages::{
+use crate::kv::TXN_OPS_MAX;
+use crate::proto::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, Request, RequestOp, TargetUnion,
     TxnRequest,
 };
-use crate::kv::TXN_OPS_MAX;
 
 const BYTES_MAX: usize = 1 << 20;
 

@@ -9,18 +9,14 @@ use tonic::{Code, Status, Streaming};
 
 use super::batch::Content;
 use super::{Error, Progress, Report, Side};
-use crate::api::messages::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
-use crate::api::proto::watch_request::RequestUnion;
-use crate::api::proto::{
-    Event, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-};
-use crate::api::sharded::admin::LIST;
 use crate::client::{ClientError, Endpoints, Failover, TIMEOUT, call, call_streaming, requiring_leader};
+use crate::proto::watch_request::RequestUnion;
+use crate::proto::{
+    Event, KeyValue, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
+    WatchCreateRequest, WatchRequest, WatchResponse, method,
+};
 use crate::tools::shards::unless_unsharded;
-
-const RANGE: &str = "/etcdserverpb.KV/Range";
-pub(super) const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 
 pub(super) const CONCURRENT_CALLS: usize = 256;
 
@@ -58,7 +54,7 @@ impl<'a> Cluster<'a> {
         let mut cluster = Cluster { side, members, failover, report, id: None, latest: 0, retries: 0 };
         cluster.revision().await?;
         loop {
-            match unless_unsharded(cluster.failover.call(LIST, ()).await) {
+            match unless_unsharded(cluster.failover.call(method::shards::LIST, ()).await) {
                 Ok(None) => return Ok(cluster),
                 Ok(Some(_)) => return Err(Error::Sharded(side)),
                 Err(error) => cluster.recover(error).await?,
@@ -125,7 +121,7 @@ impl<'a> Cluster<'a> {
     /// The current revision, by a linearizable read.
     pub(super) async fn revision(&mut self) -> Result<i64, Error> {
         let request = RangeRequest { key: vec![0], count_only: true, ..RangeRequest::default() };
-        let response: RangeResponse = self.call(RANGE, request).await?;
+        let response: RangeResponse = self.call(method::kv::RANGE, request).await?;
         let revision = self.check_header(response.header.as_ref())?;
         if revision < self.latest {
             return Err(Error::Replaced(self.side));
@@ -137,35 +133,36 @@ impl<'a> Cluster<'a> {
     /// The number of keys at a revision. 0 is the current one.
     pub(super) async fn count(&mut self, revision: i64) -> Result<i64, Error> {
         let response: RangeResponse =
-            self.call(RANGE, RangeRequest { count_only: true, ..all_keys(revision) }).await?;
+            self.call(method::kv::RANGE, RangeRequest { count_only: true, ..all_keys(revision) }).await?;
         Ok(response.count)
     }
 
     pub(super) async fn leases(&mut self) -> Result<BTreeSet<i64>, Error> {
         let response: LeaseLeasesResponse =
-            self.call("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await?;
+            self.call(method::lease::LEASE_LEASES, LeaseLeasesRequest {}).await?;
         Ok(response.leases.iter().map(|lease| lease.id).collect())
     }
 
     /// The content of a key, if it exists.
     pub(super) async fn get(&mut self, key: &[u8]) -> Result<Option<Content>, Error> {
-        let mut response: RangeResponse =
-            self.call(RANGE, RangeRequest { key: key.to_vec(), ..RangeRequest::default() }).await?;
+        let mut response: RangeResponse = self
+            .call(method::kv::RANGE, RangeRequest { key: key.to_vec(), ..RangeRequest::default() })
+            .await?;
         Ok(response.kvs.pop().map(|kv| (kv.value, kv.lease)))
     }
 
     /// The granted time to live of each of these leases that exists.
     pub(super) async fn granted_ttls(&mut self, ids: &[i64]) -> Result<Ttls, Error> {
         let request = |id| LeaseTimeToLiveRequest { id, keys: false };
-        let found: Vec<LeaseTimeToLiveResponse> = self.call_each(TIME_TO_LIVE, ids, request).await?;
+        let found: Vec<LeaseTimeToLiveResponse> =
+            self.call_each(method::lease::LEASE_TIME_TO_LIVE, ids, request).await?;
         Ok(found.iter().map(|lease| (lease.id, lease.granted_ttl)).filter(|(_, ttl)| *ttl > 0).collect())
     }
 
     /// The same, and renews them.
     pub(super) async fn renew(&mut self, ids: &[i64]) -> Result<Ttls, Error> {
-        let found: Vec<LeaseKeepAliveResponse> = self
-            .call_each("/etcdserverpb.Lease/LeaseKeepAlive", ids, |id| LeaseKeepAliveRequest { id })
-            .await?;
+        let found: Vec<LeaseKeepAliveResponse> =
+            self.call_each(method::lease::LEASE_KEEP_ALIVE, ids, |id| LeaseKeepAliveRequest { id }).await?;
         Ok(found.iter().map(|lease| (lease.id, lease.ttl)).filter(|(_, ttl)| *ttl > 0).collect())
     }
 
@@ -219,7 +216,7 @@ impl<'a> Cluster<'a> {
             WatchCreateRequest { key: vec![0], range_end: vec![0], start_revision, ..Default::default() };
         let request =
             requiring_leader(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let call = call_streaming(self.failover.channel().await?, "/etcdserverpb.Watch/Watch", request);
+        let call = call_streaming(self.failover.channel().await?, method::watch::WATCH, request);
         let opened = timeout(TIMEOUT, call).await.map_err(|_| self.failover.timed_out())?;
         opened.map_err(|status| self.members.failed(status))
     }
@@ -261,7 +258,7 @@ impl Scan {
             && let Some(key) = self.next.clone()
         {
             let request = RangeRequest { key, limit: self.limit as i64, ..all_keys(self.revision) };
-            match cluster.failover.call::<_, RangeResponse>(RANGE, request).await {
+            match cluster.failover.call::<_, RangeResponse>(method::kv::RANGE, request).await {
                 Ok(page) => {
                     cluster.check_header(page.header.as_ref())?;
                     let key_bytes = page.encoded_len() / self.limit + 1;

@@ -10,13 +10,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::batch::Batch;
-use super::cluster::{CONCURRENT_CALLS, Cluster, TIME_TO_LIVE, Ttls};
+use super::cluster::{CONCURRENT_CALLS, Cluster, Ttls};
 use super::{Error, Import};
-use crate::api::proto::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
-};
 use crate::client::ClientError;
+use crate::proto::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, method,
+};
 
 /// The time to live of a copy whose original has already ended. Its keys expire even if the import stops before their
 /// deletes arrive.
@@ -33,7 +33,7 @@ fn next_renewal(ttl_seconds: i64) -> Instant {
 }
 
 async fn look_up(cluster: &mut Cluster<'_>, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse, Error> {
-    cluster.call(TIME_TO_LIVE, LeaseTimeToLiveRequest { id, keys }).await
+    cluster.call(method::lease::LEASE_TIME_TO_LIVE, LeaseTimeToLiveRequest { id, keys }).await
 }
 
 /// Accepts the error that a call gets when an earlier attempt has taken effect.
@@ -64,7 +64,7 @@ impl Leases {
     }
 
     async fn grant(&self, id: i64, ttl: i64, target: &mut Cluster<'_>) -> Result<(), Error> {
-        let result = target.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest { ttl, id }).await;
+        let result = target.call(method::lease::LEASE_GRANT, LeaseGrantRequest { ttl, id }).await;
         accepting::<LeaseGrantResponse>("etcdserver: lease already exists", result)?;
         self.0.borrow_mut().insert(id, next_renewal(ttl));
         Ok(())
@@ -91,7 +91,7 @@ impl Leases {
 
     async fn revoke(&self, id: i64, target: &mut Cluster<'_>) -> Result<(), Error> {
         self.0.borrow_mut().remove(&id);
-        let result = target.call("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest { id }).await;
+        let result = target.call(method::lease::LEASE_REVOKE, LeaseRevokeRequest { id }).await;
         accepting::<LeaseRevokeResponse>("etcdserver: requested lease not found", result)
     }
 

@@ -26,10 +26,9 @@ use tonic::Streaming;
 use self::batch::{Batch, Write};
 use self::cluster::{Cluster, Scan};
 use self::leases::Leases;
-use crate::api::messages::{Response, TxnResponse};
-use crate::api::proto::WatchResponse;
-use crate::api::proto::event::EventType;
 use crate::client::{ClientError, Endpoints};
+use crate::proto::event::EventType;
+use crate::proto::{Response, TxnResponse, WatchResponse, method};
 
 /// How often the import compares its position and its leases with the source.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -293,8 +292,7 @@ impl Import<'_> {
             self.leases.copy(id, &mut self.source, &mut self.target).await?;
         }
         let retries = self.target.retries();
-        let response: TxnResponse =
-            self.target.call("/etcdserverpb.KV/Txn", batch.into_txn(self.written)).await?;
+        let response: TxnResponse = self.target.call(method::kv::TXN, batch.into_txn(self.written)).await?;
         let has_changed = response.responses.iter().any(|op| match &op.response {
             Some(Response::DeleteRange(delete)) => delete.deleted > 0,
             _ => true,

@@ -12,10 +12,10 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::check::{Checker, Stamp, State, Version};
-use crate::api::geo::messages::{GeoStatus, GeoStatusRequest, STAMPS, STATUS, StampsRequest, StampsResponse};
-use crate::api::proto::{CompactionRequest, CompactionResponse};
+use crate::api::geo::messages::{GeoStatus, GeoStatusRequest, StampsRequest, StampsResponse};
 use crate::client::call;
 use crate::cluster::random::Random;
+use crate::proto::{CompactionRequest, CompactionResponse, method};
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Doing, Return, Step};
 use crate::tools::torture::checker::Finding;
@@ -213,7 +213,7 @@ impl Load {
 
     async fn compact(&self, channel: Channel, revision: u64) {
         let request = CompactionRequest { revision: revision.cast_signed(), physical: false };
-        let compaction = call::<_, CompactionResponse>(channel, "/etcdserverpb.KV/Compact", request);
+        let compaction = call::<_, CompactionResponse>(channel, method::kv::COMPACT, request);
         if within(REQUEST_TIMEOUT, compaction).await.is_ok() {
             self.results().activity.compactions += 1;
         }
@@ -271,7 +271,7 @@ impl Target {
 
     async fn conflicts(&self) -> Result<u64, Status> {
         let channel = endpoint(&self.address).connect_lazy();
-        let status: GeoStatus = call(channel, STATUS, GeoStatusRequest { hash: false }).await?;
+        let status: GeoStatus = call(channel, method::geo::STATUS, GeoStatusRequest { hash: false }).await?;
         Ok(status.links.iter().map(|link| link.conflicts).sum())
     }
 
@@ -282,7 +282,7 @@ impl Target {
         let mut state = State { member: self.to_string(), values, versions: BTreeMap::new() };
         let mut request = StampsRequest { prefix: PREFIX.to_owned(), after: Vec::new() };
         loop {
-            let page: StampsResponse = call(channel.clone(), STAMPS, request.clone()).await?;
+            let page: StampsResponse = call(channel.clone(), method::geo::STAMPS, request.clone()).await?;
             for row in page.keys {
                 let stamp = Stamp { time: row.time, origin: row.origin };
                 let value = (!row.is_deleted).then(|| text(&row.value));

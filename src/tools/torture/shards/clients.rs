@@ -11,14 +11,14 @@ use tonic::{Code, Status};
 
 use super::lines::TransactionLine;
 use super::{Load, RECOVERY_TIMEOUT, lock};
-use crate::api::messages::{
-    self, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, Request,
-    RequestOp, Response, ResponseOp, TargetUnion, TxnRequest, TxnResponse,
-};
 use crate::client::call;
 use crate::cluster::random::Random;
 use crate::kv::{Compare, KeyRange, KeyValue, LeaseId, Record, Revision, Target};
 use crate::machine::{Op, Txn};
+use crate::proto::{
+    self, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, Request,
+    RequestOp, Response, ResponseOp, TargetUnion, TxnRequest, TxnResponse, method,
+};
 use crate::sim::isolation::workload::{Observation, Operation, Outcome};
 use crate::tools::torture::checker::Finding;
 use crate::tools::torture::requests::{endpoint, revision};
@@ -141,7 +141,7 @@ fn key_pair(keys: &KeyRange) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// The workload compares only for equality.
-fn compare(Compare { keys, target, .. }: &Compare) -> messages::Compare {
+fn compare(Compare { keys, target, .. }: &Compare) -> proto::Compare {
     let (target, union) = match target {
         Target::Value(value) => (CompareTarget::Value, TargetUnion::Value(value.to_vec())),
         Target::Version(version) => (CompareTarget::Version, TargetUnion::Version(*version)),
@@ -150,7 +150,7 @@ fn compare(Compare { keys, target, .. }: &Compare) -> messages::Compare {
         Target::Lease(_) => unreachable!("the workload has no leases"),
     };
     let (key, range_end) = key_pair(keys);
-    messages::Compare {
+    proto::Compare {
         result: CompareResult::Equal.into(),
         target: target.into(),
         key,
@@ -181,7 +181,7 @@ fn request(op: &Op) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-fn row(kv: messages::KeyValue) -> KeyValue {
+fn row(kv: proto::KeyValue) -> KeyValue {
     let record = Record {
         value: kv.value.into(),
         create_revision: Revision(kv.create_revision.cast_unsigned()),
@@ -195,12 +195,12 @@ fn row(kv: messages::KeyValue) -> KeyValue {
 /// Sends a single read as `Range`, and everything else as `Txn`.
 async fn execute(channel: Channel, txn: &Txn) -> Result<Outcome, Status> {
     let (header, succeeded, kvs) = if let ([], [Op::Range(read, _)]) = (&txn.compares[..], &txn.then[..]) {
-        let answer: RangeResponse = call(channel, "/etcdserverpb.KV/Range", range(&read.keys)).await?;
+        let answer: RangeResponse = call(channel, method::kv::RANGE, range(&read.keys)).await?;
         (answer.header, true, answer.kvs)
     } else {
         let [success, failure] = [&txn.then, &txn.otherwise].map(|ops| ops.iter().map(request).collect());
         let request = TxnRequest { compare: txn.compares.iter().map(compare).collect(), success, failure };
-        let answer: TxnResponse = call(channel, "/etcdserverpb.KV/Txn", request).await?;
+        let answer: TxnResponse = call(channel, method::kv::TXN, request).await?;
         let kvs = answer.responses.into_iter().flat_map(|ResponseOp { response }| match response {
             Some(Response::Range(range)) => range.kvs,
             _ => Vec::new(),

@@ -24,9 +24,9 @@ use self::operator::{Changes, Operator};
 use super::checker::Finding;
 use super::history::Recorder;
 use super::requests::{endpoint, within};
-use crate::api::sharded::PINNED_GROUP;
 use crate::client::call;
 use crate::cluster::random::Random;
+use crate::proto::metadata;
 use crate::sim::isolation::workload::Workload;
 
 /// How long the cluster may take to become quiescent, and then to answer the final reads.
@@ -99,7 +99,7 @@ where
 {
     let mut request = Request::new(message);
     if let Some(group) = group {
-        request.metadata_mut().insert(PINNED_GROUP, group.into());
+        request.metadata_mut().insert(metadata::SHARD, group.into());
     }
     within(CALL_TIMEOUT, call::<I, O>(endpoint(address).connect_lazy(), method, request)).await
 }

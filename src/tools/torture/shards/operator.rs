@@ -12,13 +12,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::{Load, call_at, lock};
-use crate::api::messages::{MemberListRequest, MemberListResponse};
-use crate::api::proto::{CompactionRequest, CompactionResponse};
-use crate::api::sharded::admin::{
-    Action, CHANGE, ChangeRequest, ChangeResponse, LIST, MoveReplica, MoveSlots,
-};
+use crate::api::sharded::admin::{Action, ChangeRequest, ChangeResponse, MoveReplica, MoveSlots};
 use crate::cluster::random::Random;
 use crate::node::shards::report::{ClusterReport, GroupReport};
+use crate::proto::{CompactionRequest, CompactionResponse, MemberListRequest, MemberListResponse, method};
 use crate::shard::SLOTS;
 
 /// The pause between two looks at the groups.
@@ -68,14 +65,13 @@ impl Operator {
         while !*stop.borrow() {
             sleep(INTERVAL).await;
             let address = self.random.pick(&self.load.addresses).clone();
-            let listed = call_at::<(), ClusterReport>(&address, LIST, None, ()).await.ok();
+            let listed = call_at::<(), ClusterReport>(&address, method::shards::LIST, None, ()).await.ok();
             let Some(report) = listed.filter(|report| report.version >= self.version && !*stop.borrow())
             else {
                 continue;
             };
             self.count(&report);
-            let (method, list) =
-                ("/etcdserverpb.Cluster/MemberList", MemberListRequest { linearizable: false });
+            let (method, list) = (method::cluster::MEMBER_LIST, MemberListRequest { linearizable: false });
             let listed =
                 call_at::<_, MemberListResponse>(&address, method, None, list).await.unwrap_or_default();
             let names = listed.members.into_iter().map(|member| member.name).collect();
@@ -83,15 +79,16 @@ impl Operator {
                 [self.change_slots(&report), self.move_replica(&report, names)].into_iter().flatten()
             {
                 let request = ChangeRequest { action: Some(action) };
-                call_at::<_, ChangeResponse>(&address, CHANGE, None, request).await.ok();
+                call_at::<_, ChangeResponse>(&address, method::shards::CHANGE, None, request).await.ok();
             }
             let group = self.random.pick(&report.groups);
             let state = group.replicas.iter().find_map(|replica| replica.state.as_ref());
             if let Some(state) = state.filter(|_| self.random.chance(200)) {
                 let request =
                     CompactionRequest { revision: state.revision.cast_signed(), ..Default::default() };
-                let method = "/etcdserverpb.KV/Compact";
-                call_at::<_, CompactionResponse>(&address, method, Some(group.group), request).await.ok();
+                call_at::<_, CompactionResponse>(&address, method::kv::COMPACT, Some(group.group), request)
+                    .await
+                    .ok();
             }
         }
     }

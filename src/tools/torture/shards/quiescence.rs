@@ -8,9 +8,8 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::{RECOVERY_TIMEOUT, call_at};
-use crate::api::messages::{HashKvRequest, HashKvResponse};
-use crate::api::sharded::admin::LIST;
 use crate::node::shards::report::{ClusterReport, GroupReport, ReplicaState};
+use crate::proto::{HashKvRequest, HashKvResponse, method};
 use crate::tools::json;
 use crate::tools::torture::checker::Finding;
 
@@ -43,7 +42,8 @@ fn failed(address: &str) -> impl FnOnce(Status) -> Pending {
 
 async fn compare(members: &BTreeMap<u64, String>) -> Result<(), Pending> {
     let first = members.values().next().expect("the cluster has a member");
-    let report: ClusterReport = call_at(first, LIST, None, ()).await.map_err(failed(first))?;
+    let report: ClusterReport =
+        call_at(first, method::shards::LIST, None, ()).await.map_err(failed(first))?;
     if !report.moves.is_empty() {
         return Err(Pending::Slots(report.into()));
     }
@@ -64,8 +64,13 @@ async fn compare(members: &BTreeMap<u64, String>) -> Result<(), Pending> {
         let mut contents = Vec::new();
         for (replica, state) in group.replicas.iter().zip(states) {
             let address = &members[&replica.member_id];
-            let method = "/etcdserverpb.Maintenance/HashKV";
-            let answer = call_at(address, method, Some(group.group), HashKvRequest { revision: 0 }).await;
+            let answer = call_at(
+                address,
+                method::maintenance::HASH_KV,
+                Some(group.group),
+                HashKvRequest { revision: 0 },
+            )
+            .await;
             let HashKvResponse { hash, compact_revision, .. } = answer.map_err(failed(address))?;
             contents.push((state.applied, state.revision, state.keys, hash, compact_revision));
         }

@@ -12,10 +12,9 @@ use tonic::{Code, Streaming};
 
 use super::observed::{Event, Lease, by_revision, lease_of, leased_key};
 use super::{Cluster, call, open, receive};
-use crate::api::messages::{PutRequest, PutResponse};
-use crate::api::proto::{
+use crate::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
-    LeaseRevokeResponse,
+    LeaseRevokeResponse, PutRequest, PutResponse, method,
 };
 use crate::sim::history::{Call, Return, Step};
 use crate::tools::torture::history::Outcome;
@@ -71,8 +70,9 @@ impl LeaseClient {
         if self.cluster.random.chance(250) {
             let ((_, channel), now) = (self.cluster.connect().await?, self.cluster.recorder.now());
             self.update(id, |lease| lease.revoked = Some(now));
-            let method = "/etcdserverpb.Lease/LeaseRevoke";
-            call::<_, LeaseRevokeResponse>(channel, method, LeaseRevokeRequest { id }).await.ok()?;
+            call::<_, LeaseRevokeResponse>(channel, method::lease::LEASE_REVOKE, LeaseRevokeRequest { id })
+                .await
+                .ok()?;
         }
         Some(())
     }
@@ -85,7 +85,7 @@ impl LeaseClient {
             (if random.chance(200) { random.between(6, 14) } else { random.between(1, 3) }, recorder.now());
         let ttl = seconds.min(self.end.saturating_sub(sent).as_secs() + 1).cast_signed();
         let granted: LeaseGrantResponse =
-            call(channel, "/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest { ttl, id }).await.ok()?;
+            call(channel, method::lease::LEASE_GRANT, LeaseGrantRequest { ttl, id }).await.ok()?;
         let ttl = Duration::from_secs(granted.ttl.max(ttl).cast_unsigned());
         let lease = Lease { ttl, renewed: sent, granted: Some(recorder.tick()), ..Lease::default() };
         self.cluster.observe(|observed| observed.leases.insert(id, lease));
@@ -98,7 +98,7 @@ impl LeaseClient {
         self.update(id, |lease| lease.keys.push(key.clone()));
         let put = PutRequest { key: key.to_vec(), value: key.to_vec(), lease: id, ..PutRequest::default() };
         let invocation = recorder.invoke(write(vec![Step::Put(key.clone(), key)]));
-        let outcome = match call::<_, PutResponse>(channel, "/etcdserverpb.KV/Put", put).await {
+        let outcome = match call::<_, PutResponse>(channel, method::kv::PUT, put).await {
             Ok(answer) => Outcome::Answered(Return {
                 succeeded: true,
                 revision: revision(answer.header),
@@ -138,9 +138,7 @@ impl LeaseClient {
         let request = LeaseKeepAliveRequest { id };
         let (requests, mut responses) = match self.keep_alive.take() {
             Some(stream) => stream.0.send(request).ok().map(|()| stream)?,
-            None => {
-                open(self.cluster.connect().await?.1, "/etcdserverpb.Lease/LeaseKeepAlive", request).await?
-            }
+            None => open(self.cluster.connect().await?.1, method::lease::LEASE_KEEP_ALIVE, request).await?,
         };
         let answer = receive(&mut responses).await?;
         self.keep_alive = Some((requests, responses));

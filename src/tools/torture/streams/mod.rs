@@ -30,8 +30,8 @@ use self::watchers::{PROFILES, Watcher};
 use super::checker::Finding;
 use super::history::Recorder;
 use super::requests::{endpoint, read_all};
-use crate::api::proto::{LeaseLeasesRequest, LeaseLeasesResponse};
 use crate::cluster::random::Random;
+use crate::proto::{LeaseLeasesRequest, LeaseLeasesResponse};
 
 /// How long a client waits for a member before it tries another.
 const TIMEOUT: Duration = Duration::from_millis(2500);

@@ -11,12 +11,12 @@ use tonic::Code;
 
 use super::observed::{EMPTY, Event, Message, REFERENCE, Watch};
 use super::{Cluster, RETRY_PAUSE, TIMEOUT, leases};
-use crate::api::proto::watch_request::RequestUnion;
-use crate::api::proto::{
-    self, CompactionRequest, CompactionResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-    WatchResponse,
-};
 use crate::client::prefix_range;
+use crate::proto::watch_request::RequestUnion;
+use crate::proto::{
+    self, CompactionRequest, CompactionResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    WatchResponse, method,
+};
 use crate::raft::Bytes;
 use crate::tools::torture::requests::{found, is_refusal, revision};
 
@@ -112,7 +112,7 @@ impl Watcher {
         }));
         let (member, channel) = self.cluster.connect().await?;
         let (requests, mut responses) =
-            super::open::<_, WatchResponse>(channel, "/etcdserverpb.Watch/Watch", create).await?;
+            super::open::<_, WatchResponse>(channel, method::watch::WATCH, create).await?;
         let created =
             super::receive(&mut responses).await.filter(|first| first.created && !first.canceled)?;
         let start = if start == 0 { revision(created.header)? + 1 } else { start };
@@ -175,11 +175,9 @@ pub(super) async fn compact(mut cluster: Cluster, mut stop: watch::Receiver<bool
         let request =
             CompactionRequest { revision: revision.cast_signed(), physical: cluster.random.chance(500) };
         let is_refused = match cluster.connect().await {
-            Some((_, channel)) => {
-                super::call::<_, CompactionResponse>(channel, "/etcdserverpb.KV/Compact", request)
-                    .await
-                    .is_err_and(|status| is_refusal(&status) || status.code() == Code::OutOfRange)
-            }
+            Some((_, channel)) => super::call::<_, CompactionResponse>(channel, method::kv::COMPACT, request)
+                .await
+                .is_err_and(|status| is_refusal(&status) || status.code() == Code::OutOfRange),
             None => true,
         };
         if is_refused {

@@ -1,0 +1,16 @@
+//! The names of gRPC metadata. Those that start with `dkv-` are extensions, and the others are etcd's.
+
+/// The token that `Authenticate` returned.
+pub(crate) const TOKEN: &str = "token";
+
+/// With the value `true`, a member refuses or ends the call when it has no leader.
+pub(crate) const REQUIRE_LEADER: &str = "hasleader";
+
+/// The revision that a serializable read has to see, in decimal.
+pub(crate) const MIN_REVISION: &str = "dkv-min-revision";
+
+/// The one group of a sharded cluster to which a call is limited, in decimal.
+pub(crate) const SHARD: &str = "dkv-shard";
+
+/// In the response to a write of a replicated key, its stamp: `TIME.ORIGIN`, both in decimal.
+pub(crate) const STAMP: &str = "dkv-stamp";
