@@ -51,7 +51,9 @@ mod lease;
 mod levels;
 mod locks;
 mod log;
-pub(crate) mod login;
+mod login {
+    pub(super) use crate::client::needs_login;
+}
 mod maintenance;
 mod metrics;
 pub mod page;

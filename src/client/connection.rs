@@ -3,11 +3,14 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use http::uri::PathAndQuery;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::api::login::{Token, needs_login};
+use super::encoded::{Encoded, decode, encode};
+use super::token::{Token, needs_login};
+use crate::proto::{AuthenticateRequest, method};
 
 /// A stream starts with a token that is at most this old. etcd accepts a stream with an expired token, and fails later.
 const STREAM_TOKEN_AGE: Duration = Duration::from_millis(500);
@@ -37,7 +40,11 @@ impl Session {
     }
 
     /// Any token, or one that arrived `after` a time.
-    async fn token(&self, channel: &Channel, after: Option<Instant>) -> Result<(Token, Instant), Status> {
+    async fn token(
+        &self,
+        connection: &Connection,
+        after: Option<Instant>,
+    ) -> Result<(Token, Instant), Status> {
         let usable = || self.latest().clone().filter(|(_, arrived)| Some(*arrived) > after);
         if let Some(latest) = usable() {
             return Ok(latest);
@@ -46,7 +53,7 @@ impl Session {
         if let Some(latest) = usable() {
             return Ok(latest);
         }
-        let token = Box::pin(Token::request(channel.clone(), &self.name, &self.password)).await?;
+        let token = Box::pin(connection.authenticate(&self.name, &self.password)).await?;
         Ok(self.latest().insert((token, Instant::now())).clone())
     }
 }
@@ -56,6 +63,7 @@ impl Session {
 pub(crate) struct Connection {
     channel: Channel,
     session: Option<Arc<Session>>,
+    response_bytes_max: usize,
 }
 
 impl From<Channel> for Connection {
@@ -66,19 +74,32 @@ impl From<Channel> for Connection {
 
 impl Connection {
     pub(super) fn new(channel: Channel, session: Option<Arc<Session>>) -> Connection {
-        Connection { channel, session }
+        Connection { channel, session, response_bytes_max: usize::MAX }
+    }
+
+    /// Fails a call if a message of the member is longer than this.
+    pub(crate) fn with_response_limit(self, response_bytes_max: usize) -> Connection {
+        Connection { response_bytes_max, ..self }
+    }
+
+    /// Exchanges a password for a token. The call itself carries no token.
+    pub(crate) async fn authenticate(&self, name: &str, password: &str) -> Result<Token, Status> {
+        let request = encode(AuthenticateRequest { name: name.to_owned(), password: password.to_owned() });
+        let path = PathAndQuery::from_static(method::auth::AUTHENTICATE);
+        let answer = self.ready().await?.unary(request, path, Encoded).await;
+        Token::from_answer(answer.and_then(|response| decode(response.into_inner())))
     }
 
     /// Logs in, unless there is a token already.
     pub(crate) async fn log_in(&self) -> Result<(), Status> {
         let Some(session) = &self.session else { return Ok(()) };
-        session.token(&self.channel, None).await.map(drop)
+        session.token(self, None).await.map(drop)
     }
 
     /// Logs in, unless the token is recent enough to open a stream.
     pub(super) async fn refresh(&self) -> Result<(), Status> {
         let Some(session) = &self.session else { return Ok(()) };
-        session.token(&self.channel, Instant::now().checked_sub(STREAM_TOKEN_AGE)).await.map(drop)
+        session.token(self, Instant::now().checked_sub(STREAM_TOKEN_AGE)).await.map(drop)
     }
 
     /// Makes the next call log in again.
@@ -86,8 +107,8 @@ impl Connection {
         self.session.iter().for_each(|session| *session.latest() = None);
     }
 
-    async fn ready(&self) -> Result<Grpc<Channel>, Status> {
-        let mut client = Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+    pub(super) async fn ready(&self) -> Result<Grpc<Channel>, Status> {
+        let mut client = Grpc::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max);
         client.ready().await.map_err(|error| Status::from_error(error.into()))?;
         Ok(client)
     }
@@ -99,7 +120,7 @@ impl Connection {
         call: impl Fn(Grpc<Channel>, Request<I>) -> F,
     ) -> Result<O, Status> {
         if let Some(session) = &self.session {
-            let (token, arrived) = session.token(&self.channel, None).await?;
+            let (token, arrived) = session.token(self, None).await?;
             let mut first = Request::from_parts(
                 request.metadata().clone(),
                 request.extensions().clone(),
@@ -110,7 +131,7 @@ impl Connection {
                 Err(status) if needs_login(&status) => {}
                 answer => return answer,
             }
-            session.token(&self.channel, Some(arrived)).await?.0.add_to(request.metadata_mut());
+            session.token(self, Some(arrived)).await?.0.add_to(request.metadata_mut());
         }
         call(self.ready().await?, request).await
     }

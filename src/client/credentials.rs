@@ -45,7 +45,7 @@ impl ClientTls {
     }
 
     /// The TLS configuration, or `None` for plain text.
-    pub(super) fn config(&self) -> Result<Option<ClientTlsConfig>, EndpointError> {
+    pub(crate) fn config(&self) -> Result<Option<ClientTlsConfig>, EndpointError> {
         let Some(authorities) = &self.cacert else { return Ok(None) };
         let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(authorities)?));
         Ok(Some(match (&self.cert, &self.client_key) {

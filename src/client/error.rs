@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use tonic::Status;
 
 use super::TIMEOUT;
-use crate::api::login::{ANONYMOUS, is_denied};
+use super::token::{ANONYMOUS, is_denied};
 use crate::tls::HandshakeError;
 
 /// Why a request failed.

@@ -1,4 +1,11 @@
-//! The gRPC client of the commands and tools. It works with dkv and with etcd.
+//! The gRPC client of the commands, the tools and the links between clusters. It works with dkv and with etcd.
+//!
+//! A [`Connection`] leads to one member, and logs in if it has a user. [`call`], [`call_streaming`] and
+//! [`call_bidirectional`] make one call to that member, and leave the timeout to the caller.
+//!
+//! Two policies choose among several members. [`submit`] sends one request to the first member that answers. It never
+//! repeats a write that may have taken effect. [`Failover`] keeps a long-running command at one member until that
+//! member fails, so its calls must be safe to repeat.
 
 mod connection;
 mod credentials;
@@ -6,6 +13,7 @@ mod encoded;
 mod error;
 mod failover;
 mod login;
+mod token;
 
 use std::error::Error;
 use std::time::Duration;
@@ -14,6 +22,7 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use prost::bytes::Bytes;
 use tokio::time::timeout;
+use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{IntoRequest, Request, Response, Status, Streaming};
@@ -25,6 +34,7 @@ use self::encoded::{Encoded, decode, encode};
 pub(crate) use self::error::{ClientError, EndpointError, Unreachable};
 pub(crate) use self::failover::{Failover, NO_LEADER, requiring_leader};
 pub(crate) use self::login::{Login, Secret};
+pub(crate) use self::token::{Token, is_denied, needs_login};
 use crate::proto::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, method};
 
 #[derive(clap::Args, Debug)]
@@ -99,6 +109,23 @@ where
         client.server_streaming(request, PathAndQuery::from_static(method), ProstCodec::default()).await
     };
     connection.send(request, call).await.map(Response::into_inner)
+}
+
+/// Opens a bidirectional stream, without a login. etcd accepts the stream only with its first response, so `requests`
+/// must not wait for this call.
+pub(crate) async fn call_bidirectional<I, O>(
+    channel: Channel,
+    method: &'static str,
+    requests: impl Stream<Item = I> + Send + 'static,
+) -> Result<Streaming<O>, Status>
+where
+    I: Message + 'static,
+    O: Message + Default + 'static,
+{
+    let mut client = Connection::from(channel).ready().await?;
+    let call =
+        client.streaming(Request::new(requests), PathAndQuery::from_static(method), ProstCodec::default());
+    call.await.map(Response::into_inner)
 }
 
 /// Starts streaming a backup from a member.

@@ -5,17 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use http::Uri;
-use http::uri::PathAndQuery;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tonic::client::Grpc;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status, Streaming};
-use tonic_prost::ProstCodec;
 
 use super::messages::{HELLO, Hello, PULL, PullRequest, Pulled};
 use super::user::{UserFile, UserFileError};
-use crate::api::login::{Token, is_denied};
+use crate::client::{ClientTls, Connection, Token, call, call_streaming, is_denied};
 use crate::tls::{self, HandshakeError};
 
 /// How long the other end may be silent, while connecting or later.
@@ -97,17 +94,13 @@ impl LinkTls {
     }
 
     fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, RemoteError> {
-        let read = |path: &PathBuf| {
-            tls::read_pem(path)
-                .map_err(|error| RemoteError::Credentials(format!("{}: {error}", path.display())))
-        };
         // tonic would accept a file without certificates, and then trust no server.
         tls::certificates(&self.authorities).map_err(|error| RemoteError::Credentials(error.to_string()))?;
-        let mut config =
-            ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(&self.authorities)?));
-        if let Some((certificate, key)) = &self.identity {
-            config = config.identity(Identity::from_pem(read(certificate)?, read(key)?));
-        }
+        let (certificate, key) = self.identity.clone().unzip();
+        let config = ClientTls::of(Some(self.authorities.clone()), certificate, key)
+            .config()
+            .map_err(|error| RemoteError::Credentials(error.to_string()))?
+            .ok_or(RemoteError::NoAuthority)?;
         let host = endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         endpoint.tls_config(config.domain_name(host)).map_err(|error| RemoteError::Credentials(cause(&error)))
     }
@@ -136,10 +129,9 @@ impl From<tonic::transport::Error> for RemoteError {
     }
 }
 
-/// A connection to a member of another cluster.
+/// A connection to a member of another cluster. It keeps its own token, because each login reads the user file again.
 pub(super) struct Remote {
-    client: Grpc<Channel>,
-    channel: Channel,
+    connection: Connection,
     user: Option<UserFile>,
     token: Token,
 }
@@ -155,8 +147,8 @@ impl Remote {
             endpoint = secured.map_err(|error| RemoteError::Credentials(error.to_string()))??;
         }
         let channel = in_time(endpoint.connect()).await?;
-        let client = Grpc::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let mut remote = Remote { client, channel, user: access.user.clone(), token: Token::default() };
+        let connection = Connection::from(channel).with_response_limit(MESSAGE_BYTES_MAX);
+        let mut remote = Remote { connection, user: access.user.clone(), token: Token::default() };
         remote.log_in().await.map(|()| remote)
     }
 
@@ -164,21 +156,18 @@ impl Remote {
         let Some(user) = self.user.clone() else { return Ok(()) };
         let read = spawn_blocking(move || user.read()).await;
         let (name, password) = read.map_err(|error| RemoteError::Connection(error.to_string()))??;
-        self.token = in_time(Token::request(self.channel.clone(), &name, &password)).await?;
+        self.token = in_time(self.connection.authenticate(&name, &password)).await?;
         Ok(())
     }
 
-    async fn prepare<T>(&mut self, message: T) -> Result<Request<T>, RemoteError> {
-        in_time(self.client.ready()).await?;
+    fn with_token<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         self.token.add_to(request.metadata_mut());
-        Ok(request)
+        request
     }
 
     pub(super) async fn hello(&mut self) -> Result<Hello, RemoteError> {
-        let request = self.prepare(()).await?;
-        let call = self.client.unary(request, PathAndQuery::from_static(HELLO), ProstCodec::default());
-        Ok(in_time(call).await?.into_inner())
+        in_time(call::<(), _>(self.connection.clone(), HELLO, self.with_token(()))).await
     }
 
     /// Opens a stream of batches. The token may have expired during an earlier stream.
@@ -190,10 +179,7 @@ impl Remote {
         self.try_pull(request).await
     }
 
-    async fn try_pull(&mut self, request: PullRequest) -> Result<Streaming<Pulled>, RemoteError> {
-        let request = self.prepare(request).await?;
-        let call =
-            self.client.server_streaming(request, PathAndQuery::from_static(PULL), ProstCodec::default());
-        Ok(in_time(call).await?.into_inner())
+    async fn try_pull(&self, request: PullRequest) -> Result<Streaming<Pulled>, RemoteError> {
+        in_time(call_streaming(self.connection.clone(), PULL, self.with_token(request))).await
     }
 }

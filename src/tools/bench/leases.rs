@@ -16,7 +16,8 @@ use tonic::transport::Channel;
 
 use super::cluster::{Cluster, MEMBERS};
 use super::side_by_side::{self, SideBySide};
-use super::{Error, Setup, bidi_stream, join, request};
+use super::{Error, Setup, join, request};
+use crate::client::call_bidirectional;
 use crate::proto::counting::Skipped;
 use crate::proto::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, method};
 
@@ -69,7 +70,7 @@ async fn keep_alive(
     };
     let receive = async {
         let (method, queued) = (method::lease::LEASE_KEEP_ALIVE, UnboundedReceiverStream::new(queued));
-        let mut responses = bidi_stream(channel.clone(), method, queued).await?;
+        let mut responses = call_bidirectional(channel.clone(), method, queued).await?;
         while let Some(LeaseKeepAliveResponse { ttl, .. }) = responses.message().await? {
             if ttl <= 0 {
                 return Err(Error::LeaseExpired);

@@ -34,16 +34,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use http::uri::PathAndQuery;
 use prost::Message;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_stream::Stream;
-use tonic::client::Grpc;
 use tonic::transport::Channel;
-use tonic::{Request, Status, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::{Status, Streaming};
 
 pub(crate) use self::cluster::MEMBERS;
 use self::cluster::System;
@@ -162,22 +158,6 @@ where
     O: Message + Default + 'static,
 {
     Ok(timeout(SILENCE_MAX, call(channel.clone(), method, request)).await.map_err(|_| Error::Silence)??)
-}
-
-/// Opens a bidirectional stream. etcd accepts it only with its first response, so `requests` must not wait for this call.
-async fn bidi_stream<I, O>(
-    channel: Channel,
-    method: &'static str,
-    requests: impl Stream<Item = I> + Send + 'static,
-) -> Result<Streaming<O>, Error>
-where
-    I: Message + 'static,
-    O: Message + Default + 'static,
-{
-    let mut client = Grpc::new(channel).max_decoding_message_size(usize::MAX);
-    client.ready().await.map_err(|error| Status::from_error(error.into()))?;
-    let (request, method) = (Request::new(requests), PathAndQuery::from_static(method));
-    Ok(client.streaming(request, method, ProstCodec::default()).await?.into_inner())
 }
 
 /// The next response of a stream that must not end.

@@ -13,8 +13,8 @@ use super::cluster::{Cluster, MEMBERS};
 use super::keys::{self, PREFIX};
 use super::side_by_side::{self, SideBySide};
 use super::usage::MIB;
-use super::{Error, Setup, bidi_stream, join, next};
-use crate::client::prefix_range;
+use super::{Error, Setup, join, next};
+use crate::client::{call_bidirectional, prefix_range};
 use crate::proto::counting::CountedEvents;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchRequest, method};
@@ -32,7 +32,8 @@ impl Stream {
         let requests = creates
             .into_iter()
             .map(|create| WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let responses = bidi_stream(channel, method::watch::WATCH, tokio_stream::iter(requests)).await?;
+        let responses =
+            call_bidirectional(channel, method::watch::WATCH, tokio_stream::iter(requests)).await?;
         let mut stream = Stream { watchers, responses };
         let mut created = 0;
         while created < watchers {

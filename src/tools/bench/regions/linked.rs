@@ -10,11 +10,11 @@ use tonic::transport::Channel;
 
 use super::latency::put;
 use super::{Lab, PREFIX, REGIONS, Report, Summary, TIMEOUT, Target, millis};
-use crate::client::prefix_range;
+use crate::client::{call_bidirectional, prefix_range};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchRequest, WatchResponse, method};
 use crate::tools::bench::cluster::{Cluster, MEMBERS};
-use crate::tools::bench::{Error, bidi_stream, join, next};
+use crate::tools::bench::{Error, join, next};
 use crate::tools::mesh::{Mesh, Region};
 
 /// With this many puts in flight, the load falls below its rate.
@@ -139,7 +139,7 @@ async fn watch(client: &Channel) -> Result<Streaming<WatchResponse>, Error> {
     let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let request =
         tokio_stream::once(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-    let mut events = bidi_stream(client.clone(), method::watch::WATCH, request).await?;
+    let mut events = call_bidirectional(client.clone(), method::watch::WATCH, request).await?;
     next(&mut events).await?;
     Ok(events)
 }

@@ -12,15 +12,13 @@ mod watchers;
 
 use std::time::Duration;
 
-use http::uri::PathAndQuery;
 use prost::Message;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::{Code, Status, Streaming};
 
 pub(crate) use self::check::Checked;
 pub(super) use self::check::check;
@@ -30,6 +28,7 @@ use self::watchers::{PROFILES, Watcher};
 use super::checker::Finding;
 use super::history::Recorder;
 use super::requests::{endpoint, read_all};
+use crate::client::call_bidirectional;
 use crate::cluster::random::Random;
 use crate::proto::{LeaseLeasesRequest, LeaseLeasesResponse};
 
@@ -118,14 +117,8 @@ where
 {
     let (requests, receiver) = mpsc::unbounded_channel();
     requests.send(first).ok()?;
-    let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
-    let (request, path) =
-        (Request::new(UnboundedReceiverStream::new(receiver)), PathAndQuery::from_static(method));
-    let response = within_timeout(async {
-        client.ready().await.map_err(|error| Status::from_error(error.into()))?;
-        client.streaming(request, path, ProstCodec::<I, O>::default()).await
-    });
-    Some((requests, response.await.ok()?.into_inner()))
+    let call = call_bidirectional(channel, method, UnboundedReceiverStream::new(receiver));
+    Some((requests, within_timeout(call).await.ok()?))
 }
 
 async fn receive<O>(responses: &mut Streaming<O>) -> Option<O> {

@@ -1,16 +1,12 @@
-//! The caller's side of `Authenticate`, for the commands and for links to other clusters.
+//! The token that a login returns, and the errors that call for another login.
 
-use http::uri::PathAndQuery;
-use tonic::client::Grpc;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
+use tonic::{Code, Status};
 
-use super::proto::{AuthenticateRequest, AuthenticateResponse};
+use crate::proto::{AuthenticateResponse, metadata};
 
 // etcd gives these errors general codes, so its clients recognise them by their messages.
-pub(crate) const ANONYMOUS: &str = "etcdserver: user name is empty";
+pub(super) const ANONYMOUS: &str = "etcdserver: user name is empty";
 const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
 const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
@@ -20,20 +16,15 @@ const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
 pub(crate) struct Token(Option<AsciiMetadataValue>);
 
 impl Token {
-    pub(crate) async fn request(channel: Channel, name: &str, password: &str) -> Result<Token, Status> {
-        let mut client = Grpc::new(channel);
-        client.ready().await.map_err(|error| Status::from_error(error.into()))?;
-        let request =
-            Request::new(AuthenticateRequest { name: name.to_owned(), password: password.to_owned() });
-        let method = PathAndQuery::from_static("/etcdserverpb.Auth/Authenticate");
-        let AuthenticateResponse { token, .. } =
-            match client.unary(request, method, ProstCodec::default()).await {
-                // Release 0.1.0 lacks the method.
-                Err(status) if status.message() == NOT_ENABLED || status.code() == Code::Unimplemented => {
-                    return Ok(Token(None));
-                }
-                answer => answer?.into_inner(),
-            };
+    /// Reads the answer to `Authenticate`.
+    pub(super) fn from_answer(answer: Result<AuthenticateResponse, Status>) -> Result<Token, Status> {
+        let token = match answer {
+            // Release 0.1.0 lacks the method.
+            Err(status) if status.message() == NOT_ENABLED || status.code() == Code::Unimplemented => {
+                return Ok(Token(None));
+            }
+            answer => answer?.token,
+        };
         let token =
             token.parse().map_err(|_| Status::unauthenticated("the server sent a malformed token"))?;
         Ok(Token(Some(token)))
@@ -41,7 +32,7 @@ impl Token {
 
     pub(crate) fn add_to(&self, metadata: &mut MetadataMap) {
         if let Some(token) = &self.0 {
-            metadata.insert("token", token.clone());
+            metadata.insert(metadata::TOKEN, token.clone());
         }
     }
 }
