@@ -26,54 +26,28 @@
 //! | `http`, `metrics`, `log`, [`page`] | probes, Prometheus, the request log and the status page |
 //! | `diagnostics`, `settings` | dkv's own services, for `dkv doctor` and `dkv config` |
 
+mod admin;
 mod auth;
-mod authority;
-mod budget;
-mod call;
+mod backend;
 mod cluster;
-mod compat;
-mod connections;
-mod cork;
-mod corruption;
-mod deletes;
-pub(crate) mod diagnostics;
 mod errors;
-mod estimate;
-pub(crate) mod floor;
-mod gateway;
 pub(crate) mod geo;
 mod grpc;
 mod health;
-mod http;
 mod kv;
-mod leadership;
 mod lease;
-mod levels;
+mod limits;
+mod listen;
 mod locks;
-mod log;
 mod login {
     pub(super) use crate::client::needs_login;
 }
+mod compat;
 mod maintenance;
-mod metrics;
-pub mod page;
-mod range_stream;
-mod reads;
-mod repeated;
-mod reply;
-mod request_limits;
-mod retries;
-mod sender;
-pub(crate) mod settings;
-pub(crate) mod sharded;
-mod sockets;
-mod stream;
+mod member;
 mod txn;
-mod txn_level_1;
-mod visits;
-mod walk;
 mod watch;
-mod workers;
+mod web;
 mod writes;
 
 use std::pin::{Pin, pin};
@@ -86,26 +60,37 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
+pub use self::admin::diagnostics::read_refusal;
+pub(crate) use self::admin::{diagnostics, settings};
 pub(crate) use self::auth::Jwt;
 pub use self::compat::{messages, proto};
-use self::connections::Limits;
-pub use self::connections::{Port, serve};
-pub(crate) use self::connections::{Service, serve_on};
-pub use self::diagnostics::read_refusal;
+use self::grpc::retries::Retries;
 use self::grpc::{Intake, RequestBody};
+pub use self::kv::range::LEAST_REVISION;
+pub(crate) use self::limits::RequestLimits;
+use self::listen::connections::Limits;
+pub use self::listen::connections::{Port, serve};
+pub(crate) use self::listen::connections::{Service, serve_on};
+pub(crate) use self::listen::floor;
+use self::listen::log;
+pub(crate) use self::listen::sockets::Listener;
+pub(crate) use self::listen::workers::Workers;
+use self::member::leadership;
 use self::messages::{ResponseHeader, StatusRequest, StatusResponse};
-use self::page::Reporter;
-use self::page::events::Viewers;
-pub use self::reads::LEAST_REVISION;
-pub(crate) use self::request_limits::RequestLimits;
-use self::retries::Retries;
-pub(crate) use self::sockets::Listener;
-pub(crate) use self::workers::Workers;
+use self::web::gateway;
+pub use self::web::page;
+use self::web::page::Reporter;
+use self::web::page::events::Viewers;
 use crate::kv::{Revision, View};
 use crate::node::client::Client;
 use crate::node::links::Links;
 use crate::node::shards::Shards;
 use crate::tls::Credentials;
+
+pub(crate) mod sharded {
+    pub(crate) use super::admin::shards as admin;
+    pub(crate) use super::backend::sharded::PINNED_GROUP;
+}
 
 /// The version of etcd that dkv follows and reports. Kubernetes relies on progress requests from 3.5.13 on, and kubeadm
 /// accepts no version before 3.5.24.
@@ -239,7 +224,7 @@ impl Api {
             }
             _ if let Some(shards) = &self.shards => Box::pin(self.call_sharded(shards, request)).await,
             "/etcdserverpb.KV/Range" => {
-                let least = reads::least_revision(request.headers());
+                let least = kv::range::least_revision(request.headers());
                 intake.reply(request, |request, share| self.range(request, least, share)).await
             }
             "/etcdserverpb.KV/Put" => intake.reply(request, |request, share| self.put(request, share)).await,
@@ -247,7 +232,7 @@ impl Api {
                 intake.reply(request, |request, share| Box::pin(self.delete_range(request, share))).await
             }
             "/etcdserverpb.KV/Txn" => {
-                let least = reads::least_revision(request.headers());
+                let least = kv::range::least_revision(request.headers());
                 intake.reply(request, |request, share| Box::pin(self.txn(request, least, share))).await
             }
             _ => Box::pin(self.call_other(request)).await,
@@ -274,7 +259,7 @@ impl Api {
             "/etcdserverpb.Watch/Watch" => self.bidi_stream(request, Api::watch).await,
             "/etcdserverpb.KV/Compact" => intake.unary(request, |request| self.compact(request)).await,
             "/etcdserverpb.KV/RangeStream" => {
-                let least = reads::least_revision(request.headers());
+                let least = kv::range::least_revision(request.headers());
                 let serve = |api: Arc<Api>, request, writer| async move {
                     api.range_stream(request, least, writer).await
                 };

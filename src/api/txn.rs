@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use tonic::Status;
 
-use super::budget::Share;
-use super::deletes::Deletion;
-use super::estimate::{Footprint, reserve_for_read};
+use super::backend::local::deletes::Deletion;
+use super::backend::local::estimate::{Footprint, reserve_for_read};
+use super::grpc::budget::Share;
+use super::grpc::reply::Reply;
+use super::kv::range::SHORT_BYTES;
+use super::kv::translate as kv;
 use super::messages::{Request, RequestOp, TxnRequest};
-use super::reads::SHORT_BYTES;
-use super::reply::Reply;
-use super::{Api, kv};
-use crate::api::auth;
+use super::{Api, auth};
 use crate::auth::Need;
 use crate::kv::{KeyRange, Revision, View};
 use crate::machine::{Command, Level, Op, Outcome, Response, Txn, evaluate_txn, for_each_op};

@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use tonic::Status;
 
-use super::budget::Share;
-use super::deletes::Deletion;
-use super::estimate::Footprint;
+use super::backend::local::deletes::Deletion;
+use super::backend::local::estimate::Footprint;
+use super::grpc::budget::Share;
+use super::grpc::reply::Reply;
+use super::kv::range::SHORT_BYTES;
+use super::kv::translate as kv;
 use super::messages::{DeleteRangeRequest, PutRequest};
 use super::proto::{CompactionRequest, CompactionResponse};
-use super::reads::SHORT_BYTES;
-use super::reply::Reply;
-use super::{Api, errors, kv};
+use super::{Api, errors};
 use crate::kv::{self as store, LeaseId, Op, Revision};
 use crate::machine::{Command, Level, Outcome};
 

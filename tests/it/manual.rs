@@ -162,9 +162,10 @@ fn the_monitoring_page_has_every_metric_with_its_type() {
 /// The server has no reflection service, so this test reads the method paths from the router's source.
 #[test]
 fn the_api_page_has_every_routed_method() {
-    let source = ["mod", "auth/service", "diagnostics", "geo/messages", "settings", "sharded/admin"]
-        .map(|file| read(&format!("src/api/{file}.rs")))
-        .concat();
+    let source =
+        ["mod", "auth/service", "admin/diagnostics", "geo/messages", "admin/settings", "admin/shards"]
+            .map(|file| read(&format!("src/api/{file}.rs")))
+            .concat();
     let paths = source.split("\"/").skip(1).filter_map(|rest| rest.split('"').next());
     let methods = paths.filter(|path| path.split_once('/').is_some_and(|(service, _)| service.contains('.')));
     let actual: BTreeSet<_> = methods.map(|method| method.trim_start_matches("etcdserverpb.")).collect();

@@ -9,9 +9,7 @@
 //! | `service`, `errors` | etcd's `Auth` service, and its error texts |
 //! | `passwords`, `tokens`, `jwt` | check passwords within limits; sign and verify tokens |
 
-mod errors;
 mod jwt;
-mod methods;
 mod passwords;
 mod service;
 mod tokens;
@@ -25,11 +23,11 @@ use tokio::time::timeout;
 use tonic::Status;
 
 pub(crate) use self::jwt::Jwt;
-use self::methods::Audience;
 pub(super) use self::passwords::Passwords;
 pub(super) use self::service::SERVICE;
 pub(super) use self::tokens::Tokens;
 use super::Api;
+use super::member::methods::{self, Audience};
 use crate::auth::{Caller, Need, Shipped, Summary, permits};
 use crate::machine::Tables;
 use crate::node::client::clock_micros;

@@ -10,8 +10,8 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
-use super::errors::{too_many_attempts, wrong_password};
 use crate::api::errors;
+use crate::api::errors::auth::{too_many_attempts, wrong_password};
 use crate::auth::Secret;
 
 /// How many hashes are computed at once. Each takes 19 MiB.

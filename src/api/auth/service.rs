@@ -7,12 +7,14 @@ use tokio::task::spawn_blocking;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::errors::{hashed_password, no_permission_given, not_copied, unconfirmed_password, verify_only};
 use super::passwords::random_bytes;
 use super::{caller, now, require};
+use crate::api::errors::auth::{
+    hashed_password, no_permission_given, not_copied, unconfirmed_password, verify_only,
+};
 use crate::api::grpc::RequestBody;
+use crate::api::grpc::repeated::Bounded;
 use crate::api::messages::ResponseHeader;
-use crate::api::repeated::Bounded;
 use crate::api::{Api, errors, proto};
 use crate::auth::{Access, Accounts, AuthError, Change, Command, Need, Permission, Secret, Summary, User};
 use crate::kv::{Revision, View};

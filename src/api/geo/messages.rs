@@ -5,7 +5,7 @@ use serde::Serialize;
 use tonic::Status;
 
 use crate::api::errors;
-use crate::api::repeated::Bounded;
+use crate::api::grpc::repeated::Bounded;
 pub(crate) use crate::node::monitor::links::LinkStatus;
 
 /// Takes a [`LinkRequest`], and returns a [`ChangeResponse`].

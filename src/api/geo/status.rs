@@ -11,10 +11,10 @@ use super::messages::{
     GeoStatus, GeoStatusRequest, LinkStatus, PrefixStatus, StampedKey, StampsRequest, StampsResponse,
 };
 use super::refused;
-use crate::api::budget::Share;
-use crate::api::reads::{SHORT_BYTES, SHORT_KEYS};
-use crate::api::reply::Reply;
-use crate::api::walk::Walk;
+use crate::api::grpc::budget::Share;
+use crate::api::grpc::reply::Reply;
+use crate::api::grpc::walk::Walk;
+use crate::api::kv::range::{SHORT_BYTES, SHORT_KEYS};
 use crate::api::{Api, errors};
 use crate::geo::{Change, Phase, Refusal, State, Version, versions};
 use crate::kv::{KeyRange, View};

@@ -13,10 +13,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
 use super::FEATURE;
-use crate::api::auth;
+use crate::api::grpc::stream::{Reader, Writer};
 use crate::api::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use crate::api::stream::{Reader, Writer};
-use crate::api::{Api, errors};
+use crate::api::{Api, auth, errors};
 use crate::auth::{Access, Need};
 use crate::kv::{LeaseId, Revision};
 use crate::machine::{Command, Outcome, Refusal};

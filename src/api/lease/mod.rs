@@ -13,16 +13,15 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use tonic::Status;
 
 pub(super) use self::keep_alive::Renewals;
-use super::budget::{CONNECTION_RESERVED_BYTES, Share};
-use super::deletes::Deletion;
+use super::backend::local::deletes::Deletion;
+use super::grpc::budget::{CONNECTION_RESERVED_BYTES, Share};
+use super::grpc::reply::Reply;
+use super::kv::range::{SHORT_BYTES, SHORT_KEYS};
 use super::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
     LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use super::reads::{SHORT_BYTES, SHORT_KEYS};
-use super::reply::Reply;
-use super::{Api, errors};
-use crate::api::auth;
+use super::{Api, auth, errors};
 use crate::auth::{Access, Need, Shipped, permits};
 use crate::kv::{LeaseId, View};
 use crate::machine::{Command, Lease};

@@ -7,14 +7,14 @@ use tonic::Status;
 
 use super::queue::{candidates, guarded, lowest, watcher};
 use super::{FEATURE, as_in_etcd, one_key};
-use crate::api::budget::Share;
+use crate::api::grpc::budget::Share;
+use crate::api::grpc::reply::{Field, Reply};
+use crate::api::grpc::stream::Writer;
 use crate::api::login::needs_login;
 use crate::api::proto::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use crate::api::reply::{Field, Reply};
-use crate::api::stream::Writer;
 use crate::api::{Api, errors};
 use crate::kv::{Delete, KeyRange, KeyValue, Put, Revision, Target, View};
 use crate::machine::watch::Create;

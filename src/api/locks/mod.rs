@@ -9,7 +9,7 @@
 //! | `election` | `Campaign`, `Proclaim`, `Resign`, `Leader` and `Observe` |
 //! | `queue` | joins the candidates, waits for the turn, and gives up |
 //!
-//! A call that waits runs as a [stream](super::stream) with one reply. That limits the number of such calls, and ends
+//! A call that waits runs as a [stream](crate::api::grpc::stream) with one reply. That limits the number of such calls, and ends
 //! them when the member stops.
 
 mod election;
@@ -20,8 +20,8 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
+use super::grpc::stream::Writer;
 use super::proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use super::stream::Writer;
 use super::{Api, errors};
 use crate::kv::{self, Delete, KeyRange};
 

@@ -12,11 +12,10 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::{FEATURE, as_in_etcd};
-use crate::api::auth;
-use crate::api::budget::Share;
+use crate::api::grpc::budget::Share;
+use crate::api::grpc::walk::Walk;
 use crate::api::proto::LeaseGrantRequest;
-use crate::api::walk::Walk;
-use crate::api::{Api, errors};
+use crate::api::{Api, auth, errors};
 use crate::auth::{Caller, Need};
 use crate::kv::{self, Compare, Delete, KeyRange, KeyValue, LeaseId, Put, Relation, Revision, Target, View};
 use crate::machine::watch::Create;

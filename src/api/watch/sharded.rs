@@ -1,7 +1,7 @@
 //! The `Watch` service of a sharded cluster. Each watcher is a task that polls a replica of its group for events.
 //!
 //! A watcher of one key or one tag follows its slot. History does not move, so it ends as compacted when the slot does. A
-//! stream that is [pinned](crate::api::sharded::PINNED_GROUP) to a group gets the writes that this group applies.
+//! stream that is [pinned](crate::api::backend::sharded::PINNED_GROUP) to a group gets the writes that this group applies.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,13 +15,12 @@ use tonic::Status;
 use super::backlog::Backlog;
 use super::encode::{Encoder, is_cured_by_login};
 use super::hub::Request;
-use crate::api::auth;
+use crate::api::backend::sharded::Routing;
+use crate::api::errors::shards::{WATCH_SPANS_GROUPS, no_map, no_such_group};
+use crate::api::grpc::stream::{Reader, Writer};
 use crate::api::proto::watch_request::RequestUnion;
 use crate::api::proto::{WatchRequest, WatchResponse};
-use crate::api::sharded::Routing;
-use crate::api::sharded::errors::{WATCH_SPANS_GROUPS, no_map, no_such_group};
-use crate::api::stream::{Reader, Writer};
-use crate::api::{Api, errors};
+use crate::api::{Api, auth, errors};
 use crate::auth::{AuthError, Caller};
 use crate::kv::{KeyRange, Revision};
 use crate::machine::watch::{Body, Create, Message, Rejection, WatchId};

@@ -1,0 +1,186 @@
+//! `dkv.Settings`: reads and changes the cluster's replicated settings.
+//!
+//! Names and values are text on the wire, and only [`TABLE`] knows them. So an older client can change a newer setting.
+//! In a sharded cluster the meta group holds the settings.
+
+use std::time::Duration;
+
+use prost::Message;
+use tonic::Status;
+
+use crate::api::grpc::repeated::Bounded;
+use crate::api::{Api, errors};
+use crate::machine::{Command, READ_LEASE_MAX, Region, Setting, Settings};
+
+/// Takes an empty request, and returns a [`SettingList`]. The read is linearizable.
+pub(crate) const LIST: &str = "/dkv.Settings/List";
+
+/// Takes a [`NamedValue`], and returns a [`SetResponse`].
+pub(crate) const SET: &str = "/dkv.Settings/Set";
+
+/// The bounds of `dead-after`.
+const DEAD_AFTER_MIN: Duration = Duration::from_secs(1);
+const DEAD_AFTER_MAX: Duration = Duration::from_secs(365 * 86_400);
+
+/// The shortest `read-lease`. Each renewal is a log entry.
+const READ_LEASE_MIN: Duration = Duration::from_millis(50);
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct NamedValue {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    #[prost(string, tag = "2")]
+    pub(crate) value: String,
+}
+
+impl Bounded for NamedValue {}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct SettingList {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) settings: Vec<NamedValue>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct SetResponse {
+    /// The new value, as `List` spells it.
+    #[prost(string, tag = "1")]
+    pub(crate) value: String,
+    /// What the operator should know about the new value.
+    #[prost(string, optional, tag = "2")]
+    pub(crate) note: Option<String>,
+}
+
+/// The text form of one setting.
+struct Row {
+    name: &'static str,
+    /// The valid values, for an error message.
+    expected: &'static str,
+    parse: fn(&str) -> Option<Setting>,
+    show: fn(&Settings) -> String,
+}
+
+const TABLE: [Row; 5] = [
+    Row {
+        name: "auto-replace",
+        expected: "on or off",
+        parse: |text| parse_flag(text).map(Setting::AutoReplace),
+        show: |settings| show_flag(settings.auto_replace),
+    },
+    Row {
+        name: "dead-after",
+        expected: "a duration from 1s to 365d, such as 30s or 5m",
+        parse: |text| {
+            let duration = humantime::parse_duration(text).ok()?;
+            let is_valid = (DEAD_AFTER_MIN..=DEAD_AFTER_MAX).contains(&duration);
+            is_valid.then_some(Setting::DeadAfterMillis(duration.as_millis() as u64))
+        },
+        show: |settings| humantime::format_duration(settings.dead_after).to_string(),
+    },
+    Row {
+        name: "open-join",
+        expected: "on or off",
+        parse: |text| parse_flag(text).map(Setting::OpenJoin),
+        show: |settings| show_flag(settings.open_join),
+    },
+    Row {
+        name: "leader-region",
+        expected: "none, or a region's name of 1 to 32 characters from a-z, 0-9 and '-'",
+        parse: |text| {
+            Some(Setting::LeaderRegion(if text == "none" { None } else { Some(text.parse().ok()?) }))
+        },
+        show: |settings| settings.leader_region.as_ref().map_or("none", Region::as_str).to_owned(),
+    },
+    Row {
+        name: "read-lease",
+        expected: "off, or a duration from 50ms to 5s, such as 500ms",
+        parse: |text| {
+            if text == "off" {
+                return Some(Setting::ReadLeaseMillis(0));
+            }
+            let duration = humantime::parse_duration(text).ok()?;
+            let is_valid = (READ_LEASE_MIN..=READ_LEASE_MAX).contains(&duration);
+            is_valid.then_some(Setting::ReadLeaseMillis(duration.as_millis() as u32))
+        },
+        show: |settings| match settings.read_lease {
+            Duration::ZERO => show_flag(false),
+            duration => humantime::format_duration(duration).to_string(),
+        },
+    },
+];
+
+fn parse_flag(text: &str) -> Option<bool> {
+    match text {
+        "on" => Some(true),
+        "off" => Some(false),
+        _ => None,
+    }
+}
+
+fn show_flag(is_on: bool) -> String {
+    if is_on { "on" } else { "off" }.to_owned()
+}
+
+/// The message for a name that is not among `known`.
+pub(crate) fn unknown_name<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
+    format!("there is no setting {name:?}: the settings are {}", known.collect::<Vec<_>>().join(", "))
+}
+
+fn parse(NamedValue { name, value }: &NamedValue) -> Result<(&'static Row, Setting), Status> {
+    // The message travels in a header, whose size clients limit.
+    let short = |text: &str| text.chars().take(64).collect::<String>();
+    let unknown = || Status::invalid_argument(unknown_name(&short(name), TABLE.iter().map(|row| row.name)));
+    let row = TABLE.iter().find(|row| row.name == name).ok_or_else(unknown)?;
+    let invalid = || format!("invalid value {:?} for {name}: expected {}", short(value), row.expected);
+    Ok((row, (row.parse)(value).ok_or_else(|| Status::invalid_argument(invalid()))?))
+}
+
+impl Api {
+    pub(crate) async fn list_settings(&self) -> Result<SettingList, Status> {
+        let settings = Settings::of(&self.client.read().await.map_err(errors::failed)?)?;
+        let named = |row: &Row| NamedValue { name: row.name.to_owned(), value: (row.show)(&settings) };
+        Ok(SettingList { settings: TABLE.iter().map(named).collect() })
+    }
+
+    pub(crate) async fn set_setting(&self, request: NamedValue) -> Result<SetResponse, Status> {
+        let (row, setting) = parse(&request)?;
+        self.require_history("a change of the settings").await?;
+        if self.shards.is_some()
+            && matches!(setting, Setting::LeaderRegion(Some(_)) | Setting::ReadLeaseMillis(1..))
+        {
+            let reason =
+                "would have no effect on the data groups of a sharded cluster: use a cluster without shards";
+            return Err(Status::failed_precondition(format!("{} {reason}", row.name)));
+        }
+        let note = self.note_on(&setting);
+        self.submit(&Command::Configure(setting)).await?;
+        Ok(SetResponse { value: (row.show)(&Settings::of(&self.client.view())?), note })
+    }
+
+    fn note_on(&self, setting: &Setting) -> Option<String> {
+        match setting {
+            Setting::AutoReplace(true) if !self.has_spare() => Some(
+                "the cluster has no spare, so a dead voter cannot be replaced yet: start one with `dkv serve --join \
+                 ADDRESS --spare`"
+                    .to_owned(),
+            ),
+            Setting::LeaderRegion(Some(region)) if !self.has_voter_in(region) => Some(format!(
+                "no voter is in region {region}, so the leader stays where it is: start one with `--region {region}`"
+            )),
+            &Setting::ReadLeaseMillis(millis) => {
+let delay = self.client.timeouts().failover_delay(Duration::from_millis(millis.into()));
+(!delay.is_zero()).then(|| format!("failover is slower by up to {delay:?}: the lease outlasts the election timeout"))
+}
+            _ => None,
+        }
+    }
+
+    fn has_voter_in(&self, region: &Region) -> bool {
+        let mut voters = self.client.members().into_iter().filter(|member| !member.is_learner);
+        voters.any(|voter| self.client.region(voter.id).as_deref() == Some(region.as_str()))
+    }
+
+    fn has_spare(&self) -> bool {
+        self.client.members().iter().any(|member| self.client.is_spare(member.id))
+    }
+}

@@ -1,0 +1,178 @@
+//! `dkv.Shards`: lists the groups, and changes the map. An unsharded cluster answers `FailedPrecondition`.
+//!
+//! A change returns once the map has it. The members then carry it out by themselves, and `List` shows the progress.
+
+use std::sync::Arc;
+
+use prost::{Message, Oneof};
+use tonic::Status;
+
+use crate::api::Api;
+use crate::api::errors::shards as errors;
+use crate::api::grpc::repeated::Bounded;
+use crate::node::shards::Shards;
+use crate::node::shards::report::ClusterReport;
+use crate::raft::NodeId;
+use crate::shard::{Change, GroupId, REPLICAS, Reply};
+
+/// Takes an empty request, and returns a [`ClusterReport`]. Without a quorum in the meta group the map may be stale.
+pub(crate) const LIST: &str = "/dkv.Shards/List";
+
+/// Takes a [`ChangeRequest`], and returns a [`ChangeResponse`].
+pub(crate) const CHANGE: &str = "/dkv.Shards/Change";
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ChangeRequest {
+    #[prost(oneof = "Action", tags = "1, 2, 3, 4, 5")]
+    pub(crate) action: Option<Action>,
+}
+
+impl Bounded for ChangeRequest {}
+
+/// Members are given by name, or by their id in hexadecimal.
+#[derive(Clone, PartialEq, Oneof)]
+pub(crate) enum Action {
+    /// Adds a group, and moves an equal share of the slots to it.
+    #[prost(message, tag = "1")]
+    Add(()),
+    /// Moves the slots of this group to the others, and removes it.
+    #[prost(uint32, tag = "2")]
+    Remove(u32),
+    #[prost(message, tag = "3")]
+    MoveSlots(MoveSlots),
+    #[prost(message, tag = "4")]
+    MoveReplica(MoveReplica),
+    /// Spreads slots and replicas evenly. The members in this comma-separated list give up all their replicas.
+    #[prost(string, tag = "5")]
+    RebalanceWithout(String),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct MoveSlots {
+    /// Such as `0-99,200`.
+    #[prost(string, tag = "1")]
+    pub(crate) slots: String,
+    #[prost(uint32, tag = "2")]
+    pub(crate) to: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct MoveReplica {
+    #[prost(uint32, tag = "1")]
+    pub(crate) group: u32,
+    #[prost(string, tag = "2")]
+    pub(crate) from: String,
+    #[prost(string, tag = "3")]
+    pub(crate) to: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ChangeResponse {
+    /// A map of this version or a later one has the change.
+    #[prost(uint64, tag = "1")]
+    pub(crate) version: u64,
+    /// The new group, after `Add`.
+    #[prost(uint32, tag = "2")]
+    pub(crate) group: u32,
+}
+
+fn group(number: u32) -> Result<GroupId, Status> {
+    u16::try_from(number).map(GroupId).map_err(|_| errors::no_such_group(number))
+}
+
+impl Api {
+    fn sharded(&self) -> Result<&Arc<Shards>, Status> {
+        self.shards.as_ref().ok_or_else(errors::not_sharded)
+    }
+
+    pub(crate) async fn list_shards(&self) -> Result<ClusterReport, Status> {
+        self.sharded()?.report().await.ok_or_else(errors::no_map)
+    }
+
+    fn member_named(&self, name: &str) -> Result<NodeId, Status> {
+        let members = self.client.members();
+        let by_name = members.iter().find(|member| !name.is_empty() && member.note.name == name);
+        let found = by_name.or_else(|| members.iter().find(|member| format!("{:x}", member.id) == name));
+        found.map(|member| member.id).ok_or_else(|| errors::no_such_member(name))
+    }
+
+    /// The members that can take a new replica. A replica on a member that is down would not start. A spare is
+    /// kept free for the replicas of a dead member.
+    async fn running_members(&self, shards: &Arc<Shards>, without: &str) -> Result<Vec<NodeId>, Status> {
+        let names = without.split(',').filter(|name| !name.is_empty());
+        let excluded = names.map(|name| self.member_named(name)).collect::<Result<Vec<_>, _>>()?;
+        let (states, mut running) = (shards.states_of_members().await, Vec::new());
+        let map = shards.map();
+        let has_replicas = |id| map.as_ref().is_some_and(|map| map.groups_at(id).next().is_some());
+        for member in self.client.members().into_iter().filter(|member| !excluded.contains(&member.id)) {
+            let is_reserved = self.client.is_spare(member.id) && !has_replicas(member.id);
+            if states.contains_key(&member.id) && !is_reserved {
+                running.push(member.id);
+            }
+        }
+        Ok(running)
+    }
+
+    pub(crate) async fn change_shards(&self, request: ChangeRequest) -> Result<ChangeResponse, Status> {
+        let shards = self.sharded()?;
+        let map =
+            shards.current_map().await.map_err(crate::api::errors::failed)?.ok_or_else(errors::no_map)?;
+        let action = request.action.ok_or_else(|| Status::invalid_argument("the request has no action"))?;
+        let change = match action {
+            Action::Add(()) => {
+                let members = self.running_members(shards, "").await?;
+                let needed = REPLICAS.min(self.client.members().len());
+                if members.len() < needed {
+                    return Err(errors::too_few_running(members.len(), needed));
+                }
+                Change::AddGroup { group: map.next_group(), members }
+            }
+            Action::Remove(number) => Change::RemoveGroup(group(number)?),
+            Action::MoveSlots(MoveSlots { slots, to }) => {
+                let slots = slots.parse().map_err(|error| Status::invalid_argument(format!("{error}")))?;
+                Change::MoveSlots { slots, to: group(to)? }
+            }
+            Action::MoveReplica(MoveReplica { group: number, from, to }) => {
+                let (from, to) = (self.member_named(&from)?, self.member_named(&to)?);
+                Change::MoveReplica { group: group(number)?, from, to }
+            }
+            Action::RebalanceWithout(without) => {
+                let members = self.running_members(shards, &without).await?;
+                let is_down = |id: NodeId| {
+                    let is_excluded = |name| self.member_named(name).is_ok_and(|named| named == id);
+                    !members.contains(&id) && !without.split(',').any(is_excluded)
+                };
+                let has_replicas = |id| map.groups.values().any(|placement| placement.replicas.contains(&id));
+                let mut listed = self.client.members().into_iter();
+                if let Some(down) = listed.find(|member| is_down(member.id) && has_replicas(member.id)) {
+                    return Err(errors::member_is_down(&down.note.name));
+                }
+                Change::Rebalance { members }
+            }
+        };
+        let added = if let Change::AddGroup { group, .. } = change { group.0.into() } else { 0 };
+        match shards.change_map(change).await {
+            Reply::Unchanged(error) => Err(Status::failed_precondition(error.to_string())),
+            Reply::Failed(failure) => Err(crate::api::errors::failed(failure)),
+            _ => {
+                let changed =
+                    shards.current_map().await.ok().flatten().ok_or_else(errors::unconfirmed_change)?;
+                Ok(ChangeResponse { version: changed.version, group: added })
+            }
+        }
+    }
+
+    /// Refuses to remove a member that still holds replicas.
+    pub(crate) async fn check_holds_no_replica(&self, member: NodeId) -> Result<(), Status> {
+        let Some(shards) = &self.shards else { return Ok(()) };
+        let map = shards.current_map().await.map_err(crate::api::errors::failed)?;
+        match map.map_or(0, |map| map.groups_at(member).count()) {
+            0 => Ok(()),
+            count => {
+                let listed = self.client.members().into_iter().find(|listed| listed.id == member);
+                let name = listed.map(|listed| listed.note.name).filter(|name| !name.is_empty());
+                Err(errors::holds_replicas(&name.unwrap_or_else(|| format!("{member:x}")), count))
+            }
+        }
+    }
+}

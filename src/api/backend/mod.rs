@@ -1,0 +1,4 @@
+//! Where the keys are.
+
+pub(crate) mod local;
+pub(crate) mod sharded;

@@ -1,0 +1,96 @@
+//! etcd's `Cluster` service and `MoveLeader`. Every member accepts membership changes.
+//!
+//! A member that is added as a voter is a learner, and is listed as one, until it has caught up.
+
+use http::Uri;
+use tonic::Status;
+
+use super::messages::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
+    MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, ResponseHeader,
+};
+use super::{Api, errors};
+use crate::kv::Revision;
+use crate::node::client::MEMBERS_MAX;
+use crate::node::notes::Listed;
+use crate::raft::NodeId;
+
+fn wire(Listed { id, note, is_learner }: Listed) -> Member {
+    let (peer_urls, client_urls) = (note.peer_urls, note.client_urls);
+    Member { id: id.0, name: note.name, peer_urls, client_urls, is_learner }
+}
+
+/// URLs with a host and a port and nothing after them, each once.
+fn urls(mut urls: Vec<String>) -> Result<Vec<String>, Status> {
+    let is_sound = |url: &String| {
+        url.parse::<Uri>().is_ok_and(|uri| {
+            let is_known = matches!(uri.scheme_str(), Some("http" | "https"));
+            // `Uri` reports a missing path as "/".
+            let has_path = uri.path() != "/" || url.ends_with('/');
+            is_known && uri.port_u16().is_some() && !has_path && uri.query().is_none()
+        })
+    };
+    urls.sort();
+    urls.dedup();
+    if urls.is_empty() || !urls.iter().all(is_sound) { Err(errors::bad_urls()) } else { Ok(urls) }
+}
+
+impl Api {
+    fn members(&self) -> Vec<Member> {
+        self.client.members().into_iter().map(wire).collect()
+    }
+
+    /// etcd leaves the revision out of what it says of members.
+    fn cluster_header(&self) -> Option<ResponseHeader> {
+        Some(self.header(Revision(0)))
+    }
+
+    fn list(&self) -> MemberListResponse {
+        MemberListResponse { header: self.cluster_header(), members: self.members() }
+    }
+
+    pub(crate) async fn member_list(&self, request: MemberListRequest) -> Result<MemberListResponse, Status> {
+        if request.linearizable {
+            self.client.read().await.map_err(errors::failed)?;
+        }
+        Ok(self.list())
+    }
+
+    pub(crate) async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
+        if self.client.members().len() >= MEMBERS_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "a cluster can have at most {MEMBERS_MAX} members"
+            )));
+        }
+        let added = self.client.add_member(urls(request.peer_urls)?, request.is_learner);
+        let id = added.await.map_err(errors::denied)?;
+        let members = self.members();
+        let member = members.iter().find(|member| member.id == id.0).cloned();
+        Ok(MemberAddResponse { header: self.cluster_header(), member, members })
+    }
+
+    pub(crate) async fn member_remove(&self, request: MemberRequest) -> Result<MemberListResponse, Status> {
+        self.check_holds_no_replica(NodeId(request.id)).await?;
+        self.client.remove_member(NodeId(request.id)).await.map_err(errors::denied)?;
+        Ok(self.list())
+    }
+
+    pub(crate) async fn member_promote(&self, request: MemberRequest) -> Result<MemberListResponse, Status> {
+        self.client.promote_member(NodeId(request.id)).await.map_err(errors::denied)?;
+        Ok(self.list())
+    }
+
+    pub(crate) async fn member_update(
+        &self,
+        request: MemberUpdateRequest,
+    ) -> Result<MemberListResponse, Status> {
+        let updated = self.client.update_member(NodeId(request.id), urls(request.peer_urls)?);
+        updated.await.map_err(errors::denied)?;
+        Ok(self.list())
+    }
+
+    pub(crate) async fn move_leader(&self, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
+        self.client.move_leader(NodeId(request.target_id)).await.map_err(errors::not_moved)?;
+        Ok(MoveLeaderResponse { header: self.cluster_header() })
+    }
+}

@@ -1,0 +1,114 @@
+//! The errors that only a sharded cluster has. Each says what to use instead.
+
+use std::fmt::Display;
+
+use tonic::Status;
+
+use super::failed;
+use crate::api::backend::sharded::PINNED_GROUP;
+use crate::replica::Failure;
+use crate::shard::{GroupId, REQUEST_BYTES_MAX, TxnError};
+
+pub(crate) const WATCH_SPANS_GROUPS: &str = "a sharded cluster has no order of revisions across groups, so a \
+     watch must cover one key or one {tag} prefix: use `dkv watch`, which merges the groups, or watch each group with \
+     the metadata dkv-shard";
+
+pub(crate) fn not_sharded() -> Status {
+    Status::failed_precondition(
+        "the cluster is not sharded: sharding is chosen at its first start, with --shards",
+    )
+}
+
+pub(crate) fn no_map() -> Status {
+    Status::unavailable("the cluster has no shard map yet: a majority of its initial members must be running")
+}
+
+pub(crate) fn no_such_group(group: impl Display) -> Status {
+    Status::not_found(format!("the cluster has no data group {group}: `dkv shard list` shows the groups"))
+}
+
+pub(crate) fn no_such_member(name: &str) -> Status {
+    Status::not_found(format!("the cluster has no member {name:?}: `dkv member list` shows the members"))
+}
+
+pub(crate) fn member_is_down(name: &str) -> Status {
+    Status::failed_precondition(format!(
+        "member {name:?} holds replicas and does not answer: start it, or name it in --without to replace its replicas"
+    ))
+}
+
+pub(crate) fn too_few_running(running: usize, needed: usize) -> Status {
+    Status::failed_precondition(format!(
+        "a new group needs {needed} running members for its replicas, and only {running} answer: start the others first"
+    ))
+}
+
+pub(crate) fn unconfirmed_change() -> Status {
+    Status::unavailable(
+        "the change has begun, but this member has lost contact with the meta group: follow it with `dkv shard wait`",
+    )
+}
+
+pub(crate) fn holds_replicas(member: &str, count: usize) -> Status {
+    Status::failed_precondition(format!(
+        "member {member} still holds replicas of {count} of the groups: move them away first, with \
+         `dkv shard rebalance --without {member}`"
+    ))
+}
+
+pub(crate) fn no_leases() -> Status {
+    Status::unimplemented(
+        "a sharded cluster has no leases, locks or elections, because they need one order of all writes: use an \
+         unsharded cluster for them",
+    )
+}
+
+pub(crate) fn no_range_stream() -> Status {
+    Status::unimplemented("a sharded cluster does not serve RangeStream: use Range with a limit")
+}
+
+/// `what` needs the revisions of one group.
+pub(crate) fn needs_group(what: &str) -> Status {
+    Status::failed_precondition(format!(
+        "each group of a sharded cluster has its own revisions, so {what} must name its group: set the metadata \
+         {PINNED_GROUP}, or use --shard with dkv's commands"
+    ))
+}
+
+pub(crate) fn not_held(group: GroupId) -> Status {
+    Status::failed_precondition(format!(
+        "this member runs no replica of group {group}: `dkv shard list` shows the members that do"
+    ))
+}
+
+pub(crate) fn backup_overtaken() -> Status {
+    Status::aborted("slots moved or history was compacted during the backup: save it again")
+}
+
+impl From<TxnError> for Status {
+    fn from(error: TxnError) -> Status {
+        match error {
+            TxnError::Refused(refusal) => refusal.into(),
+            TxnError::TooLarge => Status::resource_exhausted(format!(
+                "the request covers more than {} MiB of keys and values, or more than one group's share of that, so \
+                 it had no effect: set a limit, or use smaller ranges",
+                REQUEST_BYTES_MAX >> 20
+            )),
+            TxnError::Contended => Status::aborted(
+                "the request kept meeting the locks of other transactions, and had no effect: try again, or give keys \
+                 that change together the same {tag}",
+            ),
+            TxnError::Moving => Status::unavailable(
+                "no group serves some of these keys at the moment, so the request had no effect: their slots are \
+                 moving, or their group is starting",
+            ),
+            TxnError::Unavailable(failure) => failed(failure),
+            TxnError::HasLease => no_leases(),
+            TxnError::NeedsGroup => needs_group("a read at a revision"),
+            TxnError::OtherGroup(group) => Status::failed_precondition(format!(
+                "the request names one group in {PINNED_GROUP}, but has a key of group {group}"
+            )),
+            TxnError::Unknown => failed(Failure::Unknown),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Counts gRPC calls. All workers count at once, so the frequent methods need no lock.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use tonic::Code;
+
+use crate::api::web::metrics::probes::Probes;
+use crate::node::metrics::{Counter, Times};
+
+/// The methods whose series exist from the start, so that `rate` sees their first call and their first failure.
+const METHODS: [&str; 24] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/Put",
+    "/etcdserverpb.KV/DeleteRange",
+    "/etcdserverpb.KV/Txn",
+    "/etcdserverpb.KV/Compact",
+    "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.Watch/Watch",
+    "/etcdserverpb.Lease/LeaseGrant",
+    "/etcdserverpb.Lease/LeaseRevoke",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/etcdserverpb.Lease/LeaseTimeToLive",
+    "/etcdserverpb.Lease/LeaseLeases",
+    "/etcdserverpb.Cluster/MemberList",
+    "/etcdserverpb.Cluster/MemberAdd",
+    "/etcdserverpb.Cluster/MemberRemove",
+    "/etcdserverpb.Cluster/MemberUpdate",
+    "/etcdserverpb.Cluster/MemberPromote",
+    "/etcdserverpb.Maintenance/MoveLeader",
+    "/etcdserverpb.Maintenance/Status",
+    "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Maintenance/HashKV",
+    "/etcdserverpb.Maintenance/Alarm",
+    "/etcdserverpb.Maintenance/Defragment",
+    "/etcdserverpb.Maintenance/Snapshot",
+];
+
+/// The counters of one method.
+#[derive(Debug)]
+pub(crate) struct Method {
+    pub(crate) started: Counter,
+    /// Finished calls by status code.
+    handled: [Counter; Code::Unauthenticated as usize + 1],
+    pub(crate) durations: Times,
+    /// The messages of streams.
+    pub(crate) received: Counter,
+    pub(crate) sent: Counter,
+}
+
+impl Default for Method {
+    fn default() -> Method {
+        let (started, handled, received, sent) = Default::default();
+        Method { started, handled, received, sent, durations: Times::new(Duration::from_micros(625), 15) }
+    }
+}
+
+impl Method {
+    /// Counts the end of a call.
+    pub(crate) fn ended(&self, code: Code, time: Duration) {
+        self.handled[code as usize].add(1);
+        self.durations.add(time);
+    }
+
+    pub(crate) fn count(&self, code: Code) -> u64 {
+        self.handled[code as usize].get()
+    }
+
+    pub(crate) fn failed(&self) -> u64 {
+        self.handled[1..].iter().map(Counter::get).sum()
+    }
+
+    pub(crate) fn running(&self) -> u64 {
+        self.started.get().saturating_sub(self.handled.iter().map(Counter::get).sum())
+    }
+
+    /// The finished calls by status code. Only the paths in [`METHODS`] list a code that has not occurred.
+    pub(crate) fn handled(&self, path: &str) -> impl Iterator<Item = (Code, u64)> {
+        let lists_all = METHODS.contains(&path);
+        let counts = (0..).zip(&self.handled).map(|(code, count)| (Code::from_i32(code), count.get()));
+        counts.filter(move |(_, count)| lists_all || *count > 0)
+    }
+}
+
+/// The counters of all methods.
+#[derive(Debug)]
+pub(crate) struct Calls {
+    /// In the order of [`METHODS`].
+    listed: [Arc<Method>; METHODS.len()],
+    others: Mutex<BTreeMap<String, Arc<Method>>>,
+    pub(crate) received_bytes: Counter,
+    pub(crate) sent_bytes: Counter,
+    pub(crate) probes: Probes,
+    /// When the server started.
+    pub(crate) start: SystemTime,
+}
+
+impl Default for Calls {
+    fn default() -> Calls {
+        Calls {
+            listed: Default::default(),
+            others: Mutex::default(),
+            received_bytes: Counter::default(),
+            sent_bytes: Counter::default(),
+            probes: Probes::default(),
+            start: SystemTime::now(),
+        }
+    }
+}
+
+impl Calls {
+    /// Counts the start of a call. `path` is a served method, such as `/etcdserverpb.KV/Put`.
+    pub(crate) fn began(&self, path: &str) -> Arc<Method> {
+        let method = match METHODS.iter().position(|listed| *listed == path) {
+            Some(at) => Arc::clone(&self.listed[at]),
+            None => {
+                Arc::clone(self.others.lock().expect("no holder panics").entry(path.to_owned()).or_default())
+            }
+        };
+        method.started.add(1);
+        method
+    }
+
+    /// All methods by path.
+    pub(crate) fn methods(&self) -> BTreeMap<String, Arc<Method>> {
+        let mut methods = self.others.lock().expect("no holder panics").clone();
+        methods.extend(METHODS.map(str::to_owned).into_iter().zip(self.listed.clone()));
+        methods
+    }
+}

@@ -1,0 +1,262 @@
+//! gRPC calls over HTTP/2: reads the request, runs the handler until the client's deadline, and starts the response.
+//!
+//! Requests are limited in size, in the time they take to arrive, and in the memory they hold together until they are
+//! answered. [`budget`](crate::api::grpc::budget) limits the replies, and [`sender`](crate::api::grpc::sender) sends them.
+//! Long-lived calls are in [`stream`](crate::api::grpc::stream).
+//!
+//! Left out: compressed messages, which etcd's clients do not send.
+
+pub(crate) mod budget;
+pub(crate) mod call;
+pub(crate) mod counters;
+pub(crate) mod repeated;
+pub(crate) mod reply;
+pub(crate) mod retries;
+pub(crate) mod sender;
+pub(crate) mod stream;
+pub(crate) mod walk;
+
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderValue, Request, Response};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Either};
+use hyper::body::{Bytes, Incoming};
+use prost::Message;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
+
+use self::budget::{Budget, Share};
+use self::call::Call;
+use self::repeated::Bounded;
+use self::reply::{PREFIX_BYTES, Reply};
+use self::sender::Sender;
+use super::errors;
+use super::geo::messages::STAMP_HEADER;
+use super::limits::RequestLimits;
+use super::web::metrics::Calls;
+
+/// The default size of the largest request, as in etcd.
+pub(crate) const REQUEST_BYTES_MAX: usize = 3 << 19;
+
+/// What all requests hold together until they are answered.
+const REQUESTS_BYTES_MAX: usize = 256 << 20;
+
+/// A part of that which only small requests may use, so that large ones that never end do not keep everybody out.
+const RESERVED_BYTES: usize = REQUESTS_BYTES_MAX / 4;
+const SMALL_REQUEST_BYTES: usize = 64 << 10;
+
+/// In so much time the whole of a request must have arrived.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a refusal waits for the rest of its request.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The memory that a stream reserves for its thread and its buffers.
+const STREAM_BYTES: usize = 16 << 20;
+
+/// Sends a message of an answer, when the client has read enough of those before it.
+pub(crate) type Deliver<'a, O> = &'a mut dyn FnMut(&O) -> Result<(), Status>;
+
+const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
+
+/// The gRPC messages of a request: from a connection, or from the JSON gateway.
+pub(crate) type RequestBody = Either<Incoming, BoxBody<Bytes, Status>>;
+
+/// Where calls come in.
+pub(crate) struct Intake {
+    /// Room for requests, in bytes.
+    room: Arc<Semaphore>,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) calls: Arc<Calls>,
+    pub(crate) limits: RequestLimits,
+}
+
+impl Default for Intake {
+    fn default() -> Intake {
+        Intake::new(RequestLimits::DEFAULT)
+    }
+}
+
+impl Intake {
+    pub(crate) fn new(limits: RequestLimits) -> Intake {
+        let room = Arc::new(Semaphore::new(REQUESTS_BYTES_MAX));
+        Intake { room, budget: Arc::new(Budget::new(limits.record_bytes())), calls: Arc::default(), limits }
+    }
+
+    pub(crate) fn request_bytes_max(&self) -> usize {
+        self.limits.request_bytes
+    }
+
+    /// Serves a call whose handler returns a small message.
+    pub(crate) async fn unary<I, O, F>(
+        &self,
+        request: Request<RequestBody>,
+        handle: impl FnOnce(I) -> F + Send,
+    ) -> Response<Body>
+    where
+        I: Bounded,
+        O: Message,
+        F: Future<Output = Result<O, Status>> + Send,
+    {
+        self.reply(request, |message, _| async { handle(message).await.map(|reply| Reply::of(&reply)) }).await
+    }
+
+    /// Serves a call whose reply may be large.
+    pub(crate) async fn reply<I, F>(
+        &self,
+        request: Request<RequestBody>,
+        handle: impl FnOnce(I, Arc<Share>) -> F + Send,
+    ) -> Response<Body>
+    where
+        I: Bounded,
+        F: Future<Output = Result<Reply, Status>> + Send,
+    {
+        let (call, share) = (Call::begin(&self.calls, &request), share(&request));
+        let (body, of_handler) = (request.into_body(), Arc::clone(&share));
+        // Each function that took this future by value would copy it, and keep space for the copy.
+        let work = pin!(async {
+            let (message, _held) = self.read_in_time(body).await?;
+            handle(message, of_handler).await
+        });
+        respond(call, share, work).await
+    }
+
+    /// Serves a call with any number of replies. `begin` returns the function that produces them. That function runs on
+    /// its own thread, which waits while the client does not read.
+    pub(crate) async fn stream<I, O, A>(
+        &self,
+        request: Request<RequestBody>,
+        begin: impl FnOnce(I) -> Result<A, Status>,
+    ) -> Response<Body>
+    where
+        I: Bounded,
+        O: Message,
+        A: FnOnce(Deliver<'_, O>) -> Result<(), Status> + Send + 'static,
+    {
+        let (call, share) = (Call::begin(&self.calls, &request), share(&request));
+        let begun = call.run(async {
+            let (message, _held) = self.read_in_time(request.into_body()).await?;
+            Ok((share.reserve(STREAM_BYTES).await?, begin(message)?))
+        });
+        let (reservation, produce) = match begun.await {
+            Ok(begun) => begun,
+            Err(status) => return refused(call, status),
+        };
+        let ((mut sender, body), runtime) = (Sender::new(share, call, reservation), Handle::current());
+        spawn_blocking(move || {
+            let outcome = produce(&mut |message| runtime.block_on(sender.send(Reply::of(message).framed()?)));
+            runtime.spawn(sender.end(outcome));
+        });
+        answered(body)
+    }
+
+    /// Reads the only message of a call, and checks that the caller may use the method.
+    pub(crate) async fn read_in_time<I: Bounded>(
+        &self,
+        body: RequestBody,
+    ) -> Result<(I, OwnedSemaphorePermit), Status> {
+        let read = timeout(REQUEST_TIMEOUT, self.read(body)).await.map_err(|_| errors::request_late())?;
+        let decoded = read.and_then(|(bytes, held)| Ok((message(&bytes)?, held)))?;
+        super::auth::admit().await.map(|()| decoded)
+    }
+
+    /// The bytes of a request, and their part of the memory for requests.
+    async fn read(&self, mut body: RequestBody) -> Result<(Vec<u8>, OwnedSemaphorePermit), Status> {
+        let mut bytes = Vec::new();
+        let mut held = self.hold(0, 0)?;
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|_| errors::request_cancelled())?;
+            // Of what follows a message nothing matters.
+            let Ok(data) = frame.into_data() else { continue };
+            held.merge(self.hold(data.len(), bytes.len())?);
+            bytes.extend_from_slice(&data);
+            if bytes.len() > PREFIX_BYTES + self.request_bytes_max() {
+                return Err(errors::too_large());
+            }
+        }
+        self.calls.received_bytes.add(bytes.len() as u64);
+        Ok((bytes, held))
+    }
+
+    /// Room for `count` bytes more of a request that holds `before`.
+    pub(crate) fn hold(&self, count: usize, before: usize) -> Result<OwnedSemaphorePermit, Status> {
+        let is_small = before + count <= SMALL_REQUEST_BYTES;
+        if !is_small && self.room.available_permits() < RESERVED_BYTES {
+            return Err(errors::too_many());
+        }
+        // A frame has at most 16 MiB.
+        Arc::clone(&self.room).try_acquire_many_owned(count as u32).map_err(|_| errors::too_many())
+    }
+}
+
+/// Runs a handler until the deadline, and starts the response. This is not generic, so that it is compiled once.
+async fn respond(
+    call: Call,
+    share: Arc<Share>,
+    handler: Pin<&mut (dyn Future<Output = Result<Reply, Status>> + Send)>,
+) -> Response<Body> {
+    match call.run(handler).await.and_then(Reply::framed) {
+        Ok(reply) => {
+            let stamp = reply.stamp.and_then(|stamp| HeaderValue::try_from(stamp.to_string()).ok());
+            let mut response = answered(sender::body(reply, share, call));
+            if let Some(stamp) = stamp {
+                response.headers_mut().insert(STAMP_HEADER, stamp);
+            }
+            response
+        }
+        Err(status) => refused(call, status),
+    }
+}
+
+/// The share of the connection on which a request came.
+pub(crate) fn share(request: &Request<RequestBody>) -> Arc<Share> {
+    Arc::clone(request.extensions().get().expect("every connection adds its share to its requests"))
+}
+
+/// Reads the rest of a request that is about to be refused. A response before the end of the request resets the
+/// stream, and many resets close the connection.
+pub(crate) async fn drain(mut request: RequestBody) {
+    let drain = async { while let Some(Ok(_)) = request.frame().await {} };
+    _ = timeout(DRAIN_TIMEOUT, drain).await;
+}
+
+pub(crate) fn refused(call: Call, status: Status) -> Response<Body> {
+    call.end(status.code());
+    status.into_http()
+}
+
+/// Decodes a message that has its prefix.
+pub(crate) fn message<I: Bounded>(bytes: &[u8]) -> Result<I, Status> {
+    let (prefix, message) =
+        bytes.split_first_chunk().ok_or_else(|| errors::malformed("the request has no message"))?;
+    let [is_compressed, length @ ..]: [u8; PREFIX_BYTES] = *prefix;
+    if is_compressed != 0 {
+        return Err(Status::unimplemented("messages must not be compressed"));
+    }
+    if u32::from_be_bytes(length) as usize != message.len() {
+        return Err(errors::malformed("the message length does not match its prefix"));
+    }
+    I::decode_bounded(message)
+}
+
+pub(crate) fn answered(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(http::header::CONTENT_TYPE, CONTENT_TYPE);
+    response
+}
+
+#[cfg(test)]
+impl Intake {
+    /// The memory that no request holds.
+    pub(crate) fn free_bytes(&self) -> usize {
+        self.room.available_permits()
+    }
+}

@@ -1,0 +1,215 @@
+//! Walks over a view without blocking other clients, and stops a walk that its client has cancelled.
+//!
+//! The cost of a walk is not known beforehand: it may skip any number of keys, and a store on disk reads every value
+//! that it passes. So a walk is first tried on a worker thread with a small budget. If it runs out, it starts again
+//! on another thread.
+
+use std::cell::{Cell, OnceCell};
+use std::iter;
+
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use super::budget::Share;
+use crate::api::kv::range::{SHORT_BYTES, SHORT_KEYS};
+use crate::kv::{EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
+use crate::machine::{Row, Table, Tables, Usage};
+use crate::node::SharedEngine;
+
+/// The rows that a walk may read on a worker thread. A short page at an old revision needs several for each key.
+const SHORT_ROWS: usize = 4 * SHORT_KEYS;
+
+/// The bytes that a walk may read from disk on a worker thread.
+const SHORT_DISK_BYTES: usize = 4 * SHORT_BYTES as usize;
+
+/// A view whose reads can be stopped. After one read has failed, all later ones fail.
+pub(crate) struct Walk<'a> {
+    view: &'a SharedEngine,
+    /// Gets the size of each row that was read, and returns whether the walk may use the row.
+    step: &'a dyn Fn(usize) -> bool,
+    failure: OnceCell<EngineError>,
+}
+
+impl<'a> Walk<'a> {
+    pub(crate) fn new(view: &'a SharedEngine, step: &'a dyn Fn(usize) -> bool) -> Walk<'a> {
+        Walk { view, step, failure: OnceCell::new() }
+    }
+
+    /// Whether the keys and values that are read are copies. Otherwise they share their memory with the store.
+    pub(crate) fn is_on_disk(&self) -> bool {
+        self.view.is_on_disk()
+    }
+
+    fn pass<T>(
+        &self,
+        read: Result<Option<T>, EngineError>,
+        size: impl Fn(&T) -> usize,
+    ) -> Result<Option<T>, EngineError> {
+        if let Some(failure) = self.failure.get() {
+            return Err(failure.clone());
+        }
+        let failure = match read {
+            Ok(Some(row)) if !(self.step)(size(&row)) => {
+                EngineError { reason: "the read was stopped".into() }
+            }
+            Ok(found) => return Ok(found),
+            Err(error) => error,
+        };
+        Err(self.failure.get_or_init(|| failure).clone())
+    }
+
+    fn pass_all<T>(
+        &self,
+        mut rows: impl Iterator<Item = Result<T, EngineError>>,
+        size: impl Fn(&T) -> usize,
+    ) -> impl Iterator<Item = Result<T, EngineError>> {
+        let mut has_failed = false;
+        iter::from_fn(move || {
+            if has_failed {
+                return None;
+            }
+            let row = self.pass(rows.next().transpose(), &size);
+            has_failed = row.is_err();
+            row.transpose()
+        })
+    }
+}
+
+/// The bytes of a key and its value.
+pub(crate) fn kv_bytes(kv: &KeyValue) -> usize {
+    kv.key.len() + kv.record.value.len()
+}
+
+impl View for Walk<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
+        self.pass(self.view.get(key), kv_bytes)
+    }
+
+    fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
+        self.pass_all(self.view.range(keys), kv_bytes)
+    }
+
+    fn sessions(&self) -> &Sessions {
+        self.view.sessions()
+    }
+
+    fn members(&self) -> &Members {
+        self.view.members()
+    }
+
+    fn position(&self) -> Position {
+        self.view.position()
+    }
+}
+
+impl Tables for Walk<'_> {
+    fn row(&self, table: Table, key: &[u8]) -> Result<Option<Row>, EngineError> {
+        self.pass(self.view.row(table, key), |row| row.bytes.len())
+    }
+
+    fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.pass_all(self.view.rows(table, from), |(key, row)| key.len() + row.bytes.len())
+    }
+
+    fn rows_before(
+        &self,
+        table: Table,
+        from: Key,
+        until: Option<Key>,
+    ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.pass_all(self.view.rows_before(table, from, until), |(key, row)| key.len() + row.bytes.len())
+    }
+
+    fn usage(&self) -> Usage {
+        self.view.usage()
+    }
+
+    fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {
+        self.view.count(keys)
+    }
+}
+
+/// Runs `work` within the budget of a worker thread. Returns `None` if it needs more.
+fn try_short<T>(view: &SharedEngine, work: impl Fn(&Walk<'_>) -> T) -> Option<T> {
+    let bytes_max = if view.is_on_disk() { SHORT_DISK_BYTES } else { usize::MAX };
+    let (rows, bytes, is_long) = (Cell::new(0), Cell::new(0), Cell::new(false));
+    let step = |size| {
+        // The row that crosses the limit passes, so that a read of one large value is short.
+        is_long
+            .set(rows.replace(rows.get() + 1) >= SHORT_ROWS || bytes.replace(bytes.get() + size) > bytes_max);
+        !is_long.get()
+    };
+    let outcome = work(&Walk::new(view, &step));
+    (!is_long.get()).then_some(outcome)
+}
+
+impl Share {
+    /// Runs `work` on a view. If it `may_be_short`, it may run twice. Dropping the future stops it.
+    pub(crate) async fn walk<T: Send + 'static>(
+        &self,
+        view: &SharedEngine,
+        may_be_short: bool,
+        work: impl Fn(&Walk<'_>) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        if may_be_short && let Some(outcome) = try_short(view, &work) {
+            return outcome;
+        }
+        let (view, (call, _waiting)) = (view.clone(), oneshot::channel::<()>());
+        self.compute(false, move || work(&Walk::new(&view, &|_| !call.is_closed()))).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::thread;
+
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::kv::{Engine, LeaseId, Record, Revision, SESSION_TTL_ENTRIES, Shipped, Snapshot};
+
+    fn store(keys: usize) -> SharedEngine {
+        let mut engine = SharedEngine::new(SESSION_TTL_ENTRIES);
+        let record = Record::created("value".into(), LeaseId::NONE, Revision(2));
+        let kv = |at: usize| KeyValue { key: at.to_be_bytes()[..].into(), record: record.clone() };
+        let empty = Snapshot::of::<Shipped>(&engine).expect("it is in memory");
+        engine.replace(Snapshot { keys: (0..keys).map(kv).collect(), ..empty }).expect("it is in memory");
+        engine
+    }
+
+    fn count(view: &Walk<'_>) -> Result<usize, Status> {
+        Ok(view.range(&KeyRange::all()).try_fold(0, |count, kv| kv.map(|_| count + 1))?)
+    }
+
+    #[tokio::test]
+    async fn only_a_long_walk_leaves_the_thread() {
+        let share = Share::of(&Arc::default());
+        for (keys, stays) in [(SHORT_ROWS, true), (SHORT_ROWS + 1, false)] {
+            let work = |view: &Walk<'_>| Ok((count(view)?, thread::current().id()));
+            let (counted, thread) = share.walk(&store(keys), true, work).await.expect("it is in memory");
+            assert_eq!((counted, thread == thread::current().id()), (keys, stays));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_walk_stops_reading() {
+        let (share, view) = (Share::of(&Arc::default()), store(10));
+        let (passes, mut passed) = mpsc::channel(1);
+        let endless = move |view: &Walk<'_>| -> Result<(), Status> {
+            loop {
+                passes.blocking_send(count(view)?).map_err(|_| Status::cancelled("the test has ended"))?;
+            }
+        };
+        tokio::select! {
+            outcome = share.walk(&view, false, endless) => panic!("the walk has ended: {outcome:?}"),
+            first = passed.recv() => assert_eq!(first, Some(10)),
+        }
+        // One pass may be in the channel, and one may wait for it.
+        let mut later = 0;
+        while passed.recv().await.is_some() {
+            later += 1;
+            assert!(later <= 2, "the walk continues");
+        }
+    }
+}

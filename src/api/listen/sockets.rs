@@ -1,0 +1,45 @@
+//! The sockets on which clients connect: TCP, or Unix domain sockets.
+
+use std::io;
+
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+
+use crate::tls::Stream;
+use crate::tls::refusals::Ends;
+
+pub(crate) enum Listener {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+/// An accepted connection that belongs to no runtime yet.
+pub(crate) enum Socket {
+    Tcp(std::net::TcpStream),
+    Unix(std::os::unix::net::UnixStream),
+}
+
+impl Socket {
+    /// Registers the connection with the current runtime.
+    pub(crate) fn register(self) -> io::Result<Stream> {
+        Ok(match self {
+            Socket::Tcp(stream) => Box::new(TcpStream::from_std(stream)?),
+            Socket::Unix(stream) => Box::new(UnixStream::from_std(stream)?),
+        })
+    }
+}
+
+impl Listener {
+    /// Waits for a connection. Only a TCP connection has addresses for the log.
+    pub(crate) async fn accept(&self) -> io::Result<(Socket, Option<Ends>)> {
+        match self {
+            Listener::Tcp(listener) => {
+                let (stream, _) = listener.accept().await?;
+                // If the connection is broken, its first read fails.
+                drop(stream.set_nodelay(true));
+                let ends = Ends::of(&stream);
+                Ok((Socket::Tcp(stream.into_std()?), ends))
+            }
+            Listener::Unix(listener) => Ok((Socket::Unix(listener.accept().await?.0.into_std()?), None)),
+        }
+    }
+}

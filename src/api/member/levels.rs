@@ -1,0 +1,77 @@
+//! Guards the calls that need a [feature level](Level), and proposes their commands.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::api::{Api, errors};
+use crate::geo::Stamp;
+use crate::kv;
+use crate::machine::{Command, Level, Outcome, Response};
+
+/// How long a call waits for the level to rise, once this member is up to date. A new cluster needs a moment.
+const RAISE_WAIT: Duration = Duration::from_secs(2);
+
+impl Api {
+    /// Succeeds if the cluster has history, watches and leases. `feature` names what the client has asked for.
+    pub(crate) async fn require_history(&self, feature: &str) -> Result<(), Status> {
+        let client = &self.client;
+        self.await_first_catch_up().await?;
+        if client.level() >= Level::HISTORY {
+            return Ok(());
+        }
+        // This member may not have applied the raise yet.
+        client.read().await.map_err(errors::failed)?;
+        let wait = if client.max_level() >= Level::HISTORY { RAISE_WAIT } else { Duration::ZERO };
+        if let Ok(Some(_)) = timeout(wait, client.reached_level(Level::HISTORY)).await {
+            return Ok(());
+        }
+        let (levels, members) = (client.advertised_levels(), client.members());
+        let mut started = members.iter().filter(|member| !member.note.client_urls.is_empty());
+        if client.max_level() >= Level::HISTORY
+            && started.all(|member| levels.get(&member.id) >= Some(&Level::HISTORY))
+        {
+            return Err(Status::unavailable(format!(
+                "{feature} needs feature level {}, which the cluster reaches when all its members run at once: start the \
+                 others, or remove them",
+                Level::HISTORY
+            )));
+        }
+        // Release 0.1.0 answers these calls with the same code.
+        Err(Status::unimplemented(format!(
+            "{feature} needs feature level {}, and the cluster is at level {}: the level rises when every member runs \
+             this release without --max-level. `dkv doctor` shows each member's level",
+            Level::HISTORY,
+            client.level()
+        )))
+    }
+
+    /// Has a command applied, and turns a refusal into its error.
+    pub(crate) async fn submit(&self, command: &Command) -> Result<Response, Status> {
+        self.submit_stamped(command).await.map(|(response, _)| response)
+    }
+
+    /// As [`submit`](Api::submit), and also returns the stamp if the command has changed a replicated key.
+    pub(crate) async fn submit_stamped(
+        &self,
+        command: &Command,
+    ) -> Result<(Response, Option<Stamp>), Status> {
+        if matches!(command, Command::Put(_) | Command::Txn(_))
+            && let Some(prefix) = self.client.geo().leased_prefix(command)
+        {
+            return Err(Status::failed_precondition(format!(
+                "the prefix \"{}\" is replicated between clusters, so its keys cannot have leases, locks or \
+                 elections: use a key outside it",
+                prefix.escape_ascii()
+            )));
+        }
+        let (response, stamp) =
+            self.client.submit_stamped(command, &crate::api::auth::caller()).await.map_err(errors::failed)?;
+        match response.outcome {
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            Outcome::Store(kv::Outcome::Refused(refusal)) => Err(errors::refused(refusal)),
+            _ => Ok((response, stamp)),
+        }
+    }
+}

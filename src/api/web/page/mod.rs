@@ -1,0 +1,124 @@
+//! The status page. Every member serves a view of the whole cluster on its client port.
+//!
+//! | path | response |
+//! |---|---|
+//! | `/` | the page, which loads `/page.css`, `/page.js` and `/icon.svg` |
+//! | `/events` | server-sent events with each member's status |
+//! | `/status` | this member's status in JSON |
+//! | `/shards` | the data groups of a sharded cluster in JSON, which `/groups.js` adds to the page |
+//!
+//! The browser connects to one member, which polls the others ([`events`]). The page therefore works through
+//! a tunnel to one port, and a slow member does not delay the rest. It is read-only and shows no keys or
+//! values.
+//!
+//! Left out: members that join while the page is open. They appear after a reload.
+
+pub mod events;
+
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
+use tonic::body::Body;
+
+use self::events::{Contact, PeerPort, Place, Source};
+use super::probes::{TEXT, text};
+use crate::api::Api;
+pub use crate::node::monitor::report::Reporter;
+use crate::node::notes::Listed;
+
+/// Nothing but what a page's own server has may be loaded by it, and no other page may hold it.
+const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// The page itself.
+pub const PAGE: &str = include_str!("page.html");
+
+/// A file that belongs to a page.
+#[must_use]
+pub fn file(content_type: &'static str, content: impl Into<String>) -> Response<Body> {
+    let mut response = text(StatusCode::OK, content_type, content);
+    let fields = [
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
+    response
+        .headers_mut()
+        .extend(fields.map(|(name, value): (HeaderName, _)| (name, HeaderValue::from_static(value))));
+    response
+}
+
+/// The files of the status page, by their paths.
+#[must_use]
+pub fn files(path: &str) -> Option<Response<Body>> {
+    Some(match path {
+        "/" => file("text/html; charset=utf-8", PAGE),
+        "/page.css" => file("text/css; charset=utf-8", include_str!("page.css")),
+        "/page.js" => file("text/javascript; charset=utf-8", include_str!("page.js")),
+        "/icon.svg" => file("image/svg+xml", include_str!("icon.svg")),
+        _ => return None,
+    })
+}
+
+impl Api {
+    /// Answers what a browser asks for.
+    pub(crate) async fn browse(&self, path: &str) -> Response<Body> {
+        if let Some(shards) = &self.shards {
+            match path {
+                "/" => {
+                    let script = "<script type=\"module\" src=\"/groups.js\"></script>\n</head>";
+                    return file("text/html; charset=utf-8", PAGE.replace("</head>", script));
+                }
+                "/groups.js" => return file("text/javascript; charset=utf-8", include_str!("groups.js")),
+                "/shards" => {
+                    let Some(report) = shards.report().await else {
+                        return text(
+                            StatusCode::SERVICE_UNAVAILABLE,
+                            TEXT,
+                            "the member has no shard map yet\n",
+                        );
+                    };
+                    return file(
+                        "application/json",
+                        serde_json::to_string(&report).expect("it has only string keys"),
+                    );
+                }
+                _ => {}
+            }
+        }
+        match path {
+            "/status" => match self.reporter.report().await {
+                Some(status) => file("application/json", status.to_string()),
+                None => text(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the member is overloaded or stopping\n"),
+            },
+            "/events" => {
+                let members = self.client.members().into_iter();
+                self.viewers.follow(members.map(|member| self.contact(member)).collect())
+            }
+            path => files(path).unwrap_or_else(|| text(StatusCode::NOT_FOUND, TEXT, "not found\n")),
+        }
+    }
+
+    /// How to ask a member for its status.
+    pub(crate) fn contact(&self, Listed { id, note, .. }: Listed) -> Contact {
+        let name = note.name;
+        if id == self.client.standing().id {
+            return Place { name, source: Source::Here(self.reporter.clone()) }.into();
+        }
+        let client = self.client.clone();
+        let metadata = move || {
+            let known = client.members().into_iter().find(|member| member.id == id);
+            known.map(|member| member.note).unwrap_or_default()
+        };
+        let peer_port = self.links.clone().map(|links| {
+            let metadata = metadata.clone();
+            PeerPort {
+                links,
+                cluster: self.cluster,
+                member: id,
+                urls: Box::new(move || metadata().peer_urls),
+            }
+        });
+        let urls = Box::new(move || metadata().client_urls);
+        let source = Source::There { urls, credentials: self.credentials.clone() };
+        Contact { place: Place { name, source }, peer_port }
+    }
+}
