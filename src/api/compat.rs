@@ -1,4 +1,55 @@
-//! Released paths of items that have moved.
+//! Released items that dkv itself no longer uses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::listen::Api;
+use super::options::Options;
+use crate::node::client::Client;
+use crate::tls::Credentials;
+
+impl Api {
+    /// The API of the server that `client` leads to, in the cluster with this id.
+    #[must_use]
+    pub fn new(client: Client, cluster: u64) -> Api {
+        Api::with_options(client, cluster, Options::default())
+    }
+
+    /// Sets the credentials for querying other members whose client ports use TLS.
+    #[must_use]
+    pub fn with_credentials(self, credentials: Option<Arc<Credentials>>) -> Api {
+        self.with(|options| options.credentials = credentials)
+    }
+
+    /// Turns the JSON gateway on or off.
+    #[must_use]
+    pub fn with_gateway(self, is_enabled: bool) -> Api {
+        self.with(|options| options.is_gateway_disabled = !is_enabled)
+    }
+
+    /// Sets the origins whose web pages may use the API.
+    #[must_use]
+    pub fn with_cors(self, origins: Vec<String>) -> Api {
+        self.with(|options| options.cors = origins)
+    }
+
+    /// Sets the host names that HTTP requests without TLS may use.
+    #[must_use]
+    pub fn with_host_whitelist(self, hosts: Vec<String>) -> Api {
+        self.with(|options| options.host_whitelist = hosts)
+    }
+
+    /// Sets how often an idle watcher with `progress_notify` is told the revision.
+    #[must_use]
+    pub fn with_progress_interval(self, interval: Duration) -> Api {
+        self.with(|options| options.progress_interval = Some(interval))
+    }
+
+    fn with(mut self, change: impl FnOnce(&mut Options)) -> Api {
+        change(&mut self.options);
+        Api::with_options(self.router.member.client.clone(), self.router.member.cluster, self.options)
+    }
+}
 
 /// The protobuf messages of release 0.1.0.
 pub mod messages {

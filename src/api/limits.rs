@@ -1,14 +1,40 @@
-//! The limits on clients that an operator can change.
-//!
-//! Only the member that receives a request checks them. Apply checks fixed ceilings, so members may differ.
+//! The limits that several parts of the API share. `docs/reference/limits.md` explains them.
 
 use std::time::Duration;
 
-use super::Api;
-use super::grpc::budget::CONNECTION_STREAMS;
-use super::grpc::{Intake, REQUEST_BYTES_MAX};
-use crate::kv::TXN_OPS_MAX;
+use crate::kv::{KeyValue, TXN_OPS_MAX};
 
+/// The default size of the largest request, as in etcd.
+pub(crate) const REQUEST_BYTES_MAX: usize = 3 << 19;
+
+/// The largest reply, as in etcd.
+pub(crate) const REPLY_BYTES_MAX: usize = i32::MAX as usize;
+
+/// The largest response to a write: its keys, its values and [`LISTED_KEY_BYTES`] for each key.
+pub(crate) const WRITE_REPLY_BYTES_MAX: usize = 64 << 20;
+
+/// The memory that the replies of one connection may reserve.
+pub(crate) const CONNECTION_RESERVED_BYTES: usize = 128 << 20;
+
+/// The long-lived streams of one connection.
+pub(crate) const CONNECTION_STREAMS: usize = 2048;
+
+/// How many keys, and how many bytes, a worker thread handles without a pause.
+pub(crate) const SHORT_KEYS: usize = 1024;
+pub(crate) const SHORT_BYTES: u64 = 256 << 10;
+
+/// The memory for one key in a list. A store in memory shares the key and the value with the list.
+pub(crate) const LISTED_KEY_BYTES: usize = size_of::<KeyValue>();
+
+/// How many ranges of a transaction may cover any key: enough to compare, read and delete the whole store.
+pub(crate) const FREE_VISITS: usize = 3;
+
+/// The limit on all further visits together. The check itself visits no more keys than this.
+pub(crate) const EXTRA_VISITS_MAX: usize = 1_000_000;
+
+/// The limits on clients that an operator can change.
+///
+/// Only the member that receives a request checks them. Apply checks fixed ceilings, so members may differ.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestLimits {
     pub(crate) request_bytes: usize,
@@ -18,6 +44,12 @@ pub(crate) struct RequestLimits {
     /// A client that is silent for this long gets a ping. If either duration is zero, no client does.
     pub(crate) keepalive_interval: Duration,
     pub(crate) keepalive_timeout: Duration,
+}
+
+impl Default for RequestLimits {
+    fn default() -> RequestLimits {
+        RequestLimits::DEFAULT
+    }
 }
 
 impl RequestLimits {
@@ -39,11 +71,5 @@ impl RequestLimits {
     /// The size of the largest key with its value, for estimates of memory.
     pub(crate) fn record_bytes(&self) -> usize {
         self.request_bytes.max(REQUEST_BYTES_MAX)
-    }
-}
-
-impl Api {
-    pub(crate) fn with_limits(self, limits: RequestLimits) -> Api {
-        Api { intake: Intake::new(limits), ..self }
     }
 }

@@ -163,7 +163,7 @@ fn the_monitoring_page_has_every_metric_with_its_type() {
 #[test]
 fn the_api_page_has_every_routed_method() {
     let source =
-        ["mod", "auth/service", "admin/diagnostics", "geo/messages", "admin/settings", "admin/shards"]
+        ["router", "auth/service", "admin/diagnostics", "geo/messages", "admin/settings", "admin/shards"]
             .map(|file| read(&format!("src/api/{file}.rs")))
             .concat();
     let paths = source.split("\"/").skip(1).filter_map(|rest| rest.split('"').next());

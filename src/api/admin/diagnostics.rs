@@ -8,15 +8,14 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message};
 
-use crate::api::Api;
+use crate::api::backend::Backend;
 use crate::api::geo::messages::LinkStatus;
+use crate::api::member::Member;
 use crate::api::messages::StatusResponse;
 use crate::auth::Summary;
 use crate::machine::Level;
-use crate::node::client::Client;
 use crate::node::quota::Filling;
 use crate::node::{Liveness, OTHER_CLUSTER, PeerRefusal};
-use crate::shard::GroupId;
 
 /// The gRPC method. Its request is empty.
 pub(crate) const METHOD: &str = "/dkv.Diagnostics/Problems";
@@ -168,55 +167,43 @@ pub fn read_refusal(error: &str) -> Option<(u64, &str)> {
     Some((u64::from_str_radix(member, 16).ok()?, reason))
 }
 
-impl Api {
-    /// The Raft groups that run on this member. In a sharded cluster they have numbers, and the meta group is first.
-    pub(crate) fn local_groups(&self) -> Vec<(Option<GroupId>, Client)> {
-        let own = (self.shards.as_ref().map(|_| GroupId::META), self.client.clone());
-        let replicas = self.shards.iter().flat_map(|shards| shards.replicas());
-        [own]
-            .into_iter()
-            .chain(replicas.map(|(group, client)| (Some(group), Client::clone(&client))))
-            .collect()
-    }
-
-    pub(crate) fn problems(&self) -> Problems {
-        let refused_peers = self.client.refusals().into_iter().map(|(member, refusal)| {
-            let kind = match refusal {
-                PeerRefusal::OtherCluster => RefusalKind::OtherCluster,
-                PeerRefusal::Admission(_) => RefusalKind::NotAdmitted,
-            };
-            RefusedPeer { member_id: member.0, kind: kind.into(), message: refusal.to_string() }
-        });
-        let number = |level: Level| u32::from(level.number());
-        let advertised = self.client.advertised_levels().into_iter();
-        let levels = Levels {
-            cluster: number(self.client.level()),
-            highest: number(self.client.max_level()),
-            advertised: advertised.map(|(member, level)| (member.0, number(level))).collect(),
+pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend) -> Problems {
+    let refused_peers = client.refusals().into_iter().map(|(member, refusal)| {
+        let kind = match refusal {
+            PeerRefusal::OtherCluster => RefusalKind::OtherCluster,
+            PeerRefusal::Admission(_) => RefusalKind::NotAdmitted,
         };
-        let members = self.client.liveness().into_iter().map(|(id, liveness)| {
-            let (is_spare, region) = (self.client.is_spare(id), self.client.region(id));
-            (id.0, MemberState { liveness: liveness.to_string(), is_spare, region })
-        });
-        let settings = self.client.settings();
-        Problems {
-            members: members.collect(),
-            auto_replace: settings.auto_replace,
-            open_join: settings.open_join,
-            has_open_peer_port: Summary::of(&self.client.view()).is_ok_and(|auth| auth.is_enabled)
-                && self.links.as_ref().is_some_and(|links| !links.authenticates_peers()),
-            levels: Some(levels),
-            corruption: self.client.integrity().alarm().map(|alarm| alarm.to_string()),
-            links: self.client.link_statuses(),
-            is_sharded: self.shards.is_some(),
-            engine: Some(self.client.engine().kind.to_string()),
-            used_bytes: Some(self.client.used_bytes(&self.client.view())),
-            is_disk_full: !self.client.has_room(),
-            stalls: self.client.stalls().iter().map(ToString::to_string).collect(),
-            is_store_full: self.client.filling() == Filling::Full,
-            snapshot_faults: self.client.metrics().snapshot_faults.current(),
-            refused_peers: refused_peers.collect(),
-        }
+        RefusedPeer { member_id: member.0, kind: kind.into(), message: refusal.to_string() }
+    });
+    let number = |level: Level| u32::from(level.number());
+    let advertised = client.advertised_levels().into_iter();
+    let levels = Levels {
+        cluster: number(client.level()),
+        highest: number(client.max_level()),
+        advertised: advertised.map(|(member, level)| (member.0, number(level))).collect(),
+    };
+    let members = client.liveness().into_iter().map(|(id, liveness)| {
+        let (is_spare, region) = (client.is_spare(id), client.region(id));
+        (id.0, MemberState { liveness: liveness.to_string(), is_spare, region })
+    });
+    let settings = client.settings();
+    Problems {
+        members: members.collect(),
+        auto_replace: settings.auto_replace,
+        open_join: settings.open_join,
+        has_open_peer_port: Summary::of(&client.view()).is_ok_and(|auth| auth.is_enabled)
+            && links.as_ref().is_some_and(|links| !links.authenticates_peers()),
+        levels: Some(levels),
+        corruption: client.integrity().alarm().map(|alarm| alarm.to_string()),
+        links: client.link_statuses(),
+        is_sharded: backend.shards().is_some(),
+        engine: Some(client.engine().kind.to_string()),
+        used_bytes: Some(client.used_bytes(&client.view())),
+        is_disk_full: !client.has_room(),
+        stalls: client.stalls().iter().map(ToString::to_string).collect(),
+        is_store_full: client.filling() == Filling::Full,
+        snapshot_faults: client.metrics().snapshot_faults.current(),
+        refused_peers: refused_peers.collect(),
     }
 }
 

@@ -3,13 +3,15 @@
 //! Names and values are text on the wire, and only [`TABLE`] knows them. So an older client can change a newer setting.
 //! In a sharded cluster the meta group holds the settings.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
 use tonic::Status;
 
+use crate::api::backend::Backend;
 use crate::api::grpc::repeated::Bounded;
-use crate::api::{Api, errors};
+use crate::api::member::Member;
 use crate::machine::{Command, READ_LEASE_MAX, Region, Setting, Settings};
 
 /// Takes an empty request, and returns a [`SettingList`]. The read is linearizable.
@@ -135,17 +137,22 @@ fn parse(NamedValue { name, value }: &NamedValue) -> Result<(&'static Row, Setti
     Ok((row, (row.parse)(value).ok_or_else(|| Status::invalid_argument(invalid()))?))
 }
 
-impl Api {
-    pub(crate) async fn list_settings(&self) -> Result<SettingList, Status> {
-        let settings = Settings::of(&self.client.read().await.map_err(errors::failed)?)?;
+pub(crate) struct SettingsService {
+    pub(crate) member: Arc<Member>,
+    pub(crate) backend: Backend,
+}
+
+impl SettingsService {
+    pub(crate) async fn list(&self) -> Result<SettingList, Status> {
+        let settings = Settings::of(&self.member.read().await?)?;
         let named = |row: &Row| NamedValue { name: row.name.to_owned(), value: (row.show)(&settings) };
         Ok(SettingList { settings: TABLE.iter().map(named).collect() })
     }
 
-    pub(crate) async fn set_setting(&self, request: NamedValue) -> Result<SetResponse, Status> {
+    pub(crate) async fn set(&self, request: NamedValue) -> Result<SetResponse, Status> {
         let (row, setting) = parse(&request)?;
-        self.require_history("a change of the settings").await?;
-        if self.shards.is_some()
+        self.member.require_history("a change of the settings").await?;
+        if self.backend.shards().is_some()
             && matches!(setting, Setting::LeaderRegion(Some(_)) | Setting::ReadLeaseMillis(1..))
         {
             let reason =
@@ -153,8 +160,8 @@ impl Api {
             return Err(Status::failed_precondition(format!("{} {reason}", row.name)));
         }
         let note = self.note_on(&setting);
-        self.submit(&Command::Configure(setting)).await?;
-        Ok(SetResponse { value: (row.show)(&Settings::of(&self.client.view())?), note })
+        self.member.submit(&Command::Configure(setting)).await?;
+        Ok(SetResponse { value: (row.show)(&Settings::of(&self.member.client.view())?), note })
     }
 
     fn note_on(&self, setting: &Setting) -> Option<String> {
@@ -168,19 +175,21 @@ impl Api {
                 "no voter is in region {region}, so the leader stays where it is: start one with `--region {region}`"
             )),
             &Setting::ReadLeaseMillis(millis) => {
-let delay = self.client.timeouts().failover_delay(Duration::from_millis(millis.into()));
-(!delay.is_zero()).then(|| format!("failover is slower by up to {delay:?}: the lease outlasts the election timeout"))
-}
+                let delay = self.member.client.timeouts().failover_delay(Duration::from_millis(millis.into()));
+                (!delay.is_zero()).then(|| {
+                    format!("failover is slower by up to {delay:?}: the lease outlasts the election timeout")
+                })
+            }
             _ => None,
         }
     }
 
     fn has_voter_in(&self, region: &Region) -> bool {
-        let mut voters = self.client.members().into_iter().filter(|member| !member.is_learner);
-        voters.any(|voter| self.client.region(voter.id).as_deref() == Some(region.as_str()))
+        let mut voters = self.member.client.members().into_iter().filter(|member| !member.is_learner);
+        voters.any(|voter| self.member.client.region(voter.id).as_deref() == Some(region.as_str()))
     }
 
     fn has_spare(&self) -> bool {
-        self.client.members().iter().any(|member| self.client.is_spare(member.id))
+        self.member.client.members().iter().any(|member| self.member.client.is_spare(member.id))
     }
 }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use prost::{Message, Oneof};
 use tonic::Status;
 
-use crate::api::Api;
+use crate::api::backend::Backend;
 use crate::api::errors::shards as errors;
 use crate::api::grpc::repeated::Bounded;
+use crate::api::member::Member;
 use crate::node::shards::Shards;
 use crate::node::shards::report::ClusterReport;
 use crate::raft::NodeId;
@@ -80,17 +81,22 @@ fn group(number: u32) -> Result<GroupId, Status> {
     u16::try_from(number).map(GroupId).map_err(|_| errors::no_such_group(number))
 }
 
-impl Api {
+pub(crate) struct ShardsService {
+    pub(crate) member: Arc<Member>,
+    pub(crate) backend: Backend,
+}
+
+impl ShardsService {
     fn sharded(&self) -> Result<&Arc<Shards>, Status> {
-        self.shards.as_ref().ok_or_else(errors::not_sharded)
+        self.backend.shards().ok_or_else(errors::not_sharded)
     }
 
-    pub(crate) async fn list_shards(&self) -> Result<ClusterReport, Status> {
+    pub(crate) async fn list(&self) -> Result<ClusterReport, Status> {
         self.sharded()?.report().await.ok_or_else(errors::no_map)
     }
 
     fn member_named(&self, name: &str) -> Result<NodeId, Status> {
-        let members = self.client.members();
+        let members = self.member.client.members();
         let by_name = members.iter().find(|member| !name.is_empty() && member.note.name == name);
         let found = by_name.or_else(|| members.iter().find(|member| format!("{:x}", member.id) == name));
         found.map(|member| member.id).ok_or_else(|| errors::no_such_member(name))
@@ -104,8 +110,9 @@ impl Api {
         let (states, mut running) = (shards.states_of_members().await, Vec::new());
         let map = shards.map();
         let has_replicas = |id| map.as_ref().is_some_and(|map| map.groups_at(id).next().is_some());
-        for member in self.client.members().into_iter().filter(|member| !excluded.contains(&member.id)) {
-            let is_reserved = self.client.is_spare(member.id) && !has_replicas(member.id);
+        for member in self.member.client.members().into_iter().filter(|member| !excluded.contains(&member.id))
+        {
+            let is_reserved = self.member.client.is_spare(member.id) && !has_replicas(member.id);
             if states.contains_key(&member.id) && !is_reserved {
                 running.push(member.id);
             }
@@ -113,7 +120,7 @@ impl Api {
         Ok(running)
     }
 
-    pub(crate) async fn change_shards(&self, request: ChangeRequest) -> Result<ChangeResponse, Status> {
+    pub(crate) async fn change(&self, request: ChangeRequest) -> Result<ChangeResponse, Status> {
         let shards = self.sharded()?;
         let map =
             shards.current_map().await.map_err(crate::api::errors::failed)?.ok_or_else(errors::no_map)?;
@@ -121,7 +128,7 @@ impl Api {
         let change = match action {
             Action::Add(()) => {
                 let members = self.running_members(shards, "").await?;
-                let needed = REPLICAS.min(self.client.members().len());
+                let needed = REPLICAS.min(self.member.client.members().len());
                 if members.len() < needed {
                     return Err(errors::too_few_running(members.len(), needed));
                 }
@@ -143,7 +150,7 @@ impl Api {
                     !members.contains(&id) && !without.split(',').any(is_excluded)
                 };
                 let has_replicas = |id| map.groups.values().any(|placement| placement.replicas.contains(&id));
-                let mut listed = self.client.members().into_iter();
+                let mut listed = self.member.client.members().into_iter();
                 if let Some(down) = listed.find(|member| is_down(member.id) && has_replicas(member.id)) {
                     return Err(errors::member_is_down(&down.note.name));
                 }
@@ -158,20 +165,6 @@ impl Api {
                 let changed =
                     shards.current_map().await.ok().flatten().ok_or_else(errors::unconfirmed_change)?;
                 Ok(ChangeResponse { version: changed.version, group: added })
-            }
-        }
-    }
-
-    /// Refuses to remove a member that still holds replicas.
-    pub(crate) async fn check_holds_no_replica(&self, member: NodeId) -> Result<(), Status> {
-        let Some(shards) = &self.shards else { return Ok(()) };
-        let map = shards.current_map().await.map_err(crate::api::errors::failed)?;
-        match map.map_or(0, |map| map.groups_at(member).count()) {
-            0 => Ok(()),
-            count => {
-                let listed = self.client.members().into_iter().find(|listed| listed.id == member);
-                let name = listed.map(|listed| listed.note.name).filter(|name| !name.is_empty());
-                Err(errors::holds_replicas(&name.unwrap_or_else(|| format!("{member:x}")), count))
             }
         }
     }

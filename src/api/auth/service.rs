@@ -2,26 +2,24 @@
 
 use std::sync::Arc;
 
-use http::{Request, Response};
 use tokio::task::spawn_blocking;
-use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::passwords::random_bytes;
-use super::{caller, now, require};
+use super::{AuthService, now};
 use crate::api::errors::auth::{
     hashed_password, no_permission_given, not_copied, unconfirmed_password, verify_only,
 };
-use crate::api::grpc::RequestBody;
 use crate::api::grpc::repeated::Bounded;
+use crate::api::member::caller;
 use crate::api::messages::ResponseHeader;
-use crate::api::{Api, errors, proto};
+use crate::api::{errors, proto};
 use crate::auth::{Access, Accounts, AuthError, Change, Command, Need, Permission, Secret, Summary, User};
 use crate::kv::{Revision, View};
 use crate::machine::Outcome;
 
 /// The start of the paths of all its methods.
-pub(in crate::api) const SERVICE: &str = "/etcdserverpb.Auth/";
+const SERVICE: &str = "/etcdserverpb.Auth/";
 
 /// What a login depends on, from one view.
 struct LoginState {
@@ -32,7 +30,7 @@ struct LoginState {
 
 /// A request that is decoded later. One type for all methods keeps the generic code of a call from being repeated.
 #[derive(Default)]
-struct Encoded(Vec<u8>);
+pub(crate) struct Encoded(Vec<u8>);
 
 impl prost::Message for Encoded {
     fn encode_raw(&self, out: &mut impl prost::bytes::BufMut) {
@@ -90,28 +88,24 @@ const CHANGES: [&str; 11] = [
     "RoleRevokePermission",
 ];
 
-impl Api {
-    pub(in crate::api) async fn call_auth(
-        &self,
-        method: &str,
-        request: Request<RequestBody>,
-    ) -> Response<Body> {
-        if method != "Authenticate" && !READS.contains(&method) && !CHANGES.contains(&method) {
-            return Status::unimplemented(format!("dkv does not implement {SERVICE}{method}")).into_http();
-        }
-        let handle = |request: Encoded| async move {
-            match method {
-                "Authenticate" => Ok(Encoded::of(&self.authenticate(request.parse()?).await?)),
-                _ if READS.contains(&method) => self.read_accounts(method, &request).await,
-                _ => {
-                    self.require_history("authentication").await?;
-                    let header = self.change_accounts(self.change_of(method, &request).await?).await?;
-                    // The responses to all changes have only a header.
-                    Ok(Encoded::of(&proto::AuthEnableResponse { header: Some(header) }))
-                }
+impl AuthService {
+    /// The name of the method at `path`, if this service has it.
+    pub(crate) fn method(path: &str) -> Option<&str> {
+        path.strip_prefix(SERVICE)
+            .filter(|name| *name == "Authenticate" || READS.contains(name) || CHANGES.contains(name))
+    }
+
+    pub(crate) async fn call(&self, method: &str, request: Encoded) -> Result<Encoded, Status> {
+        match method {
+            "Authenticate" => Ok(Encoded::of(&self.authenticate(request.parse()?).await?)),
+            _ if READS.contains(&method) => self.read_accounts(method, &request).await,
+            _ => {
+                self.member.require_history("authentication").await?;
+                let header = self.change_accounts(self.change_of(method, &request).await?).await?;
+                // The responses to all changes have only a header.
+                Ok(Encoded::of(&proto::AuthEnableResponse { header: Some(header) }))
             }
-        };
-        self.intake.unary(request, handle).await
+        }
     }
 
     /// Without a quorum, this member's own state decides, so that an operator can still log in and save a backup. The
@@ -120,14 +114,14 @@ impl Api {
         &self,
         request: proto::AuthenticateRequest,
     ) -> Result<proto::AuthenticateResponse, Status> {
-        let mut is_current = self.catch_up().await;
+        let mut is_current = self.member.catch_up().await;
         let (summary, revision) = loop {
             self.create_token_key().await?;
             let before = self.login_state(&request.name)?;
             let checked =
                 self.passwords.check(&request.name, request.password.clone(), before.password.clone()).await;
             if !is_current && checked.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument) {
-                self.client.catch_up().await.map_err(|_| unconfirmed_password())?;
+                self.member.client.catch_up().await.map_err(|_| unconfirmed_password())?;
                 is_current = true;
             }
             // The check takes long. A token that is revoked on arrival would end its client's watches.
@@ -140,11 +134,11 @@ impl Api {
         // An RSA signature takes milliseconds.
         let token = spawn_blocking(move || tokens.sign(&request.name, &summary, now()));
         let token = token.await.map_err(|_| errors::stopped())?.ok_or_else(verify_only)?;
-        Ok(proto::AuthenticateResponse { header: Some(self.header(revision)), token })
+        Ok(proto::AuthenticateResponse { header: Some(self.member.header(revision)), token })
     }
 
     fn login_state(&self, user: &str) -> Result<LoginState, Status> {
-        let view = self.client.view();
+        let view = self.member.client.view();
         let summary = Summary::of(&view)?;
         if !summary.is_enabled {
             return Err(errors::auth_not_enabled());
@@ -155,7 +149,7 @@ impl Api {
 
     /// Creates the key that signs tokens, if it is needed and missing.
     async fn create_token_key(&self) -> Result<(), Status> {
-        let summary = self.client.accounts();
+        let summary = self.member.client.accounts();
         if summary.is_enabled && summary.token_key.bytes.is_empty() {
             self.submit_auth(&Command::TokenKey(random_bytes::<32>()?[..].into())).await?;
         }
@@ -163,9 +157,9 @@ impl Api {
     }
 
     async fn read_accounts(&self, method: &str, request: &Encoded) -> Result<Encoded, Status> {
-        let view = self.client.read().await.map_err(errors::failed)?;
-        let header = Some(self.header(view.position().revision));
-        let accounts = |need: Need<'_>| require(&view, need).and_then(|()| Ok(Accounts::of(&view)?));
+        let view = self.member.read().await?;
+        let header = Some(self.member.header(view.position().revision));
+        let accounts = |need: Need<'_>| caller::require(&view, need).and_then(|()| Ok(Accounts::of(&view)?));
         Ok(match method {
             "UserGet" => {
                 let proto::AuthUserGetRequest { name } = request.parse()?;
@@ -253,21 +247,21 @@ impl Api {
     }
 
     async fn change_accounts(&self, change: Change) -> Result<ResponseHeader, Status> {
-        let header = self.submit_auth(&Command::Change((*caller()).clone(), change)).await?;
+        let header = self.submit_auth(&Command::Change((*caller::current()).clone(), change)).await?;
         // The first login may come when the quorum is lost. If this fails, that login tries again.
-        self.catch_up().await;
+        self.member.catch_up().await;
         drop(self.create_token_key().await);
-        match &self.shards {
+        match self.backend.shards() {
             Some(shards) if !shards.copy_accounts_to_all().await => Err(not_copied()),
             _ => Ok(header),
         }
     }
 
     async fn submit_auth(&self, command: &Command) -> Result<ResponseHeader, Status> {
-        let response = self.client.submit_auth(command).await.map_err(errors::failed)?;
+        let response = self.member.client.submit_auth(command).await.map_err(errors::failed)?;
         match response.outcome {
             Outcome::Refused(refusal) => Err(refusal.into()),
-            _ => Ok(self.header(response.revision)),
+            _ => Ok(self.member.header(response.revision)),
         }
     }
 }

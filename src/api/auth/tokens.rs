@@ -49,12 +49,6 @@ pub(in crate::api) struct Tokens {
     remembered: Mutex<Remembered>,
 }
 
-impl Default for Tokens {
-    fn default() -> Tokens {
-        Tokens::new(Duration::from_secs(300), None, 0)
-    }
-}
-
 fn without_scheme(token: &[u8]) -> &[u8] {
     token.strip_prefix(b"Bearer ").unwrap_or(token)
 }
@@ -64,7 +58,7 @@ fn key_digest(key: &Secret) -> String {
 }
 
 impl Tokens {
-    pub(super) fn new(ttl: Duration, jwt: Option<Arc<Jwt>>, cluster: u64) -> Tokens {
+    pub(crate) fn new(ttl: Duration, jwt: Option<Arc<Jwt>>, cluster: u64) -> Tokens {
         Tokens { ttl, jwt, cluster: format!("{cluster:x}"), remembered: Mutex::default() }
     }
 
@@ -157,7 +151,8 @@ mod tests {
 
     #[test]
     fn a_token_needs_its_key_and_every_byte() {
-        let (tokens, key, now) = (Tokens::default(), Secret::from(&b"key"[..]), Duration::ZERO);
+        let (tokens, key, now) =
+            (Tokens::new(Duration::from_secs(300), None, 0), Secret::from(&b"key"[..]), Duration::ZERO);
         let token = sign(&tokens, &key);
         let caller = Caller::Token { user: "app".to_owned(), issued: 7 };
         assert_eq!(
@@ -176,7 +171,8 @@ mod tests {
 
     #[test]
     fn use_extends_a_token_at_one_member() {
-        let (tokens, key, at) = (Tokens::default(), Secret::from(&b"key"[..]), Duration::from_secs);
+        let (tokens, key, at) =
+            (Tokens::new(Duration::from_secs(300), None, 0), Secret::from(&b"key"[..]), Duration::from_secs);
         let token = sign(&tokens, &key);
         assert!(
             tokens.verify(&token, &key, at(299)).is_some() && tokens.verify(&token, &key, at(300)).is_none()

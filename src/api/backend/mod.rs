@@ -1,4 +1,212 @@
-//! Where the keys are.
+//! The one interface between the services and the keys.
+//!
+//! A service validates a request and encodes its reply. [`Backend`] decides where the request runs:
+//!
+//! | | [`Local`] | [`Sharded`] |
+//! |---|---|---|
+//! | the keys are in | this member's Raft group | data groups, on any members |
+//! | a read | uses a view of the store | is a transaction that a coordinator runs |
+//! | a write | is one log entry | is such a transaction too |
+//! | the cost of a write is limited | from a view, before it is proposed | by each group, when it is applied |
+//!
+//! The interface is an enum, because a trait object would allocate a future for every put and get.
+//!
+//! # Invariants
+//!
+//! * Permissions are checked against the state that an operation reads or changes.
+//! * A write that has taken effect is never refused for want of memory for its reply.
 
-pub(crate) mod local;
-pub(crate) mod sharded;
+mod local;
+mod routing;
+mod sharded;
+
+use std::sync::Arc;
+use std::vec;
+
+use tonic::Status;
+
+use self::local::Local;
+pub use self::routing::LEAST_REVISION;
+pub(crate) use self::routing::Routing;
+use self::sharded::Sharded;
+use super::errors;
+use super::grpc::budget::Share;
+use super::grpc::reply::Reply;
+use super::member::Member;
+use super::messages::ResponseHeader;
+use super::proto::CompactionRequest;
+use crate::auth::Need;
+use crate::kv::{KeyRange, LeaseId, Revision, View};
+use crate::machine::{Meta, Op, OpOutcome, Txn, TxnOutcome};
+use crate::node::SharedEngine;
+use crate::node::client::Client;
+use crate::node::shards::Shards;
+use crate::raft::NodeId;
+use crate::shard::GroupId;
+
+/// Turns the outcome of an operation into its reply. For a large outcome it runs on another thread.
+pub(crate) trait Encode: Fn(OpOutcome, ResponseHeader) -> Reply + Send + 'static {}
+
+impl<F: Fn(OpOutcome, ResponseHeader) -> Reply + Send + 'static> Encode for F {}
+
+/// Sends a chunk of a backup, with the number of bytes that remain.
+pub(crate) type SendChunk<'a> = &'a mut dyn FnMut(&[u8], u64) -> Result<(), Status>;
+
+/// Writes a backup. It blocks its thread.
+pub(crate) type WriteBackup = Box<dyn FnOnce(SendChunk<'_>) -> Result<(), Status> + Send>;
+
+#[derive(Clone)]
+pub(crate) enum Backend {
+    Local(Local),
+    Sharded(Sharded),
+}
+
+impl Backend {
+    pub(crate) fn new(member: Arc<Member>, shards: Option<Arc<Shards>>) -> Backend {
+        match shards {
+            None => Backend::Local(Local { member }),
+            Some(shards) => Backend::Sharded(Sharded { member, shards }),
+        }
+    }
+
+    /// The error for a method that this kind of cluster does not serve.
+    pub(crate) fn unsupported(&self, method: &str) -> Option<Status> {
+        self.shards().and_then(|_| sharded::unsupported(method))
+    }
+
+    /// Runs an operation atomically, as the current caller.
+    pub(crate) async fn execute(
+        &self,
+        op: Op,
+        routing: &Routing,
+        share: &Share,
+        encode: impl Encode,
+    ) -> Result<Reply, Status> {
+        // The boxes keep the future of a put small.
+        match (self, op) {
+            (Backend::Local(local), Op::Put(put)) => local.put(put, share, encode).await,
+            (Backend::Local(local), Op::Delete(delete)) => {
+                Box::pin(local.delete(delete, share, encode)).await
+            }
+            (backend, op) => {
+                let is_single = !matches!(op, Op::Txn(_));
+                let encode = move |outcome, header| {
+                    encode(if is_single { only_outcome(outcome) } else { OpOutcome::Txn(outcome) }, header)
+                };
+                match backend {
+                    Backend::Local(local) => Box::pin(local.txn(to_txn(op), routing, share, encode)).await,
+                    Backend::Sharded(sharded) => {
+                        Box::pin(sharded.txn(to_txn(op), routing, share, encode)).await
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns a view in which the caller may read `keys`, so that a reply of any size can be streamed from it. Returns
+    /// `None` if no single store has all keys.
+    pub(crate) async fn view(
+        &self,
+        keys: &KeyRange,
+        routing: &Routing,
+    ) -> Result<Option<Arc<SharedEngine>>, Status> {
+        match self {
+            Backend::Local(local) => local.view(Need::Read(keys), routing).await.map(Some),
+            Backend::Sharded(_) => Ok(None),
+        }
+    }
+
+    /// Revokes a lease, and returns the revision after that.
+    pub(crate) async fn revoke(&self, id: LeaseId, share: &Share) -> Result<Revision, Status> {
+        match self {
+            Backend::Local(local) => local.revoke(id, share).await,
+            Backend::Sharded(_) => Err(errors::shards::no_leases()),
+        }
+    }
+
+    /// Compacts the history, and returns the revision for the reply.
+    pub(crate) async fn compact(
+        &self,
+        request: &CompactionRequest,
+        routing: &Routing,
+    ) -> Result<Revision, Status> {
+        match self {
+            Backend::Local(local) => local.compact(request).await,
+            Backend::Sharded(sharded) => sharded.compact(request, routing).await,
+        }
+    }
+
+    /// This member's store of the keys that a hash covers.
+    pub(crate) async fn view_for_hash(&self, routing: &Routing) -> Result<SharedEngine, Status> {
+        match self {
+            Backend::Local(local) => Ok(local.member.client.view()),
+            Backend::Sharded(sharded) => sharded.view_for_hash(routing).await,
+        }
+    }
+
+    /// Begins a backup of all keys. Also returns the revision for its replies.
+    pub(crate) fn backup(&self) -> Result<(WriteBackup, Revision), Status> {
+        match self {
+            Backend::Local(local) => local.backup(),
+            Backend::Sharded(sharded) => Ok((sharded.backup(), Revision(0))),
+        }
+    }
+
+    /// Refuses to remove a member that still holds replicas of data groups.
+    pub(crate) async fn check_removable(&self, member: NodeId) -> Result<(), Status> {
+        match self {
+            Backend::Local(_) => Ok(()),
+            Backend::Sharded(sharded) => sharded.check_holds_no_replica(member).await,
+        }
+    }
+
+    /// The Raft groups that run on this member. In a sharded cluster they have numbers, and the meta group is first.
+    pub(crate) fn local_groups(&self) -> Vec<(Option<GroupId>, Client)> {
+        match self {
+            Backend::Local(local) => vec![(None, local.member.client.clone())],
+            Backend::Sharded(Sharded { member, shards }) => {
+                let replicas = shards
+                    .replicas()
+                    .into_iter()
+                    .map(|(group, client)| (Some(group), Client::clone(&client)));
+                [(Some(GroupId::META), member.client.clone())].into_iter().chain(replicas).collect()
+            }
+        }
+    }
+
+    /// The data groups of a sharded cluster, for the calls that report on them or manage them.
+    pub(crate) fn shards(&self) -> Option<&Arc<Shards>> {
+        if let Backend::Sharded(sharded) = self { Some(&sharded.shards) } else { None }
+    }
+}
+
+/// The revision that a request names. Zero and negative numbers mean the latest one.
+pub(crate) fn named_revision(number: i64) -> Option<Revision> {
+    (number > 0).then_some(Revision(number.cast_unsigned()))
+}
+
+/// The revision that a read sees in `view`: the one it names if the history has it, or else the latest.
+pub(crate) fn readable(view: &SharedEngine, named: Option<Revision>) -> Result<Revision, Status> {
+    let latest = view.position().revision;
+    let Some(named) = named else { return Ok(latest) };
+    Meta::of(view)?.check_read(named, latest)?;
+    Ok(named)
+}
+
+fn to_txn(op: Op) -> Txn {
+    if let Op::Txn(txn) = op {
+        txn
+    } else {
+        Txn { compares: Vec::new(), then: vec![op], otherwise: Vec::new() }
+    }
+}
+
+fn only_outcome(TxnOutcome { outcomes, .. }: TxnOutcome) -> OpOutcome {
+    let [outcome] = outcomes.try_into().expect("the transaction has one operation");
+    outcome
+}
+
+/// A new etcd counts as compacted at revision -1, so it accepts 0 once.
+fn compaction_revision(request: &CompactionRequest) -> Result<Revision, Status> {
+    u64::try_from(request.revision).map(Revision).map_err(|_| errors::compacted())
+}

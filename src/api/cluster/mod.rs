@@ -1,28 +1,32 @@
-//! etcd's `Cluster` service and `MoveLeader`. Every member accepts membership changes.
+//! etcd's `Cluster` service. Every member accepts membership changes.
 //!
 //! A member that is added as a voter is a learner, and is listed as one, until it has caught up.
+
+use std::sync::Arc;
 
 use http::Uri;
 use tonic::Status;
 
+use super::backend::Backend;
+use super::errors;
+use super::member::Member;
 use super::messages::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
-    MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, ResponseHeader,
+    self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
+    MemberUpdateRequest, ResponseHeader,
 };
-use super::{Api, errors};
 use crate::kv::Revision;
 use crate::node::client::MEMBERS_MAX;
 use crate::node::notes::Listed;
 use crate::raft::NodeId;
 
-fn wire(Listed { id, note, is_learner }: Listed) -> Member {
+fn to_proto(Listed { id, note, is_learner }: Listed) -> messages::Member {
     let (peer_urls, client_urls) = (note.peer_urls, note.client_urls);
-    Member { id: id.0, name: note.name, peer_urls, client_urls, is_learner }
+    messages::Member { id: id.0, name: note.name, peer_urls, client_urls, is_learner }
 }
 
 /// URLs with a host and a port and nothing after them, each once.
 fn urls(mut urls: Vec<String>) -> Result<Vec<String>, Status> {
-    let is_sound = |url: &String| {
+    let is_valid = |url: &String| {
         url.parse::<Uri>().is_ok_and(|uri| {
             let is_known = matches!(uri.scheme_str(), Some("http" | "https"));
             // `Uri` reports a missing path as "/".
@@ -32,17 +36,22 @@ fn urls(mut urls: Vec<String>) -> Result<Vec<String>, Status> {
     };
     urls.sort();
     urls.dedup();
-    if urls.is_empty() || !urls.iter().all(is_sound) { Err(errors::bad_urls()) } else { Ok(urls) }
+    if urls.is_empty() || !urls.iter().all(is_valid) { Err(errors::bad_urls()) } else { Ok(urls) }
 }
 
-impl Api {
-    fn members(&self) -> Vec<Member> {
-        self.client.members().into_iter().map(wire).collect()
+pub(crate) struct ClusterService {
+    pub(crate) member: Arc<Member>,
+    pub(crate) backend: Backend,
+}
+
+impl ClusterService {
+    fn members(&self) -> Vec<messages::Member> {
+        self.member.client.members().into_iter().map(to_proto).collect()
     }
 
     /// etcd leaves the revision out of what it says of members.
     fn cluster_header(&self) -> Option<ResponseHeader> {
-        Some(self.header(Revision(0)))
+        Some(self.member.header(Revision(0)))
     }
 
     fn list(&self) -> MemberListResponse {
@@ -51,18 +60,18 @@ impl Api {
 
     pub(crate) async fn member_list(&self, request: MemberListRequest) -> Result<MemberListResponse, Status> {
         if request.linearizable {
-            self.client.read().await.map_err(errors::failed)?;
+            self.member.read().await?;
         }
         Ok(self.list())
     }
 
     pub(crate) async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
-        if self.client.members().len() >= MEMBERS_MAX {
+        if self.member.client.members().len() >= MEMBERS_MAX {
             return Err(Status::resource_exhausted(format!(
                 "a cluster can have at most {MEMBERS_MAX} members"
             )));
         }
-        let added = self.client.add_member(urls(request.peer_urls)?, request.is_learner);
+        let added = self.member.client.add_member(urls(request.peer_urls)?, request.is_learner);
         let id = added.await.map_err(errors::denied)?;
         let members = self.members();
         let member = members.iter().find(|member| member.id == id.0).cloned();
@@ -70,13 +79,13 @@ impl Api {
     }
 
     pub(crate) async fn member_remove(&self, request: MemberRequest) -> Result<MemberListResponse, Status> {
-        self.check_holds_no_replica(NodeId(request.id)).await?;
-        self.client.remove_member(NodeId(request.id)).await.map_err(errors::denied)?;
+        self.backend.check_removable(NodeId(request.id)).await?;
+        self.member.client.remove_member(NodeId(request.id)).await.map_err(errors::denied)?;
         Ok(self.list())
     }
 
     pub(crate) async fn member_promote(&self, request: MemberRequest) -> Result<MemberListResponse, Status> {
-        self.client.promote_member(NodeId(request.id)).await.map_err(errors::denied)?;
+        self.member.client.promote_member(NodeId(request.id)).await.map_err(errors::denied)?;
         Ok(self.list())
     }
 
@@ -84,13 +93,8 @@ impl Api {
         &self,
         request: MemberUpdateRequest,
     ) -> Result<MemberListResponse, Status> {
-        let updated = self.client.update_member(NodeId(request.id), urls(request.peer_urls)?);
+        let updated = self.member.client.update_member(NodeId(request.id), urls(request.peer_urls)?);
         updated.await.map_err(errors::denied)?;
         Ok(self.list())
-    }
-
-    pub(crate) async fn move_leader(&self, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
-        self.client.move_leader(NodeId(request.target_id)).await.map_err(errors::not_moved)?;
-        Ok(MoveLeaderResponse { header: self.cluster_header() })
     }
 }

@@ -4,19 +4,15 @@
 pub(crate) mod auth;
 pub(crate) mod shards;
 
-use ::http::{Request, Response, StatusCode};
-use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::backend::local::estimate::WRITE_REPLY_BYTES_MAX;
-use super::backend::local::visits::{EXTRA_VISITS_MAX, FREE_VISITS};
-use super::grpc::budget::CONNECTION_RESERVED_BYTES;
-use super::grpc::reply::REPLY_BYTES_MAX;
-use super::is_grpc;
-use super::kv::range::LISTED_KEY_BYTES;
-use super::web::probes as http;
+use super::limits::{
+    CONNECTION_RESERVED_BYTES, EXTRA_VISITS_MAX, FREE_VISITS, LISTED_KEY_BYTES, REPLY_BYTES_MAX,
+    WRITE_REPLY_BYTES_MAX,
+};
 use crate::kv::{EngineError, Refusal};
 use crate::node::membership::Denial;
+use crate::node::monitor::integrity::{Corrupt, REMEDY};
 use crate::replica::Failure;
 use crate::{machine, raft};
 
@@ -43,16 +39,6 @@ pub(crate) fn code_name(code: Code) -> &'static str {
     }
 }
 
-/// To whoever comes with plain text to a port that speaks TLS. Of a call this makes an error of the client's, which he does not
-/// repeat.
-pub(crate) fn speaks_tls<B>(request: &Request<B>) -> Response<Body> {
-    let text = "this port requires TLS: use an https:// endpoint and pass the CA with --cacert";
-    if is_grpc(request) {
-        return Status::failed_precondition(text).into_http();
-    }
-    http::text(StatusCode::BAD_REQUEST, http::TEXT, format!("{text}\n"))
-}
-
 /// The member knows of no leader.
 pub(crate) fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
@@ -66,6 +52,11 @@ pub(crate) fn starting() -> Status {
 /// The caller of a watch stream is no longer valid. Clients log in before they open the next stream.
 pub(crate) fn login_outdated() -> Status {
     Status::unavailable("the users have changed: log in again, and watch from the last revision received")
+}
+
+/// etcd's error, followed by the cause and the remedy.
+pub(crate) fn corrupt(alarm: Corrupt) -> Status {
+    Status::data_loss(format!("etcdserver: corrupt cluster: {alarm}. {REMEDY}"))
 }
 
 /// The member is stopping.

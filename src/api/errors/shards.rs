@@ -5,9 +5,11 @@ use std::fmt::Display;
 use tonic::Status;
 
 use super::failed;
-use crate::api::backend::sharded::PINNED_GROUP;
 use crate::replica::Failure;
 use crate::shard::{GroupId, REQUEST_BYTES_MAX, TxnError};
+
+/// The metadata that limits a call to one group, in decimal digits.
+pub(crate) const PINNED_GROUP: &str = "dkv-shard";
 
 pub(crate) const WATCH_SPANS_GROUPS: &str = "a sharded cluster has no order of revisions across groups, so a \
      watch must cover one key or one {tag} prefix: use `dkv watch`, which merges the groups, or watch each group with \

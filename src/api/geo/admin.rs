@@ -7,8 +7,8 @@ use tonic::{Code, Status};
 
 use super::messages::{ChangeResponse, ForgetRequest, Hello, HelloPrefix, LinkRequest, UnlinkRequest};
 use super::remote::{LinkAccess, Remote, RemoteError, complete_url};
-use super::{random, refused};
-use crate::api::{Api, errors};
+use super::{GeoService, random, refused};
+use crate::api::errors;
 use crate::geo::{CLOCK_AHEAD_MAX, Command, PREFIX_BYTES_MAX, PREFIXES_MAX, Peer, Phase, Refusal, Reply};
 use crate::kv::{KeyRange, View};
 use crate::node::client::clock_micros;
@@ -116,21 +116,21 @@ async fn survey(urls: &[String], access: &LinkAccess) -> Result<(Hello, Option<S
     Ok((hello, (!silent.is_empty()).then(|| format!("warning: cannot check {}", silent.join(", ")))))
 }
 
-impl Api {
+impl GeoService {
     /// Succeeds if this cluster can have links.
     async fn require_links(&self) -> Result<(), Status> {
-        if self.shards.is_some() {
+        if self.backend.shards().is_some() {
             return Err(LinkError::Sharded("this cluster".to_owned()).into());
         }
         // Callers take `Unimplemented` to mean that the server lacks this service.
-        self.require_history("a link").await.map_err(|status| match status.code() {
+        self.member.require_history("a link").await.map_err(|status| match status.code() {
             Code::Unimplemented => Status::failed_precondition(status.message()),
             _ => status,
         })
     }
 
     async fn change_links(&self, command: &Command) -> Result<(), Status> {
-        match self.client.submit_geo(command).await.map_err(errors::failed)? {
+        match self.member.client.submit_geo(command).await.map_err(errors::failed)? {
             Reply::Refused(refusal @ (Refusal::NotLinked | Refusal::NotReplicated | Refusal::Busy)) => {
                 Err(Status::failed_precondition(format!("{refusal}: see `dkv geo status`")))
             }
@@ -142,16 +142,17 @@ impl Api {
     /// This cluster's id, which it gets now if it has none.
     async fn identify(&self) -> Result<u64, Status> {
         self.require_links().await?;
-        if self.client.geo().id == 0 {
+        if self.member.client.geo().id == 0 {
             self.change_links(&Command::Identify(random())).await?;
         }
-        Ok(self.client.geo().id)
+        Ok(self.member.client.geo().id)
     }
 
-    pub(super) async fn hello(&self) -> Result<Hello, Status> {
-        let is_sharded = self.shards.is_some();
+    pub(crate) async fn hello(&self) -> Result<Hello, Status> {
+        let is_sharded = self.backend.shards().is_some();
         let id = if is_sharded { 0 } else { self.identify().await? };
-        let spaces = self.client.geo().spaces.into_iter().filter(|space| space.phase != Phase::Forgetting);
+        let spaces =
+            self.member.client.geo().spaces.into_iter().filter(|space| space.phase != Phase::Forgetting);
         let prefixes = spaces.map(|space| HelloPrefix {
             prefix: String::from_utf8_lossy(&space.prefix).into_owned(),
             peers: space.links.iter().map(|link| link.peer).collect(),
@@ -159,7 +160,7 @@ impl Api {
         Ok(Hello { id, clock: clock_micros(), is_sharded, prefixes: prefixes.collect() })
     }
 
-    pub(super) async fn link(&self, request: LinkRequest) -> Result<ChangeResponse, Status> {
+    pub(crate) async fn link(&self, request: LinkRequest) -> Result<ChangeResponse, Status> {
         let urls = validate(&request, self.link_access.tls.is_some())?;
         let (LinkRequest { name, prefixes, .. }, own_id) = (request, self.identify().await?);
         let (other, note) = survey(&urls, &self.link_access).await?;
@@ -184,8 +185,10 @@ impl Api {
                 "data flows once you have run `dkv geo link` on {name} too, with the same prefixes"
             ));
         }
-        for prefix in prefixes.iter().filter(|prefix| self.client.geo().space(prefix.as_bytes()).is_none()) {
-            let (view, keys) = (self.client.view(), KeyRange::From(prefix.as_bytes().into()));
+        for prefix in
+            prefixes.iter().filter(|prefix| self.member.client.geo().space(prefix.as_bytes()).is_none())
+        {
+            let (view, keys) = (self.member.client.view(), KeyRange::From(prefix.as_bytes().into()));
             if view.range(&keys).next().transpose()?.is_some_and(|kv| kv.key.starts_with(prefix.as_bytes())) {
                 notes.push(format!("warning: the existing keys under {prefix:?} lose against any write or delete of the same key in {name}"));
             }
@@ -195,19 +198,19 @@ impl Api {
         Ok(ChangeResponse { prefixes, notes })
     }
 
-    pub(super) async fn unlink(
+    pub(crate) async fn unlink(
         &self,
         UnlinkRequest { name, prefix }: UnlinkRequest,
     ) -> Result<ChangeResponse, Status> {
         self.require_links().await?;
-        self.client.read().await.map_err(errors::failed)?;
-        let linked = self.client.link_statuses().into_iter().filter(|link| link.name == name);
+        self.member.read().await?;
+        let linked = self.member.client.link_statuses().into_iter().filter(|link| link.name == name);
         let prefixes =
             prefix.clone().map_or_else(|| linked.map(|link| link.prefix).collect(), |one| vec![one]);
         let mut notes =
             vec![format!("run `dkv geo unlink` on {name} too, or it keeps tombstones for this cluster")];
         self.change_links(&Command::Unlink { name, prefix: prefix.map(|one| one.as_bytes().into()) }).await?;
-        if self.client.geo().spaces.iter().any(|space| space.links.is_empty()) {
+        if self.member.client.geo().spaces.iter().any(|space| space.links.is_empty()) {
             notes.push(
                 "a prefix without links keeps its tombstones until you run `dkv geo forget`".to_owned(),
             );
@@ -215,7 +218,7 @@ impl Api {
         Ok(ChangeResponse { prefixes, notes })
     }
 
-    pub(super) async fn forget(
+    pub(crate) async fn forget(
         &self,
         ForgetRequest { prefix }: ForgetRequest,
     ) -> Result<ChangeResponse, Status> {

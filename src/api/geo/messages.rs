@@ -133,42 +133,42 @@ pub(crate) struct StampedKey {
 
 /// What a cluster tells another before they are linked.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Hello {
+pub(crate) struct Hello {
     #[prost(uint64, tag = "1")]
-    pub(super) id: u64,
+    pub(crate) id: u64,
     /// The member's time in microseconds since 1970.
     #[prost(uint64, tag = "2")]
-    pub(super) clock: u64,
+    pub(crate) clock: u64,
     #[prost(bool, tag = "3")]
-    pub(super) is_sharded: bool,
+    pub(crate) is_sharded: bool,
     #[prost(message, repeated, tag = "4")]
-    pub(super) prefixes: Vec<HelloPrefix>,
+    pub(crate) prefixes: Vec<HelloPrefix>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct HelloPrefix {
+pub(crate) struct HelloPrefix {
     #[prost(string, tag = "1")]
-    pub(super) prefix: String,
+    pub(crate) prefix: String,
     /// The ids of the clusters to which it is linked.
     #[prost(uint64, repeated, tag = "2")]
-    pub(super) peers: Vec<u64>,
+    pub(crate) peers: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct PullRequest {
+pub(crate) struct PullRequest {
     /// An encoded [`Pull`](crate::geo::Pull).
     #[prost(bytes = "vec", tag = "1")]
-    pub(super) pull: Vec<u8>,
+    pub(crate) pull: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Pulled {
+pub(crate) struct Pulled {
     /// An encoded [`Batch`](crate::geo::Batch).
     #[prost(bytes = "vec", tag = "1")]
-    pub(super) batch: Vec<u8>,
+    pub(crate) batch: Vec<u8>,
     /// When the batch was read, in microseconds since 1970.
     #[prost(uint64, tag = "2")]
-    pub(super) clock: u64,
+    pub(crate) clock: u64,
 }
 
 impl Bounded for UnlinkRequest {}

@@ -38,8 +38,8 @@ pub(crate) struct LinkTls {
 /// What this member presents to other clusters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LinkAccess {
-    pub(super) tls: Option<LinkTls>,
-    pub(super) user: Option<UserFile>,
+    pub(crate) tls: Option<LinkTls>,
+    pub(crate) user: Option<UserFile>,
 }
 
 /// Why a member of another cluster is of no use.

@@ -9,10 +9,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
 
 use super::messages::{PullRequest, Pulled};
-use super::refused;
 use super::remote::SILENCE_MAX;
+use super::{GeoService, refused};
+use crate::api::errors;
 use crate::api::grpc::stream::Writer;
-use crate::api::{Api, auth, errors};
+use crate::api::member::caller;
 use crate::auth::Need;
 use crate::codec::{from_bytes, to_bytes};
 use crate::geo::{LINKS_MAX, PREFIXES_MAX, Pull, Refusal, Shipped, read_batch};
@@ -21,14 +22,14 @@ use crate::node::client::clock_micros;
 use crate::node::monitor::links::HEARTBEAT;
 
 /// How many streams a member serves. Each may hold two batches, and that of a cut link stays until a ping fails.
-pub(in crate::api) const PULLS_MAX: usize = 4 * LINKS_MAX * PREFIXES_MAX;
+pub(crate) const PULLS_MAX: usize = 4 * LINKS_MAX * PREFIXES_MAX;
 
 /// How long changes gather after a batch. Each batch costs the other cluster a log entry.
 const COALESCE: Duration = Duration::from_millis(10);
 
-impl Api {
-    pub(super) async fn serve_pull(
-        self: Arc<Api>,
+impl GeoService {
+    pub(crate) async fn pull(
+        self: Arc<Self>,
         request: PullRequest,
         memory: OwnedSemaphorePermit,
         writer: Writer,
@@ -51,16 +52,16 @@ impl Api {
 
     /// Fails if this member is cut off or lags behind its cluster. Its heartbeats would hide that changes are missing.
     async fn confirm_current(&self) -> Result<(), Status> {
-        self.client.standing().leader.ok_or_else(errors::no_leader)?;
-        let read = timeout(SILENCE_MAX, self.client.read()).await.map_err(|_| errors::no_leader())?;
+        self.member.client.standing().leader.ok_or_else(errors::no_leader)?;
+        let read = timeout(SILENCE_MAX, self.member.client.read()).await.map_err(|_| errors::no_leader())?;
         read.map(drop).map_err(errors::failed)
     }
 
     async fn send_batches(&self, mut pull: Pull, writer: &Writer) -> Result<(), Status> {
         let mut heartbeat = Instant::now();
-        while self.client.role().knows_leader {
-            let (view, clock) = (self.client.view(), clock_micros());
-            auth::require(&view, Need::Root)?;
+        while self.member.client.role().knows_leader {
+            let (view, clock) = (self.member.client.view(), clock_micros());
+            caller::require(&view, Need::Root)?;
             let applied = view.position().applied;
             let read = writer.share().walk(&view, true, move |view| {
                 read_batch::<Shipped>(view, &pull)?.map_err(|refusal| explain(&refusal))
@@ -75,8 +76,11 @@ impl Api {
             if batch.is_complete {
                 sleep(COALESCE).await;
                 drop(
-                    timeout_at(heartbeat, self.client.view_where(|view| view.position().applied != applied))
-                        .await,
+                    timeout_at(
+                        heartbeat,
+                        self.member.client.view_where(|view| view.position().applied != applied),
+                    )
+                    .await,
                 );
             } else {
                 yield_now().await;

@@ -10,26 +10,20 @@ use tonic::Status;
 use super::messages::{
     GeoStatus, GeoStatusRequest, LinkStatus, PrefixStatus, StampedKey, StampsRequest, StampsResponse,
 };
-use super::refused;
+use super::{GeoService, refused};
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::Reply;
 use crate::api::grpc::walk::Walk;
-use crate::api::kv::range::{SHORT_BYTES, SHORT_KEYS};
-use crate::api::{Api, errors};
+use crate::api::limits::{SHORT_BYTES, SHORT_KEYS};
 use crate::geo::{Change, Phase, Refusal, State, Version, versions};
 use crate::kv::{KeyRange, View};
 
 /// How long a follower waits for the leader's view of the links.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Api {
-    pub(super) async fn geo_status(
-        &self,
-        request: GeoStatusRequest,
-        share: Arc<Share>,
-    ) -> Result<Reply, Status> {
-        let view =
-            if request.hash { self.client.read().await.map_err(errors::failed)? } else { self.client.view() };
+impl GeoService {
+    pub(crate) async fn status(&self, request: GeoStatusRequest, share: Arc<Share>) -> Result<Reply, Status> {
+        let view = if request.hash { self.member.read().await? } else { self.member.client.view() };
         let (state, mut prefixes) = (State::of(&view)?, Vec::new());
         for space in state.spaces {
             let prefix = String::from_utf8_lossy(&space.prefix).into_owned();
@@ -51,22 +45,23 @@ impl Api {
                 keys,
             });
         }
-        let mut links = self.client.link_statuses();
-        if !links.is_empty() && !self.client.role().is_leader {
+        let mut links = self.member.client.link_statuses();
+        if !links.is_empty() && !self.member.client.role().is_leader {
             links = self.links_at_leader().await.unwrap_or(links);
         }
         Ok(Reply::of(&GeoStatus { id: format!("{:016x}", state.id), prefixes, links }))
     }
 
     async fn links_at_leader(&self) -> Option<Vec<LinkStatus>> {
-        let id = self.client.standing().leader?;
-        let leader = self.contact(self.client.members().into_iter().find(|member| member.id == id)?);
+        let id = self.member.client.standing().leader?;
+        let leader =
+            self.member.contact(self.member.client.members().into_iter().find(|member| member.id == id)?);
         let mut status = timeout(LEADER_TIMEOUT, leader.status()).await.ok()?.ok()?;
         serde_json::from_value(status.get_mut("links")?.take()).ok()
     }
 
-    pub(super) async fn stamps(&self, request: StampsRequest, share: Arc<Share>) -> Result<Reply, Status> {
-        let view = self.client.read().await.map_err(errors::failed)?;
+    pub(crate) async fn stamps(&self, request: StampsRequest, share: Arc<Share>) -> Result<Reply, Status> {
+        let view = self.member.read().await?;
         State::of(&view)?.space(request.prefix.as_bytes()).ok_or_else(|| refused(&Refusal::NotReplicated))?;
         let reply = Reply::of(&share.walk(&view, true, move |view| page(view, &request)).await?);
         let reservation = share.reserve(reply.remaining()).await?;

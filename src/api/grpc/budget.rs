@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::api::errors;
+use crate::api::limits::{CONNECTION_RESERVED_BYTES, CONNECTION_STREAMS, RequestLimits};
 
 /// A reply of up to this size is small. A larger one is sent in pieces of this size.
 pub(crate) const PIECE_BYTES: usize = 32 << 10;
@@ -31,7 +32,6 @@ const MEMBER_PIECES: usize = (64 << 20) / PIECE_BYTES;
 const CONNECTION_PIECES: usize = (8 << 20) / PIECE_BYTES;
 
 const MEMBER_RESERVED_BYTES: usize = 256 << 20;
-pub(crate) const CONNECTION_RESERVED_BYTES: usize = 128 << 20;
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 const MEMBER_LINE_BYTES: usize = 256 << 20;
@@ -40,7 +40,6 @@ const MEMBER_TURNS: usize = 8;
 const CONNECTION_TURNS: usize = 2;
 
 const MEMBER_STREAMS: usize = 32_768;
-pub(crate) const CONNECTION_STREAMS: usize = 2048;
 
 fn semaphore(permits: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(permits))
@@ -65,7 +64,7 @@ pub(crate) struct Budget {
 
 impl Default for Budget {
     fn default() -> Budget {
-        Budget::new(crate::api::RequestLimits::DEFAULT.record_bytes())
+        Budget::new(RequestLimits::DEFAULT.record_bytes())
     }
 }
 

@@ -9,8 +9,8 @@ use http::Request;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
+use super::counters::{Calls, Method};
 use super::retries::Retries;
-use crate::api::web::metrics::{Calls, Method};
 
 pub(crate) struct Call {
     calls: Arc<Calls>,

@@ -6,7 +6,6 @@ use std::time::{Duration, SystemTime};
 
 use tonic::Code;
 
-use crate::api::web::metrics::probes::Probes;
 use crate::node::metrics::{Counter, Times};
 
 /// The methods whose series exist from the start, so that `rate` sees their first call and their first failure.
@@ -91,7 +90,6 @@ pub(crate) struct Calls {
     others: Mutex<BTreeMap<String, Arc<Method>>>,
     pub(crate) received_bytes: Counter,
     pub(crate) sent_bytes: Counter,
-    pub(crate) probes: Probes,
     /// When the server started.
     pub(crate) start: SystemTime,
 }
@@ -103,7 +101,6 @@ impl Default for Calls {
             others: Mutex::default(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
-            probes: Probes::default(),
             start: SystemTime::now(),
         }
     }

@@ -35,25 +35,23 @@ use tonic::body::Body;
 
 use self::budget::{Budget, Share};
 use self::call::Call;
+use self::counters::Calls;
 use self::repeated::Bounded;
 use self::reply::{PREFIX_BYTES, Reply};
 use self::sender::Sender;
 use super::errors;
 use super::geo::messages::STAMP_HEADER;
 use super::limits::RequestLimits;
-use super::web::metrics::Calls;
-
-/// The default size of the largest request, as in etcd.
-pub(crate) const REQUEST_BYTES_MAX: usize = 3 << 19;
+use super::member::caller;
 
 /// What all requests hold together until they are answered.
 const REQUESTS_BYTES_MAX: usize = 256 << 20;
 
-/// A part of that which only small requests may use, so that large ones that never end do not keep everybody out.
+/// A part of that which only small requests may use, so that unfinished large ones cannot lock out all clients.
 const RESERVED_BYTES: usize = REQUESTS_BYTES_MAX / 4;
 const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
-/// In so much time the whole of a request must have arrived.
+/// The time in which a whole request must arrive.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a refusal waits for the rest of its request.
@@ -70,10 +68,10 @@ const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 /// The gRPC messages of a request: from a connection, or from the JSON gateway.
 pub(crate) type RequestBody = Either<Incoming, BoxBody<Bytes, Status>>;
 
-/// Where calls come in.
+/// Reads requests within the limits of a member, and runs their handlers.
 pub(crate) struct Intake {
-    /// Room for requests, in bytes.
-    room: Arc<Semaphore>,
+    /// Has a permit for each byte that requests can still use.
+    memory: Arc<Semaphore>,
     pub(crate) budget: Arc<Budget>,
     pub(crate) calls: Arc<Calls>,
     pub(crate) limits: RequestLimits,
@@ -87,8 +85,8 @@ impl Default for Intake {
 
 impl Intake {
     pub(crate) fn new(limits: RequestLimits) -> Intake {
-        let room = Arc::new(Semaphore::new(REQUESTS_BYTES_MAX));
-        Intake { room, budget: Arc::new(Budget::new(limits.record_bytes())), calls: Arc::default(), limits }
+        let memory = Arc::new(Semaphore::new(REQUESTS_BYTES_MAX));
+        Intake { memory, budget: Arc::new(Budget::new(limits.record_bytes())), calls: Arc::default(), limits }
     }
 
     pub(crate) fn request_bytes_max(&self) -> usize {
@@ -165,7 +163,7 @@ impl Intake {
     ) -> Result<(I, OwnedSemaphorePermit), Status> {
         let read = timeout(REQUEST_TIMEOUT, self.read(body)).await.map_err(|_| errors::request_late())?;
         let decoded = read.and_then(|(bytes, held)| Ok((message(&bytes)?, held)))?;
-        super::auth::admit().await.map(|()| decoded)
+        caller::admit().await.map(|()| decoded)
     }
 
     /// The bytes of a request, and their part of the memory for requests.
@@ -174,7 +172,7 @@ impl Intake {
         let mut held = self.hold(0, 0)?;
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|_| errors::request_cancelled())?;
-            // Of what follows a message nothing matters.
+            // Trailers are ignored.
             let Ok(data) = frame.into_data() else { continue };
             held.merge(self.hold(data.len(), bytes.len())?);
             bytes.extend_from_slice(&data);
@@ -186,14 +184,14 @@ impl Intake {
         Ok((bytes, held))
     }
 
-    /// Room for `count` bytes more of a request that holds `before`.
+    /// Takes memory for `count` more bytes of a request that holds `before`.
     pub(crate) fn hold(&self, count: usize, before: usize) -> Result<OwnedSemaphorePermit, Status> {
         let is_small = before + count <= SMALL_REQUEST_BYTES;
-        if !is_small && self.room.available_permits() < RESERVED_BYTES {
+        if !is_small && self.memory.available_permits() < RESERVED_BYTES {
             return Err(errors::too_many());
         }
         // A frame has at most 16 MiB.
-        Arc::clone(&self.room).try_acquire_many_owned(count as u32).map_err(|_| errors::too_many())
+        Arc::clone(&self.memory).try_acquire_many_owned(count as u32).map_err(|_| errors::too_many())
     }
 }
 
@@ -253,10 +251,21 @@ pub(crate) fn answered(body: Body) -> Response<Body> {
     response
 }
 
+/// Refuses a call before it has begun.
+pub(crate) async fn refuse(request: Request<RequestBody>, error: Status) -> Response<Body> {
+    drain(request.into_body()).await;
+    error.into_http()
+}
+
+pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(http::header::CONTENT_TYPE);
+    content_type.is_some_and(|found| found.as_bytes().starts_with(b"application/grpc"))
+}
+
 #[cfg(test)]
 impl Intake {
     /// The memory that no request holds.
     pub(crate) fn free_bytes(&self) -> usize {
-        self.room.available_permits()
+        self.memory.available_permits()
     }
 }

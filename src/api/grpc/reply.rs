@@ -12,16 +12,12 @@ use prost::{Message, encode_length_delimiter, length_delimiter_len};
 use tonic::Status;
 
 use super::budget::{PIECE_BYTES, Permit};
-use crate::api::kv::range::{SHORT_BYTES, SHORT_KEYS};
-use crate::api::kv::translate::Filter;
+use crate::api::limits::{REPLY_BYTES_MAX, SHORT_BYTES, SHORT_KEYS};
 use crate::api::{errors, messages};
 use crate::geo::Stamp;
 use crate::kv::{KeyRange, KeyValue, Revision};
 use crate::machine::{Visit, visits_at};
 use crate::node::SharedEngine;
-
-/// The largest reply, as in etcd.
-pub(crate) const REPLY_BYTES_MAX: usize = i32::MAX as usize;
 
 /// The bytes before a gRPC message: whether it is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -54,6 +50,23 @@ pub(crate) struct Scan {
     pub(crate) keys: KeyRange,
     pub(crate) filter: Filter,
     pub(crate) count: usize,
+}
+
+/// The least and the greatest revisions of the keys that a read returns. 0 is no bound.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Filter {
+    pub(crate) modified: (i64, i64),
+    pub(crate) created: (i64, i64),
+}
+
+impl Filter {
+    pub(crate) fn passes(self, KeyValue { record, .. }: &KeyValue) -> bool {
+        let within = |(least, most): (i64, i64), revision: i64| {
+            (least == 0 || revision >= least) && (most == 0 || revision <= most)
+        };
+        within(self.modified, record.mod_revision.0.cast_signed())
+            && within(self.created, record.create_revision.0.cast_signed())
+    }
 }
 
 /// A field that holds [`messages::KeyValue`]s.

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::budget::Share;
-use crate::api::kv::range::{SHORT_BYTES, SHORT_KEYS};
+use crate::api::limits::{SHORT_BYTES, SHORT_KEYS};
 use crate::kv::{EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
 use crate::machine::{Row, Table, Tables, Usage};
 use crate::node::SharedEngine;

@@ -1,58 +1,18 @@
-//! Chooses the view of the store that a read sees, and builds the reply to a range request.
-//!
-//! | read | sees | costs |
-//! |---|---|---|
-//! | linearizable (default) | every write acknowledged before it began | a round trip from the leader to a quorum |
-//! | `serializable` | this member's state, which may be stale | no round trip |
-//! | with a [minimum revision](LEAST_REVISION) | also at least that revision | a wait until this member has it |
-//!
-//! A client can read its own write from any member with a serializable read that names the write's revision.
-//!
-//! A leader that holds a read lease serves linearizable reads without the round trip. The host decides that.
+//! Builds the reply to a range request from a view of the store.
 
-use std::sync::Arc;
-
-use http::HeaderMap;
 use tonic::Status;
 
-use super::translate::{self as kv, Read};
-use crate::api::grpc::budget::{CONNECTION_RESERVED_BYTES, PIECE_BYTES, Share};
-use crate::api::grpc::reply::{REPLY_BYTES_MAX, Reply, Scan};
+use super::translate::{Read, range_response};
+use crate::api::backend::readable;
+use crate::api::errors;
+use crate::api::grpc::budget::{PIECE_BYTES, Share};
+use crate::api::grpc::reply::{Reply, Scan};
 use crate::api::grpc::walk::{Walk, kv_bytes};
-use crate::api::messages::{RangeRequest, ResponseHeader, SortTarget};
-use crate::api::{Api, auth, errors};
-use crate::auth::Need;
+use crate::api::limits::{CONNECTION_RESERVED_BYTES, LISTED_KEY_BYTES, REPLY_BYTES_MAX, SHORT_KEYS};
+use crate::api::messages::{ResponseHeader, SortTarget};
 use crate::kv::{KeyRange, KeyValue, RangeOutcome, Revision, View};
-use crate::machine::{Meta, count_at, range_at};
+use crate::machine::{count_at, range_at};
 use crate::node::SharedEngine;
-
-/// The metadata that names the revision which a read has to see, in decimal digits.
-pub const LEAST_REVISION: &str = "dkv-min-revision";
-
-/// The revision that a request has to see; the first one, which every store has, if it names none.
-pub(crate) fn least_revision(headers: &HeaderMap) -> Result<Revision, Status> {
-    let Some(value) = headers.get(LEAST_REVISION) else { return Ok(Revision::FIRST) };
-    let number = value.to_str().ok().and_then(|digits| digits.parse().ok());
-    let wrong = || {
-        Status::invalid_argument(format!("invalid {LEAST_REVISION} {value:?}: expected a decimal revision"))
-    };
-    number.map(Revision).ok_or_else(wrong)
-}
-
-/// The revision that a read sees in `view`: the one it names if the history has it, or else the latest.
-pub(crate) fn readable(view: &SharedEngine, named: Option<Revision>) -> Result<Revision, Status> {
-    let latest = view.position().revision;
-    let Some(named) = named else { return Ok(latest) };
-    Meta::of(view)?.check_read(named, latest)?;
-    Ok(named)
-}
-
-/// How many keys, and how many bytes, a worker thread handles without a pause.
-pub(crate) const SHORT_KEYS: usize = 1024;
-pub(crate) const SHORT_BYTES: u64 = 256 << 10;
-
-/// The memory for one key in a list. A store in memory shares the key and the value with the list.
-pub(crate) const LISTED_KEY_BYTES: usize = size_of::<KeyValue>();
 
 /// The result of one pass over a range, which ends as soon as the size of the reply is known.
 #[derive(Clone, Copy, Default)]
@@ -133,7 +93,7 @@ fn sorted(
 }
 
 /// The reply to a read. Keys in the store's order are encoded straight from the view. Any other order needs a list.
-async fn reply(
+pub(super) async fn reply(
     view: SharedEngine,
     read: Read,
     header: ResponseHeader,
@@ -141,7 +101,7 @@ async fn reply(
 ) -> Result<Reply, Status> {
     let (revision, shape, counted) = (readable(&view, read.revision)?, read.shape, read.clone());
     let tally = share.walk(&view, true, move |view| Tally::of(view, &counted, revision)).await?;
-    let reply = move || kv::range_response(header.clone(), tally.passed > shape.limit, tally.count);
+    let reply = move || range_response(header.clone(), tally.passed > shape.limit, tally.count);
     let Some((target, _)) = shape.order.filter(|_| tally.passed > 1) else {
         // A scan holds one value while its client reads it.
         let (count, reservation) = (tally.passed.min(shape.limit), share.reserve(tally.largest).await?);
@@ -164,68 +124,11 @@ async fn reply(
 
 /// Reads the latest value of a single key with one lookup. Returns `None` for other reads, and for a value from disk
 /// that needs a reservation.
-fn read_small_key(view: &SharedEngine, read: &Read) -> Result<Option<RangeOutcome>, Status> {
+pub(super) fn read_small_key(view: &SharedEngine, read: &Read) -> Result<Option<RangeOutcome>, Status> {
     let (KeyRange::One(key), None, false) = (&read.range.keys, read.revision, read.range.count_only) else {
         return Ok(None);
     };
     let kvs = Vec::from_iter(view.get(key)?);
     let is_small = !view.is_on_disk() || kvs.iter().all(|kv| kv_bytes(kv) <= PIECE_BYTES);
     Ok(is_small.then_some(RangeOutcome { count: kvs.len() as u64, more: false, kvs }))
-}
-
-impl Api {
-    pub(crate) async fn range(
-        &self,
-        request: RangeRequest,
-        least: Result<Revision, Status>,
-        share: Arc<Share>,
-    ) -> Result<Reply, Status> {
-        let read = Read::of(&request)?;
-        let view = self.seen(request.serializable, least?).await?;
-        auth::require(&*view, Need::Read(&read.range.keys))?;
-        let header = self.header(view.position().revision);
-        if let Some(found) = read_small_key(&view, &read)? {
-            return Ok(read.shape.answer(found, header));
-        }
-        Box::pin(reply(Arc::unwrap_or_clone(view), read, header, &share)).await
-    }
-
-    /// The store that a read sees.
-    pub(crate) async fn seen(
-        &self,
-        is_serializable: bool,
-        least: Revision,
-    ) -> Result<Arc<SharedEngine>, Status> {
-        if !is_serializable {
-            self.client.catch_up().await.map_err(errors::failed)?;
-        }
-        if let Some(view) = Some(self.client.latest()).filter(|view| view.position().revision >= least) {
-            return Ok(view);
-        }
-        Box::pin(self.client.view_after(least)).await.map(Arc::new).ok_or_else(|| {
-            let latest = self.client.view().position().revision.0;
-            errors::behind(latest, least.0)
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_revision_is_a_number() {
-        let of = |value: &'static str| {
-            let headers = HeaderMap::from_iter([(
-                LEAST_REVISION.parse().expect("it is a name"),
-                value.parse().expect("it is text"),
-            )]);
-            least_revision(&headers).map_err(|status| status.code())
-        };
-        assert_eq!(least_revision(&HeaderMap::new()).expect("none is named"), Revision::FIRST);
-        assert_eq!(of("17"), Ok(Revision(17)));
-        for wrong in ["", "-1", "x", "99999999999999999999"] {
-            assert_eq!(of(wrong), Err(tonic::Code::InvalidArgument), "{wrong:?}");
-        }
-    }
 }

@@ -5,19 +5,21 @@
 
 use std::sync::Arc;
 
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::range::{SHORT_BYTES, SHORT_KEYS, readable};
-use super::translate::{self as kv, Read};
+use super::KvService;
+use super::translate::{Read, range_response};
+use crate::api::backend::{Routing, readable};
+use crate::api::errors;
 use crate::api::grpc::reply::{Reply, work_of};
 use crate::api::grpc::sender::READ_TIMEOUT;
 use crate::api::grpc::stream::Writer;
+use crate::api::limits::{SHORT_BYTES, SHORT_KEYS};
 use crate::api::messages::RangeRequest;
-use crate::api::{Api, auth, errors};
-use crate::auth::Need;
-use crate::kv::{Revision, View};
+use crate::kv::View;
 use crate::machine::{count_at, visits_at};
 
 /// A chunk ends at this many keys, or once it has [`SHORT_BYTES`].
@@ -26,11 +28,12 @@ const CHUNK_KEYS: usize = 256;
 /// The field number of the response in [`RangeStreamResponse`](crate::api::proto::RangeStreamResponse).
 const RANGE_RESPONSE: u8 = 1;
 
-impl Api {
+impl KvService {
     pub(crate) async fn range_stream(
-        &self,
+        self: Arc<Self>,
         request: RangeRequest,
-        least: Result<Revision, Status>,
+        mut routing: Routing,
+        _memory: OwnedSemaphorePermit,
         writer: Writer,
     ) -> Result<(), Status> {
         let Read { range, revision, shape } = Read::of(&request)?;
@@ -39,9 +42,10 @@ impl Api {
         } else if !shape.is_plain() {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
-        self.require_history("RangeStream").await?;
-        let view = Arc::unwrap_or_clone(self.seen(request.serializable, least?).await?);
-        auth::require(&view, Need::Read(&range.keys))?;
+        self.member.require_history("RangeStream").await?;
+        routing.is_serializable = request.serializable;
+        let view = self.backend.view(&range.keys, &routing).await?;
+        let view = Arc::unwrap_or_clone(view.ok_or_else(errors::shards::no_range_stream)?);
         let (revision, latest) = (readable(&view, revision)?, view.position().revision);
         let send = async |response: Reply| {
             let sent = writer.send_reply(Reply::of(&()).with_nested(RANGE_RESPONSE, response));
@@ -76,6 +80,6 @@ impl Api {
                 writer.share().walk(&view, true, move |view| Ok(count_at(view, &keys, revision)?)).await?;
         }
         let more = !range.count_only && count > found as u64;
-        send(kv::range_response(self.header(latest), more, count).with_list(shape.field, chunk)).await
+        send(range_response(self.member.header(latest), more, count).with_list(shape.field, chunk)).await
     }
 }

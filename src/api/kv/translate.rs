@@ -6,8 +6,9 @@
 
 use tonic::Status;
 
+use crate::api::backend::named_revision;
 use crate::api::errors;
-use crate::api::grpc::reply::{Field, Reply};
+use crate::api::grpc::reply::{Field, Filter, Reply};
 use crate::api::messages::{
     self, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, Request, RequestOp, ResponseHeader, SortOrder, SortTarget, TargetUnion,
@@ -30,11 +31,6 @@ fn keys(key: &[u8], range_end: &[u8]) -> Result<KeyRange, Status> {
     }
 }
 
-/// The revision that a request names. Zero and negative numbers mean the latest one.
-pub(crate) fn revision(number: i64) -> Option<Revision> {
-    (number > 0).then_some(Revision(number.cast_unsigned()))
-}
-
 /// The field numbers of the keys in [`RangeResponse`], [`PutResponse`] and [`DeleteRangeResponse`].
 const KVS: u8 = 2;
 const PREV_KV: Field = Field { number: 2, keys_only: false };
@@ -51,34 +47,27 @@ const TXN: u8 = 4;
 
 /// A read that was checked.
 #[derive(Clone, Debug)]
-pub(crate) struct Read {
+pub(super) struct Read {
     /// What to ask of the store.
-    pub(crate) range: Range,
+    pub(super) range: Range,
     /// `None` for the latest revision.
-    pub(crate) revision: Option<Revision>,
-    pub(crate) shape: Shape,
+    pub(super) revision: Option<Revision>,
+    pub(super) shape: Shape,
 }
 
 /// What is made of the keys that the store found.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(super) struct Shape {
     /// The sort target, and whether the order is descending. `None` is the store's own order.
-    pub(crate) order: Option<(SortTarget, bool)>,
+    pub(super) order: Option<(SortTarget, bool)>,
     /// `usize::MAX` if the client set none.
-    pub(crate) limit: usize,
-    pub(crate) field: Field,
-    pub(crate) filter: Filter,
-}
-
-/// The least and the greatest revisions of the keys that a read returns. 0 is no bound.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Filter {
-    modified: (i64, i64),
-    created: (i64, i64),
+    pub(super) limit: usize,
+    pub(super) field: Field,
+    pub(super) filter: Filter,
 }
 
 impl Read {
-    pub(crate) fn of(request: &RangeRequest) -> Result<Read, Status> {
+    pub(super) fn of(request: &RangeRequest) -> Result<Read, Status> {
         let keys = keys(&request.key, &request.range_end)?;
         let order = SortOrder::try_from(request.sort_order).map_err(|_| errors::invalid_sort())?;
         let target = SortTarget::try_from(request.sort_target).map_err(|_| errors::invalid_sort())?;
@@ -109,18 +98,18 @@ impl Read {
             count_only: request.count_only,
             keys_only: request.keys_only && is_plain,
         };
-        Ok(Read { range, revision: revision(request.revision), shape })
+        Ok(Read { range, revision: named_revision(request.revision), shape })
     }
 }
 
 /// A range response without its keys.
-pub(crate) fn range_response(header: ResponseHeader, more: bool, count: u64) -> Reply {
+pub(super) fn range_response(header: ResponseHeader, more: bool, count: u64) -> Reply {
     Reply::of(&RangeResponse { header: Some(header), kvs: Vec::new(), more, count: count.cast_signed() })
 }
 
 impl Shape {
     /// Whether the store's own order and limit are what is asked for.
-    pub(crate) fn is_plain(self) -> bool {
+    pub(super) fn is_plain(self) -> bool {
         self.order.is_none() && !self.is_filtered()
     }
 
@@ -129,7 +118,7 @@ impl Shape {
     }
 
     /// Drops a value that neither the reply nor the sort needs.
-    pub(crate) fn trim(self, mut kv: KeyValue) -> KeyValue {
+    pub(super) fn trim(self, mut kv: KeyValue) -> KeyValue {
         if self.field.keys_only && !matches!(self.order, Some((SortTarget::Value, _))) {
             kv.record.value = Bytes::default();
         }
@@ -137,7 +126,7 @@ impl Shape {
     }
 
     /// The reply, from what the store found.
-    pub(crate) fn answer(self, found: RangeOutcome, header: ResponseHeader) -> Reply {
+    pub(super) fn answer(self, found: RangeOutcome, header: ResponseHeader) -> Reply {
         let RangeOutcome { mut kvs, mut more, count } = found;
         kvs.retain(|kv| self.filter.passes(kv));
         more |= kvs.len() > self.limit;
@@ -146,7 +135,7 @@ impl Shape {
     }
 
     /// Sorts in place, with ties in the order of their keys, and drops the keys beyond the limit.
-    pub(crate) fn sort_and_limit(self, kvs: &mut Vec<KeyValue>) {
+    pub(super) fn sort_and_limit(self, kvs: &mut Vec<KeyValue>) {
         if let Some((target, is_descending)) = self.order {
             kvs.sort_unstable_by(|a, b| {
                 let ordering = match target {
@@ -163,19 +152,9 @@ impl Shape {
     }
 }
 
-impl Filter {
-    pub(crate) fn passes(self, KeyValue { record, .. }: &KeyValue) -> bool {
-        let within = |(least, most): (i64, i64), revision: i64| {
-            (least == 0 || revision >= least) && (most == 0 || revision <= most)
-        };
-        within(self.modified, record.mod_revision.0.cast_signed())
-            && within(self.created, record.create_revision.0.cast_signed())
-    }
-}
-
 // --- changes -------------------------------------------------------------------------------------
 
-pub(crate) fn put(request: PutRequest) -> Result<Put, Status> {
+fn put(request: PutRequest) -> Result<Put, Status> {
     if request.key.is_empty() {
         return Err(errors::empty_key());
     }
@@ -190,16 +169,16 @@ pub(crate) fn put(request: PutRequest) -> Result<Put, Status> {
     Ok(Put { key: Bytes::from(key), value: Bytes::from(value), lease, ignore_value, ignore_lease, prev_kv })
 }
 
-pub(crate) fn put_response(header: ResponseHeader, prev_kv: Option<KeyValue>) -> Reply {
+fn put_response(header: ResponseHeader, prev_kv: Option<KeyValue>) -> Reply {
     Reply::of(&PutResponse { header: Some(header), prev_kv: None })
         .with_list(PREV_KV, Vec::from_iter(prev_kv))
 }
 
-pub(crate) fn delete(request: &DeleteRangeRequest) -> Result<Delete, Status> {
+fn delete(request: &DeleteRangeRequest) -> Result<Delete, Status> {
     Ok(Delete { keys: keys(&request.key, &request.range_end)?, prev_kv: request.prev_kv })
 }
 
-pub(crate) fn delete_response(header: ResponseHeader, deleted: u64, prev_kvs: Vec<KeyValue>) -> Reply {
+fn delete_response(header: ResponseHeader, deleted: u64, prev_kvs: Vec<KeyValue>) -> Reply {
     let response =
         DeleteRangeResponse { header: Some(header), deleted: deleted.cast_signed(), prev_kvs: Vec::new() };
     Reply::of(&response).with_list(PREV_KVS, prev_kvs)
@@ -208,22 +187,40 @@ pub(crate) fn delete_response(header: ResponseHeader, deleted: u64, prev_kvs: Ve
 // --- transactions --------------------------------------------------------------------------------
 
 /// The shapes of the reads in both branches of a transaction, in the order of its operations.
-pub(crate) struct Shapes {
+pub(super) struct Shapes {
     then: Vec<Step>,
     otherwise: Vec<Step>,
 }
 
-enum Step {
+/// What turns the outcome of one operation into its reply.
+pub(super) enum Step {
     Read(Shape),
     Write,
     Txn(Shapes),
 }
 
-/// Validates a request. Returns the transaction, and what turns its outcome into the reply.
-pub(crate) fn transaction(request: TxnRequest, ops_max: usize) -> Result<(Txn, Shapes), Status> {
-    let (txn, shapes) = nested(request, ops_max)?;
-    txn.check_within(ops_max).map_err(errors::refused)?;
-    Ok((txn, shapes))
+/// Validates a request, and converts it. A transaction may have `budget` operations.
+pub(super) fn operation(request: Request, budget: usize) -> Result<(Op, Step), Status> {
+    Ok(match request {
+        Request::Range(request) => {
+            let Read { range, revision, shape } = Read::of(&request)?;
+            (Op::Range(range, revision), Step::Read(shape))
+        }
+        Request::Put(request) => (Op::Put(put(request)?), Step::Write),
+        Request::DeleteRange(request) => (Op::Delete(delete(&request)?), Step::Write),
+        Request::Txn(request) => {
+            let (txn, shapes) = nested(request, budget)?;
+            (Op::Txn(txn), Step::Txn(shapes))
+        }
+    })
+}
+
+/// Whether all steps are serializable reads. Unlike in etcd, compares without any step are linearizable: their client has
+/// not asked for less.
+pub(super) fn is_serializable(request: &TxnRequest) -> bool {
+    let is_local = |op: &RequestOp| matches!(&op.request, Some(Request::Range(range)) if range.serializable);
+    let mut steps = request.success.iter().chain(&request.failure).peekable();
+    steps.peek().is_some() && steps.all(is_local)
 }
 
 /// As in etcd, the longest list uses up a part of the `budget` of operations, and that is checked first.
@@ -239,18 +236,7 @@ fn nested(request: TxnRequest, budget: usize) -> Result<(Txn, Shapes), Status> {
 fn branch(requests: Vec<RequestOp>, budget: usize) -> Result<(Vec<Op>, Vec<Step>), Status> {
     let (mut ops, mut steps) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
     for RequestOp { request } in requests {
-        let (op, step) = match request.ok_or_else(|| errors::refused(Refusal::KeyNotFound))? {
-            Request::Range(request) => {
-                let Read { range, revision, shape } = Read::of(&request)?;
-                (Op::Range(range, revision), Step::Read(shape))
-            }
-            Request::Put(request) => (Op::Put(put(request)?), Step::Write),
-            Request::DeleteRange(request) => (Op::Delete(delete(&request)?), Step::Write),
-            Request::Txn(request) => {
-                let (txn, shapes) = nested(request, budget)?;
-                (Op::Txn(txn), Step::Txn(shapes))
-            }
-        };
+        let (op, step) = operation(request.ok_or_else(|| errors::refused(Refusal::KeyNotFound))?, budget)?;
         ops.push(op);
         steps.push(step);
     }
@@ -287,14 +273,26 @@ fn compare(compare: messages::Compare) -> Result<Compare, Status> {
     Ok(Compare { keys: keys(&compare.key, &compare.range_end)?, relation, target })
 }
 
-impl Shapes {
-    /// The reply to a transaction. `header` has the revision after it.
-    pub(crate) fn answer(&self, outcome: TxnOutcome, header: ResponseHeader) -> Reply {
-        let after = header.revision;
-        let mut current = (after - i64::from(outcome.outcomes.iter().any(changes))).max(0);
-        self.respond(outcome, header, &mut current, after)
+impl Step {
+    /// The reply to an operation. `header` has the revision after it.
+    pub(super) fn answer(&self, outcome: OpOutcome, header: ResponseHeader) -> Reply {
+        match (self, outcome) {
+            (Step::Read(shape), OpOutcome::Range(found)) => shape.answer(found, header),
+            (Step::Write, OpOutcome::Put(put)) => put_response(header, put.prev_kv),
+            (Step::Write, OpOutcome::Deleted(delete)) => {
+                delete_response(header, delete.deleted, delete.prev_kvs)
+            }
+            (Step::Txn(shapes), OpOutcome::Txn(outcome)) => {
+                let after = header.revision;
+                let mut current = (after - i64::from(outcome.outcomes.iter().any(changes))).max(0);
+                shapes.respond(outcome, header, &mut current, after)
+            }
+            _ => unreachable!("outcomes mirror the steps"),
+        }
     }
+}
 
+impl Shapes {
     /// Each operation reports the `current` revision, which becomes the one `after` the transaction at the first change.
     fn respond(&self, outcome: TxnOutcome, header: ResponseHeader, current: &mut i64, after: i64) -> Reply {
         let TxnOutcome { succeeded, outcomes } = outcome;
@@ -304,17 +302,18 @@ impl Shapes {
                 *current = after;
             }
             let header = ResponseHeader { revision: *current, ..ResponseHeader::default() };
-            let (variant, response) = match (step, outcome) {
-                (Step::Read(shape), OpOutcome::Range(found)) => (RANGE, shape.answer(found, header)),
-                (Step::Write, OpOutcome::Put(put)) => (PUT, put_response(header, put.prev_kv)),
-                (Step::Write, OpOutcome::Deleted(delete)) => {
-                    (DELETE_RANGE, delete_response(header, delete.deleted, delete.prev_kvs))
-                }
+            let variant = match outcome {
+                OpOutcome::Range(_) => RANGE,
+                OpOutcome::Put(_) => PUT,
+                OpOutcome::Deleted(_) => DELETE_RANGE,
+                OpOutcome::Txn(_) => TXN,
+            };
+            let response = match (step, outcome) {
                 // etcd leaves the header of a nested transaction empty.
                 (Step::Txn(shapes), OpOutcome::Txn(nested)) => {
-                    (TXN, shapes.respond(nested, ResponseHeader::default(), current, after))
+                    shapes.respond(nested, ResponseHeader::default(), current, after)
                 }
-                _ => unreachable!("outcomes mirror the steps"),
+                (step, outcome) => step.answer(outcome, header),
             };
             reply = reply.with_nested(RESPONSES, Reply::of(&()).with_nested(variant, response));
         }

@@ -12,10 +12,11 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
-use super::FEATURE;
+use super::{FEATURE, LeaseService};
+use crate::api::errors;
 use crate::api::grpc::stream::{Reader, Writer};
+use crate::api::member::caller;
 use crate::api::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use crate::api::{Api, auth, errors};
 use crate::auth::{Access, Need};
 use crate::kv::{LeaseId, Revision};
 use crate::machine::{Command, Outcome, Refusal};
@@ -43,7 +44,7 @@ struct Group {
 
 /// The queue of a member's renewals. Its task starts with the first renewal, and ends when this is dropped.
 #[derive(Default)]
-pub(in crate::api) struct Renewals(OnceLock<mpsc::Sender<Group>>);
+pub(super) struct Renewals(OnceLock<mpsc::Sender<Group>>);
 
 impl Renewals {
     async fn renew(&self, client: &Client, ids: Vec<LeaseId>) -> Renewed {
@@ -58,13 +59,13 @@ impl Renewals {
     }
 }
 
-impl Api {
-    pub(in crate::api) async fn lease_keep_alive(
-        self: Arc<Api>,
+impl LeaseService {
+    pub(in crate::api) async fn keep_alive(
+        self: Arc<Self>,
         mut reader: Reader<LeaseKeepAliveRequest>,
         writer: Writer,
     ) -> Result<(), Status> {
-        self.require_history(FEATURE).await?;
+        self.member.require_history(FEATURE).await?;
         while let Some(first) = reader.next().await? {
             let mut ids = vec![LeaseId(first.id)];
             while ids.len() < BATCH_LEASES {
@@ -77,11 +78,12 @@ impl Api {
                 let Some(request) = next else { break };
                 ids.push(LeaseId(request.id));
             }
-            let view = self.client.view();
-            ids.iter().try_for_each(|id| auth::require(&view, Need::Lease(Access::Write, *id)))?;
+            let view = self.member.client.view();
+            ids.iter().try_for_each(|id| caller::require(&view, Need::Lease(Access::Write, *id)))?;
             drop(view);
-            let (revision, ttls) = self.renewals.renew(&self.client, ids.clone()).await?;
-            let mut response = LeaseKeepAliveResponse { header: Some(self.header(revision)), id: 0, ttl: 0 };
+            let (revision, ttls) = self.renewals.renew(&self.member.client, ids.clone()).await?;
+            let mut response =
+                LeaseKeepAliveResponse { header: Some(self.member.header(revision)), id: 0, ttl: 0 };
             for (id, ttl) in ids.into_iter().zip(ttls) {
                 (response.id, response.ttl) = (id.0, ttl.cast_signed());
                 writer.send(&response).await?;

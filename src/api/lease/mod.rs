@@ -12,16 +12,17 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use tonic::Status;
 
-pub(super) use self::keep_alive::Renewals;
-use super::backend::local::deletes::Deletion;
-use super::grpc::budget::{CONNECTION_RESERVED_BYTES, Share};
+use self::keep_alive::Renewals;
+use super::backend::Backend;
+use super::errors;
+use super::grpc::budget::Share;
 use super::grpc::reply::Reply;
-use super::kv::range::{SHORT_BYTES, SHORT_KEYS};
+use super::limits::{CONNECTION_RESERVED_BYTES, SHORT_BYTES, SHORT_KEYS};
+use super::member::{Member, caller};
 use super::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
     LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use super::{Api, auth, errors};
 use crate::auth::{Access, Need, Shipped, permits};
 use crate::kv::{LeaseId, View};
 use crate::machine::{Command, Lease};
@@ -36,48 +37,56 @@ const KEYS_FIELD: u32 = 5;
 /// The most memory that one lease takes while the list of leases is encoded.
 const LISTED_LEASE_BYTES: usize = 24;
 
-impl Api {
-    pub(super) async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
-        self.require_history(FEATURE).await?;
+pub(crate) struct LeaseService {
+    member: Arc<Member>,
+    backend: Backend,
+    renewals: Renewals,
+}
+
+impl LeaseService {
+    pub(super) fn new(member: Arc<Member>, backend: Backend) -> LeaseService {
+        LeaseService { member, backend, renewals: Renewals::default() }
+    }
+
+    pub(super) async fn grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
+        self.member.require_history(FEATURE).await?;
         let id = if request.id == 0 { random_id()? } else { LeaseId(request.id) };
         // As in etcd, a lease must be able to outlast an election.
-        let seconds_min = (self.client.timeouts().election * 3 / 2).as_millis().div_ceil(1000).max(1);
+        let seconds_min = (self.member.client.timeouts().election * 3 / 2).as_millis().div_ceil(1000).max(1);
         let ttl = request.ttl.max(i64::try_from(seconds_min).unwrap_or(i64::MAX));
-        let response = self.submit(&Command::Grant { id, ttl_seconds: ttl.unsigned_abs() }).await?;
-        self.client.metrics().activity.lease_ttls.add(Duration::from_secs(ttl.unsigned_abs()));
+        let response = self.member.submit(&Command::Grant { id, ttl_seconds: ttl.unsigned_abs() }).await?;
+        self.member.client.metrics().activity.lease_ttls.add(Duration::from_secs(ttl.unsigned_abs()));
         Ok(LeaseGrantResponse {
-            header: Some(self.header(response.revision)),
+            header: Some(self.member.header(response.revision)),
             id: id.0,
             ttl,
             error: String::new(),
         })
     }
 
-    pub(super) async fn lease_revoke(
+    pub(super) async fn revoke(
         &self,
         request: LeaseRevokeRequest,
         share: Arc<Share>,
     ) -> Result<Reply, Status> {
-        self.require_history(FEATURE).await?;
-        let id = LeaseId(request.id);
-        self.check_deletion(|| Deletion::Lease(id), &share).await?;
-        let response = self.submit(&Command::Revoke(id)).await?;
-        Ok(Reply::of(&LeaseRevokeResponse { header: Some(self.header(response.revision)) }))
+        self.member.require_history(FEATURE).await?;
+        let revision = self.backend.revoke(LeaseId(request.id), &share).await?;
+        Ok(Reply::of(&LeaseRevokeResponse { header: Some(self.member.header(revision)) }))
     }
 
     /// Answers from this member's timer, after a linearizable read. The timer has then seen every acknowledged
     /// renewal.
-    pub(super) async fn lease_time_to_live(
+    pub(super) async fn time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
         share: Arc<Share>,
     ) -> Result<Reply, Status> {
-        self.require_history(FEATURE).await?;
-        let (id, view) = (LeaseId(request.id), self.client.read().await.map_err(errors::failed)?);
-        let header = Some(self.header(view.position().revision));
-        auth::require(&view, if request.keys { Need::Lease(Access::Read, id) } else { Need::User })?;
+        self.member.require_history(FEATURE).await?;
+        let (id, view) = (LeaseId(request.id), self.member.read().await?);
+        let header = Some(self.member.header(view.position().revision));
+        caller::require(&view, if request.keys { Need::Lease(Access::Read, id) } else { Need::User })?;
         let unknown = LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..Default::default() };
-        let remaining = self.client.lease_remaining(id).await.map_err(errors::failed)?;
+        let remaining = self.member.client.lease_remaining(id).await.map_err(errors::failed)?;
         let Some((lease, remaining)) = Lease::get(&view, id)?.zip(remaining) else {
             return Ok(Reply::of(&unknown));
         };
@@ -87,13 +96,13 @@ impl Api {
     }
 
     /// Lists the leases, the next to expire first.
-    pub(super) async fn lease_leases(&self, share: Arc<Share>) -> Result<Reply, Status> {
-        self.require_history(FEATURE).await?;
-        let (view, caller) = (self.client.read().await.map_err(errors::failed)?, auth::caller());
+    pub(super) async fn leases(&self, share: Arc<Share>) -> Result<Reply, Status> {
+        self.member.require_history(FEATURE).await?;
+        let (view, caller) = (self.member.read().await?, caller::current());
         share.walk(&view, true, move |view| Ok(permits::<Shipped>(view, &caller, Need::AllLeases)?)).await?;
         let revision = view.position().revision;
         let (header, ids) =
-            (Some(self.header(revision)), self.client.leases().await.map_err(errors::failed)?);
+            (Some(self.member.header(revision)), self.member.client.leases().await.map_err(errors::failed)?);
         let reservation = share.reserve(within_limit(ids.len() * LISTED_LEASE_BYTES)?).await?;
         let is_short = ids.len() <= SHORT_KEYS;
         let encode = move || {

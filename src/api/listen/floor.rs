@@ -20,10 +20,13 @@ use tonic::body::Body;
 use super::authority::Legal;
 use super::connections::http_server;
 use super::cork::Corked;
+use super::sockets::Listener;
+use super::workers::Workers;
+use crate::api::errors;
 use crate::api::grpc::reply::PREFIX_BYTES;
 use crate::api::grpc::{self, sender};
+use crate::api::limits::{REQUEST_BYTES_MAX, RequestLimits};
 use crate::api::messages::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
-use crate::api::{Listener, RequestLimits, Workers, errors};
 
 /// Serves connections until it is dropped.
 pub(crate) async fn serve(
@@ -49,7 +52,7 @@ async fn range(request: Request<Incoming>, value_bytes: usize) -> Result<Respons
     if request.uri().path() != "/etcdserverpb.KV/Range" {
         return Err(Status::unimplemented("the floor serves only Range"));
     }
-    let body = Limited::new(request.into_body(), grpc::REQUEST_BYTES_MAX).collect().await;
+    let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect().await;
     let RangeRequest { key, .. } = grpc::message(&body.map_err(|_| errors::too_large())?.to_bytes())?;
     let response = RangeResponse {
         header: Some(ResponseHeader { cluster_id: u64::MAX, member_id: 1, revision: 2, raft_term: 1 }),

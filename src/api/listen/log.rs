@@ -20,8 +20,8 @@ const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// Longer names are not taken.
 const ID_BYTES_MAX: usize = 64;
 
-/// Answers a request, and tells of it if anybody listens.
-pub(crate) async fn told<I, O, F>(request: Request<I>, answer: impl FnOnce(Request<I>) -> F) -> Response<O>
+/// Answers a request, and logs it if the level is `debug`.
+pub(crate) async fn logged<I, O, F>(request: Request<I>, answer: impl FnOnce(Request<I>) -> F) -> Response<O>
 where
     F: Future<Output = Response<O>>,
 {

@@ -1,9 +1,82 @@
-//! Client ports and their connections.
+//! The client ports of a member. gRPC and HTTP share a port.
+//!
+//! | file | job |
+//! |---|---|
+//! | `sockets`, `connections`, `descriptors` | accept connections, up to a limit |
+//! | `workers` | the threads that serve connections |
+//! | `authority`, `cork` | repair the headers of old clients; send many replies with one write |
+//! | `log` | the request log |
+//! | `floor` | the same stack without a store, for benchmarks |
 
-pub(crate) mod authority;
-pub(crate) mod connections;
-pub(crate) mod cork;
+mod authority;
+pub(super) mod connections;
+mod cork;
+mod descriptors;
 pub(crate) mod floor;
-pub(crate) mod log;
-pub(crate) mod sockets;
-pub(crate) mod workers;
+mod log;
+pub(super) mod sockets;
+pub(super) mod workers;
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use http::{Request, Response, Version};
+use hyper::body::Incoming;
+use tonic::body::Body;
+
+use self::descriptors::Limits;
+use super::grpc::{RequestBody, is_grpc};
+use super::options::Options;
+use super::router::Router;
+use super::web::Web;
+use crate::node::client::Client;
+
+/// What a connection may be used for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Service {
+    All,
+    Grpc,
+    Http,
+    /// Metrics, health checks and the status page.
+    Watching,
+    /// Every request gets the error that the port requires TLS.
+    Nothing,
+}
+
+/// The etcd API of one member.
+pub struct Api {
+    pub(super) router: Arc<Router>,
+    pub(super) options: Options,
+    web: Web,
+    connections: Limits,
+}
+
+impl Api {
+    /// The API of the server that `client` leads to, in the cluster with this id.
+    pub(crate) fn with_options(client: Client, cluster: u64, options: Options) -> Api {
+        let router = Arc::new(Router::new(client, cluster, options.clone()));
+        let (web, connections) =
+            (Web::new(Arc::clone(&router), &options), Limits::of_process(options.worker_descriptors));
+        Api { router, options, web, connections }
+    }
+
+    /// Stops accepting connections and waits for the requests in progress. Clients then use other members.
+    pub async fn close(&self) {
+        self.router.member.closing.send_replace(true);
+        self.connections.all_closed().await;
+        self.router.locks.unsettled.closed().await;
+    }
+
+    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+        // The future of a call is large, and is moved several times on its way into a task.
+        log::logged(request.map(RequestBody::Left), |request| -> Pin<Box<dyn Future<Output = _> + Send>> {
+            if request.version() == Version::HTTP_2 && is_grpc(&request) {
+                Box::pin(self.router.call(request))
+            } else {
+                Box::pin(self.web.answer(request))
+            }
+        })
+        .await
+    }
+}

@@ -6,7 +6,7 @@ use std::num::NonZeroU16;
 use std::pin::Pin;
 use std::{io, thread};
 
-use super::connections::raise_descriptor_limit;
+use super::descriptors::raise_descriptor_limit;
 use crate::handoff::{Inbox, Pool, pool};
 use crate::node::runtime;
 

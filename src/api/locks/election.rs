@@ -6,7 +6,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use super::queue::{candidates, guarded, lowest, watcher};
-use super::{FEATURE, as_in_etcd, one_key};
+use super::{FEATURE, LockService, as_in_etcd, one_key};
+use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::{Field, Reply};
 use crate::api::grpc::stream::Writer;
@@ -15,7 +16,6 @@ use crate::api::proto::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use crate::api::{Api, errors};
 use crate::kv::{Delete, KeyRange, KeyValue, Put, Revision, Target, View};
 use crate::machine::watch::Create;
 use crate::machine::{Op, Outcome};
@@ -23,20 +23,20 @@ use crate::machine::{Op, Outcome};
 /// The field `kv` of [`LeaderResponse`].
 const KV: Field = Field { number: 2, keys_only: false };
 
-impl Api {
+impl LockService {
     pub(in crate::api) async fn campaign(
-        self: Arc<Api>,
+        self: Arc<Self>,
         CampaignRequest { name, lease, value }: CampaignRequest,
         memory: OwnedSemaphorePermit,
         writer: Writer,
     ) -> Result<(), Status> {
-        let mut place = self.join(&name, lease, value, memory).await?;
-        let revision = place.turn(writer.share()).await?;
+        let mut candidate = self.join(&name, lease, value, memory).await?;
+        let revision = candidate.turn(writer.share()).await?;
         let revision = revision.ok_or_else(|| Status::unknown("election: session is expired"))?;
-        let (key, rev) = (place.key.to_vec(), place.created.0.cast_signed());
-        let leader = Some(LeaderKey { name, key, rev, lease: place.lease.0 });
-        writer.send(&CampaignResponse { header: Some(self.header(revision)), leader }).await?;
-        place.keep();
+        let (key, rev) = (candidate.key.to_vec(), candidate.created.0.cast_signed());
+        let leader = Some(LeaderKey { name, key, rev, lease: candidate.lease.0 });
+        writer.send(&CampaignResponse { header: Some(self.member.header(revision)), leader }).await?;
+        candidate.keep();
         Ok(())
     }
 
@@ -44,25 +44,25 @@ impl Api {
         &self,
         request: ProclaimRequest,
     ) -> Result<ProclaimResponse, Status> {
-        self.require_history(FEATURE).await?;
+        self.member.require_history(FEATURE).await?;
         let leader = request.leader.ok_or_else(missing_leader)?;
         let (key, lease) = (one_key(&leader.key)?, self.lease_or_new(leader.lease).await?);
         let put = Op::Put(Put { lease, ..Put::new(leader.key, request.value) });
         let command = guarded(key, Target::CreateRevision(leader.rev), put);
-        let response = self.submit(&command).await.map_err(as_in_etcd)?;
+        let response = self.member.submit(&command).await.map_err(as_in_etcd)?;
         if !matches!(response.outcome, Outcome::Txn(txn) if txn.succeeded) {
             return Err(Status::unknown("election: not leader"));
         }
-        Ok(ProclaimResponse { header: Some(self.header(response.revision)) })
+        Ok(ProclaimResponse { header: Some(self.member.header(response.revision)) })
     }
 
     /// As in etcd, it is no error if the leadership has already ended.
     pub(in crate::api) async fn resign(&self, request: ResignRequest) -> Result<ResignResponse, Status> {
-        self.require_history(FEATURE).await?;
+        self.member.require_history(FEATURE).await?;
         let leader = request.leader.ok_or_else(missing_leader)?;
         let key = one_key(&leader.key)?;
         let command = guarded(key.clone(), Target::CreateRevision(leader.rev), Op::Delete(Delete::new(key)));
-        Ok(ResignResponse { header: Some(self.header(self.submit(&command).await?.revision)) })
+        Ok(ResignResponse { header: Some(self.member.header(self.member.submit(&command).await?.revision)) })
     }
 
     pub(in crate::api) async fn leader(
@@ -71,8 +71,8 @@ impl Api {
         share: Arc<Share>,
     ) -> Result<Reply, Status> {
         let candidates = candidates(&request.name)?;
-        self.require_history(FEATURE).await?;
-        let view = self.client.read().await.map_err(errors::failed)?;
+        self.member.require_history(FEATURE).await?;
+        let view = self.member.read().await?;
         let revision = view.position().revision;
         let leader = lowest(view, &candidates, &share, Some).await?;
         Ok(self.leader_reply(revision, leader.ok_or_else(|| Status::unknown("election: no leader"))?))
@@ -80,18 +80,18 @@ impl Api {
 
     /// Sends the leader's key, and sends it again after each change of its value and of the leader.
     pub(in crate::api) async fn observe(
-        self: Arc<Api>,
+        self: Arc<Self>,
         request: LeaderRequest,
         memory: OwnedSemaphorePermit,
         writer: Writer,
     ) -> Result<(), Status> {
         let candidates = candidates(&request.name)?;
         drop(memory);
-        self.require_history(FEATURE).await?;
-        self.client.read().await.map_err(errors::failed)?;
+        self.member.require_history(FEATURE).await?;
+        self.member.read().await?;
         let mut reported = None;
         loop {
-            let view = self.client.view();
+            let view = self.member.client.view();
             let revision = view.position().revision;
             let mut leader = match lowest(view, &candidates, writer.share(), Some).await? {
                 Some(leader) => Some((revision, leader)),
@@ -111,12 +111,14 @@ impl Api {
     /// Waits for the next event. Returns `None` for a delete or a compaction.
     async fn next_put(&self, watcher: Create) -> Result<Option<(Revision, KeyValue)>, Status> {
         let resumable = |error: Status| if needs_login(&error) { errors::login_outdated() } else { error };
-        let Some(event) = self.first_event(vec![watcher]).await.map_err(resumable)? else { return Ok(None) };
+        let Some(event) = self.watches.first_event(vec![watcher]).await.map_err(resumable)? else {
+            return Ok(None);
+        };
         Ok(event.record.clone().map(|record| (event.revision, KeyValue { key: event.key.clone(), record })))
     }
 
     fn leader_reply(&self, revision: Revision, leader: KeyValue) -> Reply {
-        Reply::of(&LeaderResponse { header: Some(self.header(revision)), kv: None })
+        Reply::of(&LeaderResponse { header: Some(self.member.header(revision)), kv: None })
             .with_list(KV, vec![leader])
     }
 }

@@ -20,34 +20,48 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
+use super::errors;
 use super::grpc::stream::Writer;
+use super::lease::LeaseService;
+use super::member::Member;
 use super::proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use super::{Api, errors};
+use super::watch::WatchService;
 use crate::kv::{self, Delete, KeyRange};
 
 /// The name of the feature in the error at level 1.
 const FEATURE: &str = "a lock or an election";
 
-impl Api {
+/// Serves both `Lock` and `Election`.
+pub(crate) struct LockService {
+    pub(crate) member: Arc<Member>,
+    pub(crate) leases: Arc<LeaseService>,
+    pub(crate) watches: Arc<WatchService>,
+    /// Has a receiver for each key that a call may still have to give up.
+    pub(crate) unsettled: tokio::sync::watch::Sender<()>,
+}
+
+impl LockService {
     pub(super) async fn lock(
-        self: Arc<Api>,
+        self: Arc<Self>,
         request: LockRequest,
         memory: OwnedSemaphorePermit,
         writer: Writer,
     ) -> Result<(), Status> {
-        let mut place = self.join(&request.name, request.lease, Vec::new(), memory).await?;
-        let revision = place.turn(writer.share()).await?;
+        let mut candidate = self.join(&request.name, request.lease, Vec::new(), memory).await?;
+        let revision = candidate.turn(writer.share()).await?;
         let revision = revision.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
-        writer.send(&LockResponse { header: Some(self.header(revision)), key: place.key.to_vec() }).await?;
-        place.keep();
+        writer
+            .send(&LockResponse { header: Some(self.member.header(revision)), key: candidate.key.to_vec() })
+            .await?;
+        candidate.keep();
         Ok(())
     }
 
     pub(super) async fn unlock(&self, request: UnlockRequest) -> Result<UnlockResponse, Status> {
-        self.require_history(FEATURE).await?;
+        self.member.require_history(FEATURE).await?;
         let delete = kv::Op::Del(Delete::new(one_key(&request.key)?));
-        let response = self.submit(&kv::Command::new(delete).into()).await?;
-        Ok(UnlockResponse { header: Some(self.header(response.revision)) })
+        let response = self.member.submit(&kv::Command::new(delete).into()).await?;
+        Ok(UnlockResponse { header: Some(self.member.header(response.revision)) })
     }
 }
 

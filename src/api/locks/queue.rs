@@ -11,11 +11,12 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::{FEATURE, as_in_etcd};
+use super::{FEATURE, LockService, as_in_etcd};
+use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::walk::Walk;
+use crate::api::member::caller;
 use crate::api::proto::LeaseGrantRequest;
-use crate::api::{Api, auth, errors};
 use crate::auth::{Caller, Need};
 use crate::kv::{self, Compare, Delete, KeyRange, KeyValue, LeaseId, Put, Relation, Revision, Target, View};
 use crate::machine::watch::Create;
@@ -48,7 +49,7 @@ pub(super) async fn lowest<R: Ord>(
     share: &Share,
     rank: impl Fn(Revision) -> Option<R> + Send + 'static,
 ) -> Result<Option<KeyValue>, Status> {
-    auth::require(&view, Need::Read(keys))?;
+    caller::require(&view, Need::Read(keys))?;
     let keys = keys.clone();
     let find = move |view: &Walk<'_>| {
         let mut best = None;
@@ -79,8 +80,8 @@ pub(super) fn watcher(keys: KeyRange, revision: Revision) -> Create {
 }
 
 /// A candidate's key. Dropping it gives the key up.
-pub(super) struct Place {
-    api: Arc<Api>,
+pub(super) struct Candidate {
+    service: Arc<LockService>,
     caller: Arc<Caller>,
     candidates: KeyRange,
     pub(super) key: Bytes,
@@ -94,44 +95,44 @@ pub(super) struct Place {
     unsettled: watch::Receiver<()>,
 }
 
-impl Api {
+impl LockService {
     /// The lease with this id, or a new one for 0.
     pub(super) async fn lease_or_new(&self, id: i64) -> Result<LeaseId, Status> {
         if id != 0 {
             return Ok(LeaseId(id));
         }
-        Ok(LeaseId(self.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id }).await?.id))
+        Ok(LeaseId(self.leases.grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id }).await?.id))
     }
 
     /// Writes a candidate's key. A lease that has a key already keeps its place. The request's `memory` is then freed.
     pub(super) async fn join(
-        self: &Arc<Api>,
+        self: &Arc<Self>,
         name: &[u8],
         lease: i64,
         value: Vec<u8>,
         memory: OwnedSemaphorePermit,
-    ) -> Result<Place, Status> {
+    ) -> Result<Candidate, Status> {
         let candidates = candidates(name)?;
-        self.require_history(FEATURE).await?;
+        self.member.require_history(FEATURE).await?;
         // Without this permission the call could write its key, and then neither wait nor give the key up.
-        auth::require(&self.client.view(), Need::Read(&candidates))?;
+        caller::require(&self.member.client.view(), Need::Read(&candidates))?;
         let lease = self.lease_or_new(lease).await?;
         let suffix = format!("/{}{:x}", if lease.0 < 0 { "-" } else { "" }, lease.0.unsigned_abs());
         let key = Bytes::from([name, suffix.as_bytes()].concat());
         let put = Command::Put(Put { lease, prev_kv: true, ..Put::new(key.clone(), value) });
-        let (api, unsettled) = (Arc::clone(self), self.unsettled.subscribe());
-        // The task outlives a call that is cancelled during the write, and then drops the place.
-        let write = tokio::spawn(auth::inherit(async move {
-            let response = api.submit(&put).await.map_err(as_in_etcd)?;
+        let (service, unsettled) = (Arc::clone(self), self.unsettled.subscribe());
+        // The task outlives a call that is cancelled during the write, and then drops the candidate.
+        let write = tokio::spawn(caller::inherit(async move {
+            let response = service.member.submit(&put).await.map_err(as_in_etcd)?;
             drop(memory);
             let Outcome::Store(kv::Outcome::Put(outcome)) = response.outcome else {
                 unreachable!("unexpected outcome of a put: {:?}", response.outcome)
             };
             let written = response.revision;
             let created = outcome.prev_kv.map_or(written, |kv| kv.record.create_revision);
-            Ok(Place {
-                api,
-                caller: auth::caller(),
+            Ok(Candidate {
+                service,
+                caller: caller::current(),
                 candidates,
                 key,
                 lease,
@@ -145,11 +146,11 @@ impl Api {
     }
 }
 
-impl Place {
+impl Candidate {
     /// Waits until no earlier candidate is left, and returns a revision at which this key was the first. Returns `None`
     /// as soon as the key is gone.
     pub(super) async fn turn(&mut self, share: &Share) -> Result<Option<Revision>, Status> {
-        let (client, created) = (&self.api.client, self.created);
+        let (client, created) = (&self.service.member.client, self.created);
         let mut view = match client.view_after(self.written).await {
             Some(view) => view,
             None => client.read().await.map_err(errors::failed)?,
@@ -172,7 +173,7 @@ impl Place {
                 create.selector.no_put = true;
                 create
             });
-            self.api.first_event(deletes.into()).await?;
+            self.service.watches.first_event(deletes.into()).await?;
             view = client.view();
         }
         self.gives_up = false;
@@ -189,18 +190,18 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Candidate {
     fn drop(&mut self) {
         // Without a runtime the process is ending. The key then goes with its lease.
         let (true, Ok(runtime)) = (self.gives_up, tokio::runtime::Handle::try_current()) else { return };
         let (key, written) = (KeyRange::One(self.key.clone()), self.written.0.cast_signed());
         let delete = guarded(key.clone(), Target::ModRevision(written), Op::Delete(Delete::new(key)));
-        let (api, caller, unsettled) =
-            (Arc::clone(&self.api), Arc::clone(&self.caller), self.unsettled.clone());
+        let (member, caller, unsettled) =
+            (Arc::clone(&self.service.member), Arc::clone(&self.caller), self.unsettled.clone());
         runtime.spawn(async move {
             // The key blocks later candidates as long as its lease lives, and the delete is safe to repeat.
-            while api.client.submit_stamped(&delete, &caller).await.is_err() && !*api.closing.borrow() {
-                sleep(api.client.timeouts().election).await;
+            while member.client.submit_stamped(&delete, &caller).await.is_err() && !*member.closing.borrow() {
+                sleep(member.client.timeouts().election).await;
             }
             drop(unsettled);
         });

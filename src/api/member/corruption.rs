@@ -2,9 +2,8 @@
 
 use tonic::Status;
 
-use crate::api::Api;
-use crate::api::admin::diagnostics;
-use crate::node::monitor::integrity::{Corrupt, REMEDY};
+use super::Member;
+use crate::api::errors;
 
 /// The prefixes of the methods that an operator needs to find and replace a corrupt member. None returns a key.
 const FOR_REPAIR: &[&str] = &[
@@ -15,22 +14,17 @@ const FOR_REPAIR: &[&str] = &[
     "/etcdserverpb.Maintenance/MoveLeader",
     "/etcdserverpb.Maintenance/Status",
     "/grpc.health.v1.Health/Check",
-    diagnostics::METHOD,
-    crate::api::admin::shards::LIST,
+    "/dkv.Diagnostics/Problems",
+    "/dkv.Shards/List",
 ];
 
-/// etcd's error, followed by the cause and the remedy.
-pub(crate) fn error(alarm: Corrupt) -> Status {
-    Status::data_loss(format!("etcdserver: corrupt cluster: {alarm}. {REMEDY}"))
-}
-
-impl Api {
+impl Member {
     /// Waits for the initial check, and returns the error if this member must not serve `method`.
     pub(crate) async fn corruption_error(&self, method: &str) -> Option<Status> {
         if FOR_REPAIR.iter().any(|prefix| method.starts_with(prefix)) {
             return None;
         }
         self.client.integrity().checked().await;
-        self.client.integrity().alarm().map(error)
+        self.client.integrity().alarm().map(errors::corrupt)
     }
 }

@@ -8,7 +8,8 @@ use http::HeaderMap;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use crate::api::{Api, errors};
+use super::Member;
+use crate::api::errors;
 
 /// How many election timeouts a stream survives without a leader, as in etcd. A call waits as long for the first leader.
 const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
@@ -18,7 +19,7 @@ pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
 
-impl Api {
+impl Member {
     /// Starts the task that notes the member's first leader.
     pub(crate) fn await_first_leader(&self) {
         let (client, had_leader) = (self.client.clone(), self.had_leader.clone());

@@ -1,19 +1,18 @@
-//! Guards the calls that need a [feature level](Level), and proposes their commands.
+//! Guards the calls that need a [feature level](Level).
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::api::{Api, errors};
-use crate::geo::Stamp;
-use crate::kv;
-use crate::machine::{Command, Level, Outcome, Response};
+use super::Member;
+use crate::api::errors;
+use crate::machine::Level;
 
 /// How long a call waits for the level to rise, once this member is up to date. A new cluster needs a moment.
 const RAISE_WAIT: Duration = Duration::from_secs(2);
 
-impl Api {
+impl Member {
     /// Succeeds if the cluster has history, watches and leases. `feature` names what the client has asked for.
     pub(crate) async fn require_history(&self, feature: &str) -> Result<(), Status> {
         let client = &self.client;
@@ -45,33 +44,5 @@ impl Api {
             Level::HISTORY,
             client.level()
         )))
-    }
-
-    /// Has a command applied, and turns a refusal into its error.
-    pub(crate) async fn submit(&self, command: &Command) -> Result<Response, Status> {
-        self.submit_stamped(command).await.map(|(response, _)| response)
-    }
-
-    /// As [`submit`](Api::submit), and also returns the stamp if the command has changed a replicated key.
-    pub(crate) async fn submit_stamped(
-        &self,
-        command: &Command,
-    ) -> Result<(Response, Option<Stamp>), Status> {
-        if matches!(command, Command::Put(_) | Command::Txn(_))
-            && let Some(prefix) = self.client.geo().leased_prefix(command)
-        {
-            return Err(Status::failed_precondition(format!(
-                "the prefix \"{}\" is replicated between clusters, so its keys cannot have leases, locks or \
-                 elections: use a key outside it",
-                prefix.escape_ascii()
-            )));
-        }
-        let (response, stamp) =
-            self.client.submit_stamped(command, &crate::api::auth::caller()).await.map_err(errors::failed)?;
-        match response.outcome {
-            Outcome::Refused(refusal) => Err(refusal.into()),
-            Outcome::Store(kv::Outcome::Refused(refusal)) => Err(errors::refused(refusal)),
-            _ => Ok((response, stamp)),
-        }
     }
 }

@@ -1,6 +1,118 @@
-//! The guards of a member.
+//! This member as every service sees it: its Raft group, and the guards that a call must pass.
+//!
+//! In a sharded cluster that group is the meta group, which holds the members, the users and the settings.
+//!
+//! | file | job |
+//! |---|---|
+//! | [`caller`], `methods` | who makes the call, and who may use each method |
+//! | [`leadership`] | refuses or ends a call that requires a leader |
+//! | `corruption` | refuses calls while the store may be corrupt |
+//! | `levels` | refuses a call that needs a higher feature level |
+//! | [`contact`] | asks other members for their status |
 
-pub(crate) mod corruption;
+pub(crate) mod caller;
+pub(crate) mod contact;
+mod corruption;
 pub(crate) mod leadership;
-pub(crate) mod levels;
-pub(crate) mod methods;
+mod levels;
+mod methods;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::errors;
+use super::messages::ResponseHeader;
+use crate::geo::Stamp;
+use crate::kv::{self, Revision};
+use crate::machine::{Command, Outcome, Response};
+use crate::node::SharedEngine;
+use crate::node::client::Client;
+use crate::node::links::Links;
+use crate::node::monitor::report::Reporter;
+use crate::tls::Credentials;
+
+/// The version of etcd that dkv follows and reports. Kubernetes relies on progress requests from 3.5.13 on, and kubeadm
+/// accepts no version before 3.5.24.
+pub(crate) const ETCD_VERSION: &str = "3.5.30";
+
+pub(crate) struct Member {
+    pub(crate) client: Client,
+    pub(crate) cluster: u64,
+    /// Becomes true when the member stops serving clients.
+    pub(crate) closing: watch::Sender<bool>,
+    pub(crate) reporter: Reporter,
+    /// Connects to the peer ports of other members.
+    pub(crate) links: Option<Links>,
+    /// The credentials for the client ports of other members.
+    credentials: Option<Arc<Credentials>>,
+    /// Whether the member has known a leader since its start.
+    had_leader: watch::Sender<bool>,
+    /// Whether the member has applied all that was committed before its first start.
+    has_caught_up: AtomicBool,
+}
+
+impl Member {
+    pub(crate) fn new(
+        client: Client,
+        cluster: u64,
+        links: Option<Links>,
+        credentials: Option<Arc<Credentials>>,
+    ) -> Member {
+        Member {
+            reporter: Reporter::new(client.clone()),
+            client,
+            cluster,
+            closing: watch::Sender::new(false),
+            links,
+            credentials,
+            had_leader: watch::Sender::new(false),
+            has_caught_up: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn header(&self, revision: Revision) -> ResponseHeader {
+        let status = self.client.raft_status();
+        ResponseHeader {
+            cluster_id: self.cluster,
+            member_id: status.id.0,
+            revision: revision.0.cast_signed(),
+            raft_term: status.term.0,
+        }
+    }
+
+    /// Returns a view with every write that was acknowledged before the call.
+    pub(crate) async fn read(&self) -> Result<SharedEngine, Status> {
+        self.client.read().await.map_err(errors::failed)
+    }
+
+    /// Proposes a command as the current caller, and waits until it is applied. A refusal becomes its error.
+    pub(crate) async fn submit(&self, command: &Command) -> Result<Response, Status> {
+        self.submit_stamped(command).await.map(|(response, _)| response)
+    }
+
+    /// As [`submit`](Member::submit), and also returns the stamp if the command has changed a replicated key.
+    pub(crate) async fn submit_stamped(
+        &self,
+        command: &Command,
+    ) -> Result<(Response, Option<Stamp>), Status> {
+        if matches!(command, Command::Put(_) | Command::Txn(_))
+            && let Some(prefix) = self.client.geo().leased_prefix(command)
+        {
+            return Err(Status::failed_precondition(format!(
+                "the prefix \"{}\" is replicated between clusters, so its keys cannot have leases, locks or \
+                 elections: use a key outside it",
+                prefix.escape_ascii()
+            )));
+        }
+        let (response, stamp) =
+            self.client.submit_stamped(command, &caller::current()).await.map_err(errors::failed)?;
+        match response.outcome {
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            Outcome::Store(kv::Outcome::Refused(refusal)) => Err(errors::refused(refusal)),
+            _ => Ok((response, stamp)),
+        }
+    }
+}

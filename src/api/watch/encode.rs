@@ -11,8 +11,8 @@ use tonic::Status;
 
 use super::backlog::{Backlog, Charge};
 use crate::api::errors;
-use crate::api::grpc::REQUEST_BYTES_MAX;
-use crate::api::grpc::reply::{Field, PREFIX_BYTES, REPLY_BYTES_MAX, field_len, put_head};
+use crate::api::grpc::reply::{Field, PREFIX_BYTES, field_len, put_head};
+use crate::api::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::api::messages::ResponseHeader;
 use crate::api::proto::event::EventType;
 use crate::api::proto::{self, WatchResponse};
@@ -105,7 +105,7 @@ fn reason(rejection: Rejection) -> String {
             let status = Status::from(error);
             format!("rpc error: code = {} desc = {}", errors::code_name(status.code()), status.message())
         }
-        Rejection::SpansGroups => crate::api::sharded::errors::WATCH_SPANS_GROUPS.to_owned(),
+        Rejection::SpansGroups => errors::shards::WATCH_SPANS_GROUPS.to_owned(),
         Rejection::TooMany => errors::too_many().message().to_owned(),
     }
 }

@@ -21,8 +21,8 @@ use tonic::Status;
 use super::WatchStats;
 use super::backlog::{Backlog, Charge};
 use super::encode::{Encoder, is_cured_by_login};
-use crate::api::auth;
 use crate::api::errors;
+use crate::api::member::caller;
 use crate::api::messages::ResponseHeader;
 use crate::auth::{Caller, WatchGuard};
 use crate::kv::{EngineError, Revision, View};
@@ -144,7 +144,7 @@ impl Hub {
             .map_err(|error| Status::unavailable(format!("cannot start the watch thread: {error}")))?;
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
         let subscription = Subscription { commands: commands.clone(), stream };
-        subscription.send(Command::Open(sink, auth::caller()));
+        subscription.send(Command::Open(sink, caller::current()));
         Ok(subscription)
     }
 

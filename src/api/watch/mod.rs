@@ -31,12 +31,14 @@ use tonic::Status;
 pub(super) use self::hub::Hub;
 use self::hub::{Batch, Request, Sink, Subscription};
 pub(super) use self::sharded::WATCHERS_MAX;
+use super::backend::{Backend, Routing};
+use super::errors;
 use super::grpc::budget::acquire;
 use super::grpc::stream::{Reader, Writer};
+use super::member::Member;
 use super::proto::watch_create_request::FilterType;
 use super::proto::watch_request::RequestUnion;
 use super::proto::{WatchCreateRequest, WatchRequest};
-use super::{Api, errors};
 use crate::kv::{KeyRange, Revision};
 use crate::machine::Event;
 use crate::machine::watch::Create;
@@ -67,27 +69,40 @@ pub(super) struct WatchStats {
     pub(super) events_total: u64,
 }
 
-impl Api {
-    /// Sets how often an idle watcher with `progress_notify` is told the revision. The default is 10 minutes, and the
-    /// minimum is 100 ms.
-    #[must_use]
-    pub fn with_progress_interval(mut self, interval: Duration) -> Api {
-        self.hub.progress_interval = interval.max(PROGRESS_INTERVAL_MIN);
-        self
+pub(crate) struct WatchService {
+    member: Arc<Member>,
+    backend: Backend,
+    hub: Hub,
+    pub(crate) sharded_watchers: Arc<Semaphore>,
+}
+
+impl WatchService {
+    pub(super) fn new(
+        member: Arc<Member>,
+        backend: Backend,
+        progress_interval: Option<Duration>,
+    ) -> WatchService {
+        let mut hub = Hub::new(member.client.clone(), member.cluster);
+        hub.progress_interval = progress_interval.unwrap_or(hub.progress_interval).max(PROGRESS_INTERVAL_MIN);
+        WatchService { member, backend, hub, sharded_watchers: Arc::new(Semaphore::new(WATCHERS_MAX)) }
     }
 
-    pub(super) fn watch_stats(&self) -> WatchStats {
+    pub(super) fn stats(&self) -> WatchStats {
         self.hub.stats()
     }
 
     /// Serves one stream.
-    pub(super) async fn watch(
-        self: Arc<Api>,
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        routing: Routing,
         reader: Reader<WatchRequest>,
         writer: Writer,
     ) -> Result<(), Status> {
-        self.require_history("Watch").await?;
-        self.catch_up_with_caller().await?;
+        if let Backend::Sharded(sharded) = self.backend.clone() {
+            return self.sharded_watch(sharded.pinned(&routing).await?, sharded.shards, reader, writer).await;
+        }
+        self.member.require_history("Watch").await?;
+        self.member.catch_up_with_caller().await?;
         let (sink, batches) = mpsc::unbounded_channel();
         let subscription = self.hub.subscribe(Sink::Client(sink)).await?;
         tokio::select! {

@@ -12,15 +12,16 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
+use super::WatchService;
 use super::backlog::Backlog;
 use super::encode::{Encoder, is_cured_by_login};
 use super::hub::Request;
-use crate::api::backend::sharded::Routing;
+use crate::api::errors;
 use crate::api::errors::shards::{WATCH_SPANS_GROUPS, no_map, no_such_group};
 use crate::api::grpc::stream::{Reader, Writer};
+use crate::api::member::caller;
 use crate::api::proto::watch_request::RequestUnion;
 use crate::api::proto::{WatchRequest, WatchResponse};
-use crate::api::{Api, auth, errors};
 use crate::auth::{AuthError, Caller};
 use crate::kv::{KeyRange, Revision};
 use crate::machine::watch::{Body, Create, Message, Rejection, WatchId};
@@ -151,7 +152,7 @@ impl Watcher {
 
 /// One stream.
 struct Stream {
-    api: Arc<Api>,
+    api: Arc<WatchService>,
     shards: Arc<Shards>,
     pinned: Option<GroupId>,
     writer: Writer,
@@ -168,7 +169,7 @@ struct Stream {
 impl Stream {
     async fn send(&self, message: &Message) -> Result<(), Status> {
         let (backlog, mut parts) = (Backlog::default(), Vec::new());
-        Encoder::new(self.api.header(Revision(0)), &backlog).message(message, &mut parts)?;
+        Encoder::new(self.api.member.header(Revision(0)), &backlog).message(message, &mut parts)?;
         self.writer.send_and_flush(parts, 1).await
     }
 
@@ -184,7 +185,8 @@ impl Stream {
             return self.reject(Rejection::DuplicateId).await;
         }
         let Some(origin) = self.pinned.map(Origin::Group).or(slot_of_range(keys).map(Origin::Slot)) else {
-            let (header, cancel_reason) = (Some(self.api.header(Revision(0))), WATCH_SPANS_GROUPS.to_owned());
+            let (header, cancel_reason) =
+                (Some(self.api.member.header(Revision(0))), WATCH_SPANS_GROUPS.to_owned());
             let refusal = WatchResponse { header, watch_id: -1, cancel_reason, ..WatchResponse::default() };
             return self.writer.send(&WatchResponse { created: true, canceled: true, ..refusal }).await;
         };
@@ -196,7 +198,7 @@ impl Stream {
         }
         let id = create.id.unwrap_or(self.next_id);
         self.next_id += WatchId::from(create.id.is_none());
-        let watcher = Watcher { shards: Arc::clone(&self.shards), caller: auth::caller(), create, origin };
+        let watcher = Watcher { shards: Arc::clone(&self.shards), caller: caller::current(), create, origin };
         let next = match watcher.poll(None, self.shards.retry_time()).await? {
             Polled::Events(_, next) | Polled::Compacted(next) => next,
             Polled::Denied(error) if is_cured_by_login(error) && self.created > 0 => {
@@ -250,17 +252,18 @@ impl Stream {
     }
 }
 
-impl Api {
+impl WatchService {
     pub(in crate::api) async fn sharded_watch(
-        self: Arc<Api>,
-        routing: Routing,
+        self: Arc<WatchService>,
+        pinned: Option<GroupId>,
+        shards: Arc<Shards>,
         mut reader: Reader<WatchRequest>,
         writer: Writer,
     ) -> Result<(), Status> {
-        let (pinned, (out, mut unsent)) = (routing.pinned().await?, mpsc::channel(UNSENT_MAX));
+        let (out, mut unsent) = mpsc::channel(UNSENT_MAX);
         let mut stream = Stream {
             api: self,
-            shards: routing.shards,
+            shards,
             pinned,
             writer,
             watchers: HashMap::new(),

@@ -1,12 +1,4 @@
-//! The HTTP endpoints for probes and monitoring. The [status page](crate::api::web::page) serves all other paths.
-//!
-//! | path | response |
-//! |---|---|
-//! | `/livez` | 200 if the member works, with or without a leader; otherwise restart it |
-//! | `/readyz` | 200 if the member is a voter and a linearizable read succeeds within a second |
-//! | `/health` | JSON; 200 if there is no alarm or stall and a linearizable read succeeds within a second |
-//! | `/metrics` | Prometheus [metrics](crate::api::web::metrics) |
-//! | `/version` | the etcd API version |
+//! The health checks behind `/livez`, `/readyz` and `/health`.
 //!
 //! As in etcd 3.6, `/livez` and `/readyz` run named checks and list those that fail. `?verbose` lists all
 //! checks, `?exclude=NAME` skips one, and `/readyz/NAME` runs only one. `/health?exclude=NOSPACE` ignores a
@@ -17,30 +9,29 @@
 
 use std::time::Duration;
 
-use http::header::{ALLOW, CONTENT_TYPE};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{Response, StatusCode};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::body::Body;
 
-use crate::api::{Api, ETCD_VERSION, errors};
+use super::Web;
+use super::response::{TEXT, json, text};
+use crate::api::errors;
 use crate::kv::{EngineError, KeyRange, View};
 use crate::node::client::Client;
 use crate::node::monitor::integrity::{Corrupt, REMEDY};
 use crate::node::monitor::stalls::Stall;
+use crate::node::quota::Filling;
 use crate::replica::Failure;
 use crate::shard::GroupId;
 
-/// A member that cannot read so fast is not ready. Programs that ask give up about then.
+/// A member that cannot read in this time is not ready. It is the usual timeout of a probe.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
-pub(crate) const JSON: &str = "application/json";
-
-/// What can be asked of a member.
+/// A named check of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Check {
+pub(super) enum Check {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
@@ -107,59 +98,15 @@ struct Health {
     reason: String,
 }
 
-/// The body of `/version`.
-#[derive(Serialize)]
-struct Version {
-    etcdserver: &'static str,
-    etcdcluster: &'static str,
-}
-
-fn json(status: StatusCode, body: &impl Serialize) -> Response<Body> {
-    text(status, JSON, serde_json::to_string(body).expect("the body has only string keys"))
-}
-
-/// An answer of text, of this type.
-pub(crate) fn text(
-    status: StatusCode,
-    content_type: &'static str,
-    text: impl Into<String>,
-) -> Response<Body> {
-    let mut response = Response::new(Body::new(text.into()));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
-}
-
-impl Api {
-    /// Answers what is no call of gRPC.
-    pub(crate) async fn page<B>(&self, request: &Request<B>) -> Response<Body> {
-        if request.method() != Method::GET && request.method() != Method::HEAD {
-            let mut refused =
-                text(StatusCode::METHOD_NOT_ALLOWED, TEXT, "method not allowed: use GET or HEAD\n");
-            refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-            return refused;
-        }
-        let query = request.uri().query().unwrap_or_default();
-        match request.uri().path() {
-            "/health" => self.health(query).await,
-            "/metrics" => text(StatusCode::OK, crate::api::web::metrics::CONTENT_TYPE, self.metrics().await),
-            "/version" => json(StatusCode::OK, &Version { etcdserver: ETCD_VERSION, etcdcluster: "3.5.0" }),
-            path => match checks(path) {
-                Some(checks) => {
-                    self.examine(if path.starts_with("/livez") { "livez" } else { "readyz" }, &checks, query)
-                        .await
-                }
-                None => self.browse(path).await,
-            },
-        }
-    }
-
-    async fn health(&self, query: &str) -> Response<Body> {
+impl Web {
+    pub(super) async fn health(&self, query: &str) -> Response<Body> {
         let is_serializable = query.split('&').any(|part| part == "serializable=true");
         let read = if is_serializable { Check::SerializableRead } else { Check::LinearizableRead };
-        let reason = if self.client.integrity().alarm().is_some() && !excludes(query, "CORRUPT") {
+        let lacks_space = |(_, client): &(_, Client)| !client.has_room() || client.filling() == Filling::Full;
+        let reason = if self.router.member.client.integrity().alarm().is_some() && !excludes(query, "CORRUPT")
+        {
             "ALARM CORRUPT".to_owned()
-        } else if self.lacks_space() && !excludes(query, "NOSPACE") {
+        } else if self.router.backend.local_groups().iter().any(lacks_space) && !excludes(query, "NOSPACE") {
             "ALARM NOSPACE".to_owned()
         } else if self.check_one(Check::Progress).await.is_err() {
             "THREAD STALLED".to_owned()
@@ -168,7 +115,7 @@ impl Api {
         } else {
             match self.check_one(read).await {
                 Ok(()) => {
-                    self.client.metrics().activity.healthy.add(1);
+                    self.router.member.client.metrics().activity.healthy.add(1);
                     return json(StatusCode::OK, &Health { health: "true", reason: String::new() });
                 }
                 Err(CheckError::NoLeader) => "RAFT NO LEADER".to_owned(),
@@ -178,7 +125,7 @@ impl Api {
                 Err(error) => format!("RANGE ERROR:{error}"),
             }
         };
-        self.client.metrics().activity.unhealthy.add(1);
+        self.router.member.client.metrics().activity.unhealthy.add(1);
         json(StatusCode::SERVICE_UNAVAILABLE, &Health { health: "false", reason })
     }
 
@@ -187,44 +134,48 @@ impl Api {
     fn has_snapshot_alarm(&self, query: &str) -> bool {
         let is_failing =
             |client: &Client| client.has_room() && !client.metrics().snapshot_faults.current().is_empty();
-        !excludes(query, "SNAPSHOT") && self.local_groups().iter().any(|(_, client)| is_failing(client))
+        !excludes(query, "SNAPSHOT")
+            && self.router.backend.local_groups().iter().any(|(_, client)| is_failing(client))
     }
 
     /// Makes the checks that the query does not exclude.
-    async fn examine(&self, probe: &'static str, checks: &[Check], query: &str) -> Response<Body> {
+    pub(super) async fn probe(&self, probe: &'static str, checks: &[Check], query: &str) -> Response<Body> {
         let is_verbose = query.split('&').any(|part| part == "verbose" || part.starts_with("verbose="));
-        let (mut told, mut is_well) = (String::new(), true);
+        let (mut report, mut passes) = (String::new(), true);
         for check in checks {
             let name = check.name();
             if excludes(query, name) {
                 continue;
             }
             let result = self.check_one(*check).await;
-            self.intake.calls.probes.count(probe, name, result.is_ok());
+            self.probes.count(probe, name, result.is_ok());
             match result {
-                Ok(()) => told.push_str(&format!("[+]{name} ok\n")),
+                Ok(()) => report.push_str(&format!("[+]{name} ok\n")),
                 Err(reason) => {
-                    is_well = false;
-                    told.push_str(&format!("[-]{name} failed: {reason}\n"));
+                    passes = false;
+                    report.push_str(&format!("[-]{name} failed: {reason}\n"));
                 }
             }
         }
-        if !is_well {
-            return text(StatusCode::SERVICE_UNAVAILABLE, TEXT, told);
+        if !passes {
+            return text(StatusCode::SERVICE_UNAVAILABLE, TEXT, report);
         }
-        text(StatusCode::OK, TEXT, if is_verbose { told + "ok\n" } else { "ok\n".to_owned() })
+        text(StatusCode::OK, TEXT, if is_verbose { report + "ok\n" } else { "ok\n".to_owned() })
     }
 
     async fn check_one(&self, check: Check) -> Result<(), CheckError> {
-        let Some(shards) = &self.shards else { return check.run(&self.client).await };
+        let Some(shards) = self.router.backend.shards() else {
+            return check.run(&self.router.member.client).await;
+        };
         // A learner of the meta group serves like any other member.
         if check == Check::NonLearner {
             return Ok(());
         }
-        check.run(&self.client).await?;
+        check.run(&self.router.member.client).await?;
         let mut replicas = shards.replicas();
         if check == Check::LinearizableRead {
-            let (map, own) = (shards.map().ok_or(CheckError::NoMap)?, self.client.standing().id);
+            let (map, own) =
+                (shards.map().ok_or(CheckError::NoMap)?, self.router.member.client.standing().id);
             // A group that is new, or whose replicas are moving, must not make a working member unready.
             let is_needed = |group: &GroupId| {
                 map.groups
@@ -251,19 +202,19 @@ impl Api {
 impl Check {
     /// Checks one Raft group.
     async fn run(self, client: &Client) -> Result<(), CheckError> {
-        let standing = client.standing();
+        let status = client.raft_status();
         match self {
             Check::DataCorruption => client.integrity().alarm().map(CheckError::Corrupt).map_or(Ok(()), Err),
             Check::SerializableRead => {
                 let first = client.view().range(&KeyRange::all()).next();
                 first.transpose().map(drop).map_err(CheckError::Engine)
             }
-            Check::LinearizableRead if standing.leader.is_none() => Err(CheckError::NoLeader),
+            Check::LinearizableRead if status.leader.is_none() => Err(CheckError::NoLeader),
             Check::LinearizableRead => match timeout(READ_TIMEOUT, client.read()).await {
                 Ok(read) => read.map(drop).map_err(CheckError::Read),
                 Err(_) => Err(CheckError::Timeout),
             },
-            Check::NonLearner if standing.configuration.is_voter(standing.id) => Ok(()),
+            Check::NonLearner if status.configuration.is_voter(status.id) => Ok(()),
             Check::NonLearner => Err(CheckError::Learner),
             Check::Progress => client.stalls().pop().map_or(Ok(()), |stall| Err(CheckError::Stalled(stall))),
             Check::SnapshotTransfer => {
@@ -273,13 +224,13 @@ impl Check {
     }
 }
 
-/// Whether whoever asks does not want to know this.
+/// Whether the query excludes this check or alarm.
 fn excludes(query: &str, name: &str) -> bool {
     query.split('&').any(|part| part.strip_prefix("exclude=") == Some(name))
 }
 
 /// The checks that a path stands for: all of them, or the one that it names.
-fn checks(path: &str) -> Option<Vec<Check>> {
+pub(super) fn checks(path: &str) -> Option<Vec<Check>> {
     let (all, name) = match path.strip_prefix("/livez") {
         Some(name) => (LIVE, name),
         None => (READY, path.strip_prefix("/readyz")?),

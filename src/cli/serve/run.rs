@@ -269,18 +269,16 @@ where
     let (checks, first, cluster) =
         (plan.corruption.checks(), server.client.clone(), settings.identity.cluster);
     Checker { checks, first, shards: shards.clone(), links: links.clone(), cluster }.start();
-    let api = Api::new(server.client.clone(), settings.identity.cluster)
-        .for_workers(&workers)
-        .with_credentials(credentials)
-        .with_links(links)
-        .with_link_tls(plan.link_tls)
-        .with_link_user(plan.link_user)
-        .with_shards(shards.clone());
-    let api = plan.api.apply(api);
-    let api = Arc::new(match plan.progress_interval {
-        Some(interval) => api.with_progress_interval(interval),
-        None => api,
-    });
+    let options = api::Options {
+        shards: shards.clone(),
+        links: Some(links),
+        credentials,
+        link_access: api::geo::LinkAccess { tls: plan.link_tls, user: plan.link_user },
+        worker_descriptors: workers.descriptors(),
+        progress_interval: plan.progress_interval,
+        ..plan.api.options()
+    };
+    let api = Arc::new(Api::with_options(server.client.clone(), cluster, options));
     forbid_reads_on_this_thread();
     for (listener, credentials, service) in listeners {
         tokio::spawn(api::serve_on(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::ArgAction::Set;
 use clap::builder::{BoolishValueParser, RangedU64ValueParser};
 
-use crate::api::{Api, Jwt, RequestLimits, Workers};
+use crate::api::{Jwt, Options, RequestLimits, Workers};
 use crate::kv::check::TXN_OPS_CEILING;
 
 const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
@@ -84,7 +84,7 @@ impl ApiFlags {
             .then(|| format!("--max-concurrent-streams is limited to {calls}: clients queue further calls"))
     }
 
-    pub(crate) fn apply(self, api: Api) -> Api {
+    pub(crate) fn options(self) -> Options {
         let limits = RequestLimits {
             request_bytes: self.max_request_bytes,
             txn_ops: self.max_txn_ops,
@@ -92,10 +92,14 @@ impl ApiFlags {
             keepalive_interval: self.grpc_keepalive_interval.unwrap_or(DEFAULT.keepalive_interval),
             keepalive_timeout: self.grpc_keepalive_timeout.unwrap_or(DEFAULT.keepalive_timeout),
         };
-        api.with_limits(limits)
-            .with_tokens(Duration::from_secs(self.auth_token_ttl.into()), self.auth_token.0)
-            .with_gateway(self.enable_grpc_gateway)
-            .with_cors(self.cors)
-            .with_host_whitelist(self.host_whitelist)
+        Options {
+            limits,
+            token_ttl: Some(Duration::from_secs(self.auth_token_ttl.into())),
+            jwt: self.auth_token.0,
+            is_gateway_disabled: !self.enable_grpc_gateway,
+            cors: self.cors,
+            host_whitelist: self.host_whitelist,
+            ..Options::default()
+        }
     }
 }

@@ -8,9 +8,10 @@
 
 use tonic::Status;
 
+use super::Local;
+use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::walk::Walk;
-use crate::api::{Api, errors};
 use crate::kv::{EngineError, KeyRange, KeyValue, LeaseId, View};
 use crate::machine::{Lease, Op, Tables, Txn, Usage, for_each_op};
 
@@ -18,14 +19,14 @@ use crate::machine::{Lease, Op, Tables, Txn, Usage, for_each_op};
 const LIMIT_BYTES_MIN: u64 = 64 << 20;
 
 /// The records that a request may move into the history.
-pub(crate) enum Deletion {
+pub(super) enum Deletion {
     Ranges(Vec<KeyRange>),
     Lease(LeaseId),
 }
 
 impl Deletion {
     /// Counts both branches. A put counts because it replaces a value.
-    pub(crate) fn of_txn(txn: &Txn) -> Deletion {
+    pub(super) fn of_txn(txn: &Txn) -> Deletion {
         let mut ranges = Vec::new();
         for_each_op(txn, &mut |op| match op {
             Op::Delete(delete) => ranges.push(delete.keys.clone()),
@@ -68,23 +69,23 @@ fn exceed(
     Ok(false)
 }
 
-impl Api {
+impl Local {
     /// Refuses a request that deletes more than a member on disk can hold in memory.
-    pub(crate) async fn check_deletion(
+    pub(super) async fn check_deletion(
         &self,
         deletion: impl FnOnce() -> Deletion,
         share: &Share,
     ) -> Result<(), Status> {
-        let engine = self.client.engine();
+        let engine = self.member.client.engine();
         if !engine.is_on_disk() {
             return Ok(());
         }
         let (deletion, limit_bytes) = (deletion(), engine.cache_bytes.max(LIMIT_BYTES_MIN));
         let view = match deletion.named_keys() {
             Some(count) if ((count * share.record_bytes()) as u64) < limit_bytes => return Ok(()),
-            Some(_) => self.client.view(),
+            Some(_) => self.member.client.view(),
             // The view of a member that is behind may lack any number of keys.
-            None => self.client.read().await.map_err(errors::failed)?,
+            None => self.member.read().await?,
         };
         if view.usage().live_bytes <= limit_bytes {
             return Ok(());

@@ -6,21 +6,19 @@
 
 use tonic::Status;
 
-use crate::api::grpc::budget::{CONNECTION_RESERVED_BYTES, Permit, Share};
+use super::Local;
+use crate::api::errors;
+use crate::api::grpc::budget::{Permit, Share};
 use crate::api::grpc::walk::Walk;
-use crate::api::kv::range::{LISTED_KEY_BYTES, SHORT_KEYS};
-use crate::api::{Api, errors};
+use crate::api::limits::{CONNECTION_RESERVED_BYTES, LISTED_KEY_BYTES, SHORT_KEYS, WRITE_REPLY_BYTES_MAX};
 use crate::kv::{Delete, KeyRange, Put, Range, Revision, View};
 use crate::machine::{Meta, Op, Txn, for_each_op, visits_at};
 use crate::node::SharedEngine;
 use crate::raft::Bytes;
 
-/// The largest response to a write: its keys, its values and [`LISTED_KEY_BYTES`] for each key.
-pub(crate) const WRITE_REPLY_BYTES_MAX: usize = 64 << 20;
-
 /// The parts of a command that decide the size of its response.
 #[derive(Default)]
-pub(crate) struct Footprint {
+pub(super) struct Footprint {
     /// The ranges whose keys the response holds, each with the revision that it names.
     returned: Vec<(Range, Option<Revision>)>,
     /// The key and the length of the value of each put in a transaction.
@@ -31,19 +29,19 @@ pub(crate) struct Footprint {
 }
 
 impl Footprint {
-    pub(crate) fn of_put(put: &Put) -> Footprint {
+    pub(super) fn of_put(put: &Put) -> Footprint {
         let mut footprint = Footprint::default();
         footprint.add_previous(put);
         footprint
     }
 
-    pub(crate) fn of_delete(delete: &Delete) -> Footprint {
+    pub(super) fn of_delete(delete: &Delete) -> Footprint {
         let mut footprint = Footprint::default();
         footprint.add_delete(delete);
         footprint
     }
 
-    pub(crate) fn of_txn(txn: &Txn) -> Footprint {
+    pub(super) fn of_txn(txn: &Txn) -> Footprint {
         let mut footprint = Footprint::default();
         for_each_op(txn, &mut |op| match op {
             Op::Range(range, revision) if !range.count_only => {
@@ -136,7 +134,7 @@ impl Footprint {
 }
 
 /// Reserves memory for the response to a transaction that only reads from `view`, or refuses the transaction.
-pub(crate) async fn reserve_for_read(
+pub(super) async fn reserve_for_read(
     txn: &Txn,
     view: &SharedEngine,
     share: &Share,
@@ -144,9 +142,9 @@ pub(crate) async fn reserve_for_read(
     Footprint { is_read: true, ..Footprint::of_txn(txn) }.reserve(view, share).await
 }
 
-impl Api {
+impl Local {
     /// Reserves memory for the response to a write, or refuses the write.
-    pub(crate) async fn reserve_for_write(
+    pub(super) async fn reserve_for_write(
         &self,
         footprint: Footprint,
         share: &Share,
@@ -156,9 +154,9 @@ impl Api {
         }
         // The view of a member that is behind would give too low an estimate.
         let view = if footprint.always_fits(share.record_bytes()) {
-            self.client.view()
+            self.member.client.view()
         } else {
-            self.client.read().await.map_err(errors::failed)?
+            self.member.read().await?
         };
         Box::pin(footprint.reserve(&view, share)).await
     }

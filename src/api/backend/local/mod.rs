@@ -1,6 +1,197 @@
-//! The guards of an unsharded cluster.
+//! The backend of an unsharded cluster, whose members each hold all keys.
+//!
+//! A read uses a view of the store. A write is one log entry, which no member can refuse once it is committed. So three
+//! guards first estimate its cost from a view: `visits` its time, `deletes` its memory, and `estimate` its response.
+//!
+//! A put without a lease and a delete are encoded as commands of [level 1](Level) at every level.
 
-pub(crate) mod deletes;
-pub(crate) mod estimate;
-pub(crate) mod txn_level_1;
-pub(crate) mod visits;
+mod deletes;
+mod estimate;
+mod txn_level_1;
+mod visits;
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::vec;
+
+use tonic::Status;
+
+use self::deletes::Deletion;
+use self::estimate::{Footprint, reserve_for_read};
+use super::{Encode, Routing, SendChunk, WriteBackup, compaction_revision};
+use crate::api::errors;
+use crate::api::grpc::budget::Share;
+use crate::api::grpc::reply::Reply;
+use crate::api::grpc::walk::Walk;
+use crate::api::limits::SHORT_BYTES;
+use crate::api::member::{Member, caller};
+use crate::api::messages::ResponseHeader;
+use crate::api::proto::CompactionRequest;
+use crate::auth::Need;
+use crate::kv::{self, Delete, KeyRange, LeaseId, Put, Revision, View};
+use crate::machine::{
+    Command, Level, Op, OpOutcome, Outcome, Response, Txn, TxnOutcome, evaluate_txn, for_each_op,
+};
+use crate::node::{SharedEngine, backup};
+
+/// A backup that has had nothing to send for this long sends an empty message.
+const BACKUP_SILENCE: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub(crate) struct Local {
+    pub(super) member: Arc<Member>,
+}
+
+impl Local {
+    /// Returns the view that a read sees, if it gives the caller what the read needs.
+    pub(super) async fn view(&self, need: Need<'_>, routing: &Routing) -> Result<Arc<SharedEngine>, Status> {
+        let (client, least) = (&self.member.client, routing.min_revision()?.unwrap_or(Revision::FIRST));
+        if !routing.is_serializable {
+            client.catch_up().await.map_err(errors::failed)?;
+        }
+        let view = match Some(client.latest()).filter(|view| view.position().revision >= least) {
+            Some(view) => view,
+            None => {
+                let behind = || errors::behind(client.view().position().revision.0, least.0);
+                Arc::new(Box::pin(client.view_after(least)).await.ok_or_else(behind)?)
+            }
+        };
+        caller::require(&*view, need)?;
+        Ok(view)
+    }
+
+    pub(super) async fn put(&self, put: Put, share: &Share, encode: impl Encode) -> Result<Reply, Status> {
+        let has_lease = put.lease != LeaseId::NONE;
+        if has_lease && self.member.client.level() < Level::HISTORY {
+            // Another member may have granted the lease at a level that this member has yet to apply.
+            self.member.read().await?;
+            if self.member.client.level() < Level::HISTORY {
+                return Err(errors::lease_not_found());
+            }
+        }
+        let reservation = self.reserve_for_write(Footprint::of_put(&put), share).await?;
+        let command = if has_lease { Command::Put(put) } else { kv::Command::new(kv::Op::Put(put)).into() };
+        let (response, stamp) = self.member.submit_stamped(&command).await?;
+        let Outcome::Store(kv::Outcome::Put(outcome)) = response.outcome else {
+            unreachable!("unexpected response to a put: {response:?}")
+        };
+        Ok(encode(OpOutcome::Put(outcome), self.member.header(response.revision))
+            .with_stamp(stamp)
+            .with_reservation(reservation))
+    }
+
+    pub(super) async fn delete(
+        &self,
+        delete: Delete,
+        share: &Share,
+        encode: impl Encode,
+    ) -> Result<Reply, Status> {
+        self.check_deletion(|| Deletion::Ranges(vec![delete.keys.clone()]), share).await?;
+        let reservation = self.reserve_for_write(Footprint::of_delete(&delete), share).await?;
+        let (response, stamp) =
+            self.member.submit_stamped(&kv::Command::new(kv::Op::Del(delete)).into()).await?;
+        let (header, is_short) =
+            (self.member.header(response.revision), response.size_bytes() <= SHORT_BYTES);
+        let Outcome::Store(kv::Outcome::Deleted(outcome)) = response.outcome else {
+            unreachable!("unexpected response to a delete: {response:?}")
+        };
+        let reply = move || Ok(encode(OpOutcome::Deleted(outcome), header));
+        Ok(share.compute(is_short, reply).await?.with_stamp(stamp).with_reservation(reservation))
+    }
+
+    /// Runs a transaction against a view if it only reads, and through the log if it may write.
+    pub(super) async fn txn(
+        &self,
+        txn: Txn,
+        routing: &Routing,
+        share: &Share,
+        encode: impl Fn(TxnOutcome, ResponseHeader) -> Reply + Send + 'static,
+    ) -> Result<Reply, Status> {
+        let (mut writes, mut is_deep) = (false, false);
+        for_each_op(&txn, &mut |op| match op {
+            Op::Range(..) => {}
+            Op::Put(_) | Op::Delete(_) => writes = true,
+            Op::Txn(nested) => is_deep |= operations(nested).any(|op| matches!(op, Op::Txn(_))),
+        });
+        if is_deep {
+            self.member.require_history("a transaction that is nested more than one level deep").await?;
+        }
+        if !writes {
+            let view = self.view(Need::Txn(&txn), routing).await?;
+            let reservation = reserve_for_read(&txn, &view, share).await?;
+            let (header, is_short) = (self.member.header(view.position().revision), reads_single_keys(&txn));
+            let reply = share
+                .walk(&view, is_short, move |view| Ok(encode(evaluate_txn(view, &txn)?, header.clone())));
+            return Ok(reply.await?.with_reservation(reservation));
+        }
+        self.check_visits(&txn, share).await?;
+        self.check_deletion(|| Deletion::of_txn(&txn), share).await?;
+        let reservation = self.reserve_for_write(Footprint::of_txn(&txn), share).await?;
+        let (response, stamp) = if self.member.client.level() >= Level::HISTORY {
+            self.member.submit_stamped(&Command::Txn(txn)).await?
+        } else {
+            (Box::pin(self.submit_at_level_1(txn, share)).await?, None)
+        };
+        let (header, is_short) =
+            (self.member.header(response.revision), response.size_bytes() <= SHORT_BYTES);
+        let Response { outcome: Outcome::Txn(outcome), .. } = response else {
+            unreachable!("unexpected response to a transaction: {response:?}")
+        };
+        share
+            .compute(is_short, move || {
+                Ok(encode(outcome, header).with_stamp(stamp).with_reservation(reservation))
+            })
+            .await
+    }
+
+    pub(super) async fn revoke(&self, id: LeaseId, share: &Share) -> Result<Revision, Status> {
+        self.check_deletion(|| Deletion::Lease(id), share).await?;
+        Ok(self.member.submit(&Command::Revoke(id)).await?.revision)
+    }
+
+    pub(super) async fn compact(&self, request: &CompactionRequest) -> Result<Revision, Status> {
+        self.member.require_history("compaction").await?;
+        let response = self.member.submit(&Command::Compact(compaction_revision(request)?)).await?;
+        if request.physical {
+            self.member.client.await_sweep().await.map_err(errors::failed)?;
+        }
+        Ok(response.revision)
+    }
+
+    pub(super) fn backup(&self) -> Result<(WriteBackup, Revision), Status> {
+        let (view, configuration) = (self.member.client.view(), self.member.client.standing().configuration);
+        caller::require(&view, Need::Root)?;
+        let (cluster, revision) = (self.member.cluster, view.position().revision);
+        let write = move |send: SendChunk<'_>| {
+            // As in etcd, the checksum at the end does not count.
+            let remaining = Cell::new(backup::content_bytes(&view, &configuration)?);
+            let (send, sent_at) = (RefCell::new(send), Cell::new(Instant::now()));
+            let send = |blob: &[u8]| {
+                remaining.set(remaining.get().saturating_sub(blob.len() as u64));
+                let sent = send.borrow_mut()(blob, remaining.get());
+                sent_at.set(Instant::now());
+                sent
+            };
+            // Counting keys and skipping compacted history may take minutes. An empty message shows the client that the
+            // member is working, and it fails if the client has gone.
+            let step = |_| sent_at.get().elapsed() < BACKUP_SILENCE || send(&[]).is_ok();
+            let end = backup::write_content(&Walk::new(&view, &step), cluster, &configuration, send)?;
+            remaining.set(0);
+            end.iter().try_for_each(|piece| send(piece))
+        };
+        Ok((Box::new(write), revision))
+    }
+}
+
+/// The operations of both branches, without those of nested transactions.
+fn operations(txn: &Txn) -> impl Iterator<Item = &Op> {
+    txn.then.iter().chain(&txn.otherwise)
+}
+
+/// Whether no compare and no read covers a range, so that the reply needs no sorting.
+fn reads_single_keys(txn: &Txn) -> bool {
+    let is_single = |keys: &KeyRange| matches!(keys, KeyRange::One(_));
+    txn.compares.iter().all(|compare| is_single(&compare.keys))
+        && operations(txn).all(|op| matches!(op, Op::Range(range, _) if is_single(&range.keys)))
+}

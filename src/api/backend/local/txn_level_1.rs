@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use tonic::{Code, Status};
 
+use super::Local;
 use crate::api::grpc::budget::Share;
-use crate::api::{Api, errors};
 use crate::kv::{
     self, EngineError, KeyRange, LeaseId, Put, Range, Revision, SimpleOp, SimpleOutcome, TxnOp, TxnOpOutcome,
     View,
@@ -30,9 +30,9 @@ use crate::raft::Bytes;
 /// How often a transaction is proposed whose compares change between the view and the log.
 const ATTEMPTS_MAX: usize = 4;
 
-impl Api {
+impl Local {
     /// Responds like [`Command::Txn`]. The transaction must be nested at most one level deep.
-    pub(crate) async fn submit_at_level_1(&self, txn: Txn, share: &Share) -> Result<Response, Status> {
+    pub(super) async fn submit_at_level_1(&self, txn: Txn, share: &Share) -> Result<Response, Status> {
         let mut needs_view = false;
         for_each_op(&txn, &mut |op| needs_view |= has_lease(op) || matches!(op, Op::Range(_, Some(_))));
         if !needs_view {
@@ -41,9 +41,9 @@ impl Api {
         let (txn, mut attempts) = (Arc::new(txn), 0);
         loop {
             attempts += 1;
-            let view = self.client.read().await.map_err(errors::failed)?;
+            let view = self.member.read().await?;
             if Meta::of(&view)?.level >= Level::HISTORY {
-                return self.submit(&Command::Txn(Arc::unwrap_or_clone(txn))).await;
+                return self.member.submit(&Command::Txn(Arc::unwrap_or_clone(txn))).await;
             }
             let checked = Arc::clone(&txn);
             // A compare may cover the whole store.
@@ -76,7 +76,8 @@ impl Api {
     }
 
     async fn submit_lowered(&self, txn: kv::Txn) -> Result<Response, Status> {
-        let Response { revision, outcome } = self.submit(&kv::Command::new(kv::Op::Txn(txn)).into()).await?;
+        let Response { revision, outcome } =
+            self.member.submit(&kv::Command::new(kv::Op::Txn(txn)).into()).await?;
         let Outcome::Store(kv::Outcome::Txn(outcome)) = outcome else {
             unreachable!("unexpected outcome of a transaction: {outcome:?}")
         };

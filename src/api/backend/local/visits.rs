@@ -11,17 +11,13 @@
 
 use tonic::Status;
 
+use super::Local;
+use crate::api::errors;
 use crate::api::grpc::budget::Share;
-use crate::api::{Api, errors};
+use crate::api::limits::{EXTRA_VISITS_MAX, FREE_VISITS};
 use crate::kv::{KeyRange, Revision, View};
 use crate::machine::{Op, Tables, Txn, for_each_op, visits_at};
 use crate::raft::Bytes;
-
-/// How many ranges of a transaction may cover any key: enough to compare, read and delete the whole store.
-pub(crate) const FREE_VISITS: usize = 3;
-
-/// The limit on all further visits together. The check itself visits no more keys than this.
-pub(crate) const EXTRA_VISITS_MAX: usize = 1_000_000;
 
 /// The disjoint intervals that more than [`FREE_VISITS`] ranges cover, each with the number of extra ranges.
 fn overlaps(txn: &Txn) -> Vec<(KeyRange, usize)> {
@@ -79,9 +75,9 @@ fn check(
     Ok(())
 }
 
-impl Api {
+impl Local {
     /// Refuses a transaction that would keep the apply thread of every member busy.
-    pub(crate) async fn check_visits(&self, txn: &Txn, share: &Share) -> Result<(), Status> {
+    pub(super) async fn check_visits(&self, txn: &Txn, share: &Share) -> Result<(), Status> {
         let overlaps = overlaps(txn);
         if overlaps.is_empty() {
             return Ok(());
@@ -93,7 +89,7 @@ impl Api {
             _ => {}
         });
         // The view of a member that is behind would give too low a count.
-        let view = self.client.read().await.map_err(errors::failed)?;
+        let view = self.member.read().await?;
         // A walk at revision 0 meets every key that is live or has history, once.
         let revision = if walks_history { Revision(0) } else { view.position().revision };
         share.walk(&view, false, move |view| check(&overlaps, &puts, view, revision)).await

@@ -10,12 +10,11 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tonic::Status;
 
-use super::{Routing, of_op, only_outcome};
+use super::Sharded;
+use crate::api::backend::{WriteBackup, only_outcome, to_txn};
 use crate::api::errors::shards as errors;
-use crate::api::grpc::Deliver;
 use crate::api::grpc::walk::kv_bytes;
-use crate::api::messages::{SnapshotRequest, SnapshotResponse};
-use crate::api::{Api, ETCD_VERSION, auth};
+use crate::api::member::caller;
 use crate::auth::{Accounts, Caller, Need, Shipped, permits};
 use crate::codec::to_bytes;
 use crate::kv::{
@@ -48,7 +47,7 @@ impl Source {
         range: Range,
         at: Option<(GroupId, Revision)>,
     ) -> Result<(RangeOutcome, Answer), TxnError> {
-        let txn = of_op(Op::Range(range, at.map(|(_, revision)| revision)));
+        let txn = to_txn(Op::Range(range, at.map(|(_, revision)| revision)));
         let mut answer = self.runtime.block_on(self.shards.execute(
             (txn, Arc::clone(&self.caller)),
             at.map(|(group, _)| group),
@@ -197,22 +196,16 @@ impl Tables for Merged {
     }
 }
 
-impl Api {
-    pub(super) fn sharded_snapshot(
-        &self,
-        routing: &Routing,
-        _request: SnapshotRequest,
-    ) -> impl FnOnce(Deliver<'_, SnapshotResponse>) -> Result<(), Status> + use<> {
+impl Sharded {
+    pub(crate) fn backup(&self) -> WriteBackup {
         let source = Source {
-            shards: Arc::clone(&routing.shards),
-            caller: auth::caller(),
+            shards: Arc::clone(&self.shards),
+            caller: caller::current(),
             runtime: Handle::current(),
         };
-        let client = self.client.clone();
-        let (cluster, header) = (self.cluster, self.header(Revision(0)));
-        let configuration = self.client.standing().configuration;
-        move |deliver: Deliver<'_, SnapshotResponse>| {
-            let meta = source.runtime.block_on(client.read()).map_err(crate::api::errors::failed)?;
+        let (member, configuration) = (Arc::clone(&self.member), self.member.client.standing().configuration);
+        Box::new(move |send_chunk| {
+            let meta = source.runtime.block_on(member.read())?;
             permits::<Shipped>(&meta, &source.caller, Need::Root)?;
             let merged = Merged::open(source, &Accounts::of(&meta)?)?;
             let (keys, mut sent_bytes) = (merged.keys_left.get(), 0);
@@ -220,15 +213,13 @@ impl Api {
                 sent_bytes += blob.len() as u64;
                 // An estimate, from the keys so far.
                 let left = merged.keys_left.get();
-                let remaining_bytes = (sent_bytes / (keys - left).max(1)).saturating_mul(left);
-                let (header, blob, version) = (Some(header.clone()), blob.to_vec(), ETCD_VERSION.to_owned());
-                deliver(&SnapshotResponse { header, remaining_bytes, blob, version })
+                send_chunk(blob, (sent_bytes / (keys - left).max(1)).saturating_mul(left))
             };
-            let written = backup::write_content(&merged, cluster, &configuration, &mut send);
+            let written = backup::write_content(&merged, member.cluster, &configuration, &mut send);
             written
                 .map_err(|error| merged.failure.take().unwrap_or(error))?
                 .iter()
                 .try_for_each(|end| send(end))
-        }
+        })
     }
 }

@@ -27,77 +27,72 @@ use tonic::body::Body;
 
 pub(crate) use self::reader::Reader;
 pub(crate) use self::writer::Writer;
-use super::RequestBody;
 use super::call::Call;
 use super::repeated::Bounded;
+use super::{Intake, RequestBody};
+use crate::api::errors;
 use crate::api::grpc::{self};
-use crate::api::member::leadership;
-use crate::api::{Api, errors};
+use crate::api::member::{Member, caller, leadership};
 
 /// A running handler. It is boxed so that the task around it is compiled once.
 type Handler = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
 
-impl Api {
-    /// Serves a call with any number of requests and replies. The handler's result is the call's status.
-    pub(crate) async fn bidi_stream<I, F>(
-        self: &Arc<Api>,
+/// Opens the streams of a member. A handler's result is the status of its call.
+pub(crate) struct Streams {
+    pub(crate) intake: Arc<Intake>,
+    pub(crate) member: Arc<Member>,
+}
+
+impl Streams {
+    /// Serves a call with any number of requests and replies.
+    pub(crate) async fn bidi<S, I, F>(
+        &self,
         request: Request<RequestBody>,
-        handle: impl FnOnce(Arc<Api>, Reader<I>, Writer) -> F + Send + 'static,
+        service: &Arc<S>,
+        handle: impl FnOnce(Arc<S>, Reader<I>, Writer) -> F + Send + 'static,
     ) -> Response<Body>
     where
+        S: Send + Sync + 'static,
         I: Bounded + 'static,
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
-        let run = |api: Arc<Api>, body, writer: Writer| async move {
-            let (feeder, reader) = reader::new(&api.intake, Arc::clone(&writer.method));
+        let (intake, service) = (Arc::clone(&self.intake), Arc::clone(service));
+        let run = |body, writer: Writer| async move {
+            let (feeder, reader) = reader::new(&intake, Arc::clone(&writer.method));
             tokio::select! {
                 biased;
                 Err(status) = feeder.run(body) => Err(status),
-                outcome = handle(Arc::clone(&api), reader, writer) => outcome,
+                outcome = handle(service, reader, writer) => outcome,
             }
         };
-        self.open_stream(request, Box::new(|api, body, writer| Box::pin(run(api, body, writer)))).await
+        self.open(request, Box::new(|body, writer| Box::pin(run(body, writer)))).await
     }
 
-    /// Serves a call with one request and any number of replies. The handler's result is the call's status.
-    pub(crate) async fn server_stream<I, F>(
-        self: &Arc<Api>,
+    /// Serves a call with one request and any number of replies. The handler gets the request's part of the member's
+    /// memory for requests, and must drop that before it waits without a limit.
+    pub(crate) async fn server<S, I, F>(
+        &self,
         request: Request<RequestBody>,
-        handle: impl FnOnce(Arc<Api>, I, Writer) -> F + Send + 'static,
+        service: &Arc<S>,
+        handle: impl FnOnce(Arc<S>, I, OwnedSemaphorePermit, Writer) -> F + Send + 'static,
     ) -> Response<Body>
     where
+        S: Send + Sync + 'static,
         I: Bounded + 'static,
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
-        let holding = |api, message, memory, writer| async move {
-            let _memory = memory;
-            handle(api, message, writer).await
+        let (intake, service) = (Arc::clone(&self.intake), Arc::clone(service));
+        let run = |body, writer| async move {
+            let (message, memory) = intake.read_in_time(body).await?;
+            handle(service, message, memory, writer).await
         };
-        self.waiting_stream(request, holding).await
+        self.open(request, Box::new(|body, writer| Box::pin(run(body, writer)))).await
     }
 
-    /// Like [`server_stream`](Api::server_stream), for a handler that may wait for any time. It gets the request's part
-    /// of the member's memory for requests, and must drop that before it waits.
-    pub(crate) async fn waiting_stream<I, F>(
-        self: &Arc<Api>,
+    async fn open(
+        &self,
         request: Request<RequestBody>,
-        handle: impl FnOnce(Arc<Api>, I, OwnedSemaphorePermit, Writer) -> F + Send + 'static,
-    ) -> Response<Body>
-    where
-        I: Bounded + 'static,
-        F: Future<Output = Result<(), Status>> + Send + 'static,
-    {
-        let run = |api: Arc<Api>, body, writer| async move {
-            let (message, memory) = api.intake.read_in_time(body).await?;
-            handle(api, message, memory, writer).await
-        };
-        self.open_stream(request, Box::new(|api, body, writer| Box::pin(run(api, body, writer)))).await
-    }
-
-    async fn open_stream(
-        self: &Arc<Api>,
-        request: Request<RequestBody>,
-        run: Box<dyn FnOnce(Arc<Api>, RequestBody, Writer) -> Handler + Send>,
+        run: Box<dyn FnOnce(RequestBody, Writer) -> Handler + Send>,
     ) -> Response<Body> {
         let (call, share) = (Call::begin(&self.intake.calls, &request), grpc::share(&request));
         let Some(slot) = share.stream() else {
@@ -108,23 +103,23 @@ impl Api {
         let requires_leader = leadership::requires_leader(request.headers());
         let (writer, ending, body) =
             writer::new(share, slot, Arc::clone(&self.intake.calls), Arc::clone(&call.method));
-        let handler = crate::api::auth::inherit(run(Arc::clone(self), request.into_body(), writer));
-        let api = Arc::clone(self);
+        let handler = caller::inherit(run(request.into_body(), writer));
+        let member = Arc::clone(&self.member);
         tokio::spawn(async move {
-            let mut closing = api.closing.subscribe();
+            let mut closing = member.closing.subscribe();
             let outcome = tokio::select! {
                 biased;
                 () = ending.cancelled() => return,
                 _ = closing.wait_for(|closes| *closes) => Err(errors::stopped()),
-                alarm = api.client.integrity().alarmed() => {
-                    Err(call.retries.reword(crate::api::member::corruption::error(alarm)))
+                alarm = member.client.integrity().alarmed() => {
+                    Err(call.retries.reword(errors::corrupt(alarm)))
                 }
-                () = api.leader_lost(), if requires_leader => Err(errors::no_leader()),
+                () = member.leader_lost(), if requires_leader => Err(errors::no_leader()),
                 outcome = call.run(handler) => outcome,
             };
             let status = outcome.err().unwrap_or_else(|| Status::ok(""));
             call.end(status.code());
-            drop(api);
+            drop(member);
             ending.send(status).await;
         });
         grpc::answered(Body::new(body))

@@ -15,10 +15,10 @@ use tonic::Status;
 
 use crate::api::errors;
 use crate::api::grpc::budget::acquire;
+use crate::api::grpc::counters::Method;
 use crate::api::grpc::repeated::Bounded;
 use crate::api::grpc::reply::PREFIX_BYTES;
 use crate::api::grpc::{self, Intake, REQUEST_TIMEOUT};
-use crate::api::web::metrics::Method;
 
 /// The requests that may wait for the handler. A larger request waits alone. The stream ends if a further
 /// request finds no space within [`REQUEST_TIMEOUT`].
@@ -144,7 +144,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::api::grpc::REQUEST_BYTES_MAX;
+    use crate::api::limits::REQUEST_BYTES_MAX;
     use crate::api::proto::UnlockRequest;
 
     fn request(key_bytes: usize) -> UnlockRequest {

@@ -17,9 +17,9 @@ use tonic::{Code, Status};
 
 use crate::api::errors;
 use crate::api::grpc::budget::{PIECE_BYTES, Permit, Share, acquire};
+use crate::api::grpc::counters::{Calls, Method};
 use crate::api::grpc::reply::Reply;
 use crate::api::grpc::sender;
-use crate::api::web::metrics::{Calls, Method};
 
 /// The replies that may wait for the client. A larger reply waits alone.
 const QUEUE_BYTES: usize = PIECE_BYTES;

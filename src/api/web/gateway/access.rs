@@ -14,10 +14,10 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::responses;
-use crate::api::web::probes::{TEXT, text};
+use crate::api::options::Options;
+use crate::api::web::response::{TEXT, text};
 
 /// The settings for HTTP requests.
-#[derive(Default)]
 pub(crate) struct Access {
     pub(super) is_gateway_disabled: bool,
     pub(super) origins: Vec<String>,
@@ -25,6 +25,11 @@ pub(crate) struct Access {
 }
 
 impl Access {
+    pub(crate) fn of(options: &Options) -> Access {
+        let hosts = options.host_whitelist.iter().filter(|host| !host.is_empty()).cloned().collect();
+        Access { is_gateway_disabled: options.is_gateway_disabled, origins: options.cors.clone(), hosts }
+    }
+
     /// The response to a refused request or a CORS preflight. `None` lets the request through.
     pub(super) fn intercept<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         if !self.allows_host(request) {

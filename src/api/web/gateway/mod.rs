@@ -1,6 +1,6 @@
 //! etcd's JSON gateway under `/v3` and `/v3beta`.
 //!
-//! The gateway turns a request into a gRPC request and passes it to [`Api::call`], with the extensions of its
+//! The gateway turns a request into a gRPC request and passes it to [`Router::call`](crate::api::router::Router::call), with the extensions of its
 //! connection. Limits, authentication and metrics therefore apply as they do to gRPC.
 //!
 //! | module | job |
@@ -31,56 +31,33 @@ use tonic::body::Body;
 pub(crate) use self::access::Access;
 use self::requests::Requests;
 use self::routes::Route;
-use crate::api::grpc::{self, RequestBody};
-use crate::api::{Api, is_grpc};
+use super::Web;
+use crate::api::grpc::{self, RequestBody, is_grpc};
 
 /// Marks an HTTP header as gRPC metadata, in both directions.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
-impl Api {
-    /// Turns the JSON gateway on or off. It is on by default.
-    #[must_use]
-    pub fn with_gateway(mut self, is_enabled: bool) -> Api {
-        self.http_access.is_gateway_disabled = !is_enabled;
-        self
-    }
-
-    /// Sets the origins whose web pages may use the API, such as `https://example.com`. `*` allows all. The default
-    /// is none.
-    #[must_use]
-    pub fn with_cors(mut self, origins: Vec<String>) -> Api {
-        self.http_access.origins = origins;
-        self
-    }
-
-    /// Sets the host names that HTTP requests without TLS may use. An empty list or `*` allows all.
-    #[must_use]
-    pub fn with_host_whitelist(mut self, mut hosts: Vec<String>) -> Api {
-        hosts.retain(|host| !host.is_empty());
-        self.http_access.hosts = hosts;
-        self
-    }
-
-    /// Answers a request that a web page could have sent: anything but gRPC over HTTP/2.
-    pub(crate) async fn answer_http(self: &Arc<Api>, request: Request<RequestBody>) -> Response<Body> {
-        let cors = self.http_access.cors_headers(request.headers());
-        let mut response = if let Some(response) = self.http_access.intercept(&request) {
+impl Web {
+    /// Answers a request to a client port, unless its origin or its host name is not allowed.
+    pub(crate) async fn answer(&self, request: Request<RequestBody>) -> Response<Body> {
+        let cors = self.access.cors_headers(request.headers());
+        let mut response = if let Some(response) = self.access.intercept(&request) {
             grpc::drain(request.into_body()).await;
             response
-        } else if let Some(path) = routes::unversioned(request.uri().path())
-            && !is_grpc(&request)
-        {
+        } else if is_grpc(&request) {
+            Box::pin(self.router.call(request)).await
+        } else if let Some(path) = routes::unversioned(request.uri().path()) {
             let route = self.gateway_route(request.method(), path);
             self.transcode(route, request).await.unwrap_or_else(|status| responses::error(&status))
         } else {
-            Box::pin(self.call(request)).await
+            self.page(&request).await
         };
         response.headers_mut().extend(cors);
         response
     }
 
     fn gateway_route(&self, method: &Method, path: &str) -> Result<&'static Route, Status> {
-        if self.http_access.is_gateway_disabled {
+        if self.access.is_gateway_disabled {
             return Err(Status::not_found("the JSON gateway is off: start dkv with --enable-grpc-gateway"));
         }
         let route = routes::find(path).ok_or_else(|| Status::not_found("Not Found"))?;
@@ -88,7 +65,7 @@ impl Api {
     }
 
     async fn transcode(
-        self: &Arc<Api>,
+        &self,
         route: Result<&Route, Status>,
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, Status> {
@@ -101,12 +78,12 @@ impl Api {
                 return Err(status);
             }
         };
-        let requests = Requests::new(Arc::clone(self), share, method.input(), body);
+        let requests = Requests::new(Arc::clone(&self.router.intake), share, method.input(), body);
         let (body, failure) = requests.into_body(method.is_client_streaming()).await?;
         head.uri = uri.clone();
         to_metadata(&mut head.headers);
-        let response = Box::pin(self.call(Request::from_parts(head, body))).await;
-        Ok(responses::to_json(response, method, failure, &self.intake.budget).await)
+        let response = Box::pin(self.router.call(Request::from_parts(head, body))).await;
+        Ok(responses::to_json(response, method, failure, &self.router.intake.budget).await)
     }
 }
 

@@ -17,10 +17,10 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::charged;
+use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::PREFIX_BYTES;
-use crate::api::grpc::{self, REQUEST_TIMEOUT, RequestBody};
-use crate::api::{Api, errors};
+use crate::api::grpc::{self, Intake, REQUEST_TIMEOUT, RequestBody};
 
 /// The fields and list elements of one request.
 const VALUES_MAX: usize = 32_768;
@@ -39,7 +39,7 @@ pub(super) type Failure = Arc<OnceLock<Status>>;
 
 /// The requests in a JSON body.
 pub(super) struct Requests {
-    api: Arc<Api>,
+    intake: Arc<Intake>,
     share: Arc<Share>,
     descriptor: MessageDescriptor,
     body: RequestBody,
@@ -49,12 +49,12 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn new(
-        api: Arc<Api>,
+        intake: Arc<Intake>,
         share: Arc<Share>,
         descriptor: MessageDescriptor,
         body: RequestBody,
     ) -> Requests {
-        Requests { api, share, descriptor, body, rest: Bytes::new() }
+        Requests { intake, share, descriptor, body, rest: Bytes::new() }
     }
 
     /// Waits for the first request, and returns the gRPC body. As in etcd, a call with one request takes an empty body
@@ -99,11 +99,11 @@ impl Requests {
     }
 
     async fn read_object(&mut self) -> Result<(Vec<u8>, OwnedSemaphorePermit), Status> {
-        let (mut json, mut held, mut scanner) = (Vec::new(), self.api.intake.hold(0, 0)?, Scanner::default());
+        let (mut json, mut held, mut scanner) = (Vec::new(), self.intake.hold(0, 0)?, Scanner::default());
         loop {
             let last = self.rest.iter().position(|&byte| scanner.is_last(byte));
             let length = last.map_or(self.rest.len(), |last| last + 1);
-            if json.len() + length > EXPANSION_MAX * self.api.intake.request_bytes_max() {
+            if json.len() + length > EXPANSION_MAX * self.intake.request_bytes_max() {
                 return Err(errors::too_large());
             }
             if scanner.values > VALUES_MAX {
@@ -111,7 +111,7 @@ impl Requests {
                     "the request has more than {VALUES_MAX} JSON values: split it, or use gRPC"
                 )));
             }
-            held.merge(self.api.intake.hold(length, json.len())?);
+            held.merge(self.intake.hold(length, json.len())?);
             json.extend_from_slice(&self.rest.split_to(length));
             if last.is_some() {
                 return Ok((json, held));

@@ -25,7 +25,7 @@ use super::printer::Printer;
 use super::requests::Failure;
 use super::{METADATA_PREFIX, charged};
 use crate::api::grpc::budget::Budget;
-use crate::api::web::probes::{JSON, text};
+use crate::api::web::response::{JSON, text};
 
 /// Waits for the first reply or the end of the call, which decides the HTTP status.
 pub(super) async fn to_json(

@@ -5,7 +5,8 @@ use std::fmt;
 use prometheus_client::metrics::MetricType;
 use tonic::Code;
 
-use super::{Calls, Exporter, Labels, member_label, method_labels};
+use super::{Exporter, Labels, member_label, method_labels};
+use crate::api::grpc::counters::Calls;
 use crate::node::client::Client;
 
 pub(super) fn of_group(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {

@@ -29,10 +29,12 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use self::groups::{GroupMetrics, sharding};
+use self::probes::Probes;
+use super::Web;
 use crate::api::errors::code_name;
-pub(crate) use crate::api::grpc::counters::{Calls, Method};
+use crate::api::grpc::counters::Calls;
+use crate::api::member::ETCD_VERSION;
 use crate::api::watch::{WATCHERS_MAX, WatchStats};
-use crate::api::{Api, ETCD_VERSION};
 use crate::node::Liveness;
 use crate::node::client::Client;
 use crate::node::links::Links;
@@ -43,20 +45,21 @@ use crate::shard::GroupId;
 
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-impl Api {
+impl Web {
     /// The body of `/metrics`. Scrapes read `/proc`, so they run on another thread, one at a time.
     pub(crate) async fn metrics(&self) -> String {
         static SCRAPES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let turn = SCRAPES.lock().await;
         let metrics = MemberMetrics {
-            client: self.client.clone(),
-            calls: Arc::clone(&self.intake.calls),
-            watches: self.watch_stats(),
-            shards: self.shards.clone(),
-            links: self.links.clone(),
-            sharded_watchers: (WATCHERS_MAX - self.sharded_watchers.available_permits()) as u64,
+            client: self.router.member.client.clone(),
+            calls: Arc::clone(&self.router.intake.calls),
+            probes: Arc::clone(&self.probes),
+            watches: self.router.watch.stats(),
+            shards: self.router.backend.shards().cloned(),
+            links: self.router.member.links.clone(),
+            sharded_watchers: (WATCHERS_MAX - self.router.watch.sharded_watchers.available_permits()) as u64,
         };
-        let groups = self.local_groups();
+        let groups = self.router.backend.local_groups();
         let scrape = tokio::task::spawn_blocking(move || {
             let groups =
                 groups.into_iter().map(|(group, client)| render(group, Box::new(GroupMetrics { client })));
@@ -158,6 +161,7 @@ impl Exporter<'_> {
 struct MemberMetrics {
     client: Client,
     calls: Arc<Calls>,
+    probes: Arc<Probes>,
     watches: WatchStats,
     shards: Option<Arc<Shards>>,
     links: Option<Links>,
@@ -182,7 +186,7 @@ impl Collector for MemberMetrics {
         links::export(out, &self.client)?;
         self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.standing().id))?;
         self.grpc(out)?;
-        self.calls.probes.export(out)?;
+        self.probes.export(out)?;
         activity::of_calls(out, &self.calls)?;
         process(out, self.calls.start)
     }

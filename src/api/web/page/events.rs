@@ -11,32 +11,25 @@
 //! event: member     data: {"name": "n2", "fault": "…"}
 //! ```
 
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use http::{Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Empty, Limited};
+use http::{Response, StatusCode};
 use hyper::body::Frame;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
 use prost::bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use tonic::body::Body;
 
-use super::{Reporter, file};
-use crate::api::web::probes::{TEXT, text};
-use crate::node::links::Links;
-use crate::node::transport::rpc;
-use crate::raft::NodeId;
-use crate::tls::{Credentials, HandshakeError, Stream};
+use super::file;
+use crate::api::member::contact::Contact;
+pub use crate::api::member::contact::{Place, Source};
+use crate::api::web::response::{TEXT, text};
 
 /// Between two questions to a member.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -44,61 +37,11 @@ const PERIOD: Duration = Duration::from_millis(100);
 /// The pause after a request to the peer port, where each request needs a new connection.
 const PEER_PAUSE: Duration = Duration::from_millis(500);
 
-/// Whoever does not answer within this time is unreachable.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// More than any answer.
-const ANSWER_BYTES_MAX: usize = 1 << 16;
-
 /// As many events wait for whoever listens; then members are asked more slowly.
 const WAITING_EVENTS_MAX: usize = 16;
 
 /// As many look at a time: for each of them every member is asked.
 const VIEWERS_MAX: usize = 32;
-
-/// A member, and how it is asked.
-pub struct Place {
-    /// Its name.
-    pub name: String,
-    /// How it is asked.
-    pub source: Source,
-}
-
-/// How a member is asked how it is.
-#[allow(clippy::large_enum_variant, reason = "release 0.1.0 has published the variants")]
-pub enum Source {
-    /// It is this one.
-    Here(Reporter),
-    /// It is another one.
-    There {
-        /// Those that it has for its clients, as far as they are known when this is called: one that has just started may not
-        /// have told any.
-        urls: Box<dyn Fn() -> Vec<String> + Send + Sync>,
-        /// For those that begin with `https`.
-        credentials: Option<Arc<Credentials>>,
-    },
-}
-
-/// The ways to ask a member for its status.
-pub(crate) struct Contact {
-    pub(super) place: Place,
-    pub(super) peer_port: Option<PeerPort>,
-}
-
-impl From<Place> for Contact {
-    fn from(place: Place) -> Contact {
-        Contact { place, peer_port: None }
-    }
-}
-
-/// The peer port of another member.
-pub(super) struct PeerPort {
-    pub(super) links: Links,
-    pub(super) cluster: u64,
-    pub(super) member: NodeId,
-    /// Returns its current peer URLs.
-    pub(super) urls: Box<dyn Fn() -> Vec<String> + Send + Sync>,
-}
 
 /// Those who look at a page, as many as there may be.
 pub struct Viewers(Arc<Semaphore>);
@@ -172,51 +115,6 @@ enum MemberEvent<'a> {
     },
 }
 
-/// Why a member's status is unavailable. The page shows the message after the member's name.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum StatusError {
-    #[error("is overloaded")]
-    Overloaded,
-    #[error("cannot be reached: {}", describe(.0))]
-    Unreachable(#[source] io::Error),
-    #[error("is not responding")]
-    Timeout,
-}
-
-fn describe(error: &io::Error) -> String {
-    HandshakeError::find(error).map_or_else(|| error.to_string(), |handshake| handshake.to_string())
-}
-
-impl Source {
-    /// Fetches the member's `/status`.
-    async fn status(&self, way: &mut Option<Way>) -> Result<Value, StatusError> {
-        let answer = timeout(ANSWER_TIMEOUT, async {
-            match self {
-                Source::Here(reporter) => reporter.report().await.ok_or(StatusError::Overloaded),
-                Source::There { urls, credentials } => {
-                    ask(urls, credentials.as_deref(), way).await.map_err(StatusError::Unreachable)
-                }
-            }
-        });
-        answer.await.unwrap_or(Err(StatusError::Timeout))
-    }
-}
-
-impl Contact {
-    /// Fetches the member's status once, from its peer port if possible.
-    pub(crate) async fn status(&self) -> Result<Value, StatusError> {
-        match self.ask_peer_port().await {
-            Some(status) => Ok(status),
-            None => self.place.source.status(&mut None).await,
-        }
-    }
-
-    async fn ask_peer_port(&self) -> Option<Value> {
-        let PeerPort { links, cluster, member, urls } = self.peer_port.as_ref()?;
-        timeout(ANSWER_TIMEOUT, rpc::member_status(links, urls(), *cluster, *member)).await.ok()?
-    }
-}
-
 async fn follow(contact: Contact, events: mpsc::Sender<Bytes>) {
     let Place { name, source } = &contact.place;
     let (mut told, mut way, mut uses_peer_port) = (None, None, false);
@@ -250,68 +148,11 @@ async fn follow(contact: Contact, events: mpsc::Sender<Bytes>) {
     }
 }
 
-/// A connection to a member, and the host that it was made to.
-type Way = (SendRequest<Empty<Bytes>>, String);
-
-/// Connects to this host, and encrypts the connection if there are credentials for it.
-async fn open(host: &str, credentials: Option<&Credentials>) -> io::Result<Stream> {
-    let stream = TcpStream::connect(host).await?;
-    match credentials {
-        Some(credentials) => credentials.connect(host, stream).await,
-        None => Ok(Box::new(stream)),
-    }
-}
-
-/// Connects to the first of these URLs at which somebody answers.
-async fn connect(urls: &[String], credentials: Option<&Credentials>) -> io::Result<Way> {
-    let mut failed = io::Error::other("its address is not known yet");
-    for url in urls {
-        let opened = match url.split_once("://") {
-            Some(("http", host)) => open(host, None).await.map(|stream| (stream, host)),
-            Some(("https", host)) if credentials.is_some() => {
-                open(host, credentials).await.map(|stream| (stream, host))
-            }
-            _ => Err(io::Error::other(format!(
-                "cannot connect to {url}: unknown scheme, or this member has no TLS certificate"
-            ))),
-        };
-        match opened {
-            Ok((stream, host)) => {
-                let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-                // It ends with the sender, or with an error that the sender sees too.
-                tokio::spawn(connection);
-                return Ok((sender, host.to_owned()));
-            }
-            Err(error) => failed = error,
-        }
-    }
-    Err(failed)
-}
-
-/// Asks another member over the connection that there is, or over a new one.
-async fn ask(
-    urls: &(dyn Fn() -> Vec<String> + Send + Sync),
-    credentials: Option<&Credentials>,
-    way: &mut Option<Way>,
-) -> io::Result<Value> {
-    let (sender, host) = match way {
-        Some(way) => way,
-        None => way.insert(connect(&urls(), credentials).await?),
-    };
-    let request = Request::get("/status").header(header::HOST, host.as_str());
-    let request = request.body(Empty::new()).map_err(io::Error::other)?;
-    sender.ready().await.map_err(io::Error::other)?;
-    let answer = sender.send_request(request).await.map_err(io::Error::other)?;
-    if answer.status() != StatusCode::OK {
-        return Err(io::Error::other(format!("GET /status returned {}", answer.status())));
-    }
-    let body =
-        Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?;
-    serde_json::from_slice(&body.to_bytes()).map_err(io::Error::other)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io;
+
+    use http_body_util::BodyExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 

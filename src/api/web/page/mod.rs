@@ -18,11 +18,9 @@ pub mod events;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use tonic::body::Body;
 
-use self::events::{Contact, PeerPort, Place, Source};
-use super::probes::{TEXT, text};
-use crate::api::Api;
+use super::Web;
+use super::response::{TEXT, text};
 pub use crate::node::monitor::report::Reporter;
-use crate::node::notes::Listed;
 
 /// Nothing but what a page's own server has may be loaded by it, and no other page may hold it.
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
@@ -58,10 +56,10 @@ pub fn files(path: &str) -> Option<Response<Body>> {
     })
 }
 
-impl Api {
+impl Web {
     /// Answers what a browser asks for.
     pub(crate) async fn browse(&self, path: &str) -> Response<Body> {
-        if let Some(shards) = &self.shards {
+        if let Some(shards) = self.router.backend.shards() {
             match path {
                 "/" => {
                     let script = "<script type=\"module\" src=\"/groups.js\"></script>\n</head>";
@@ -85,40 +83,15 @@ impl Api {
             }
         }
         match path {
-            "/status" => match self.reporter.report().await {
+            "/status" => match self.router.member.reporter.report().await {
                 Some(status) => file("application/json", status.to_string()),
                 None => text(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the member is overloaded or stopping\n"),
             },
             "/events" => {
-                let members = self.client.members().into_iter();
-                self.viewers.follow(members.map(|member| self.contact(member)).collect())
+                let members = self.router.member.client.members().into_iter();
+                self.viewers.follow(members.map(|member| self.router.member.contact(member)).collect())
             }
             path => files(path).unwrap_or_else(|| text(StatusCode::NOT_FOUND, TEXT, "not found\n")),
         }
-    }
-
-    /// How to ask a member for its status.
-    pub(crate) fn contact(&self, Listed { id, note, .. }: Listed) -> Contact {
-        let name = note.name;
-        if id == self.client.standing().id {
-            return Place { name, source: Source::Here(self.reporter.clone()) }.into();
-        }
-        let client = self.client.clone();
-        let metadata = move || {
-            let known = client.members().into_iter().find(|member| member.id == id);
-            known.map(|member| member.note).unwrap_or_default()
-        };
-        let peer_port = self.links.clone().map(|links| {
-            let metadata = metadata.clone();
-            PeerPort {
-                links,
-                cluster: self.cluster,
-                member: id,
-                urls: Box::new(move || metadata().peer_urls),
-            }
-        });
-        let urls = Box::new(move || metadata().client_urls);
-        let source = Source::There { urls, credentials: self.credentials.clone() };
-        Contact { place: Place { name, source }, peer_port }
     }
 }

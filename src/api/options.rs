@@ -1,0 +1,36 @@
+//! The settings of a member's API.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::auth::Jwt;
+use super::geo::LinkAccess;
+use super::limits::RequestLimits;
+use crate::node::links::Links;
+use crate::node::shards::Shards;
+use crate::tls::Credentials;
+
+#[derive(Clone, Default)]
+pub(crate) struct Options {
+    /// The data groups, if the cluster is sharded.
+    pub(crate) shards: Option<Arc<Shards>>,
+    /// Connects to the peer ports of other members, to ask for their status.
+    pub(crate) links: Option<Links>,
+    /// The credentials for the client ports of other members.
+    pub(crate) credentials: Option<Arc<Credentials>>,
+    /// The TLS files and the user for links to other clusters.
+    pub(crate) link_access: LinkAccess,
+    pub(crate) limits: RequestLimits,
+    /// The file descriptors that the worker threads use.
+    pub(crate) worker_descriptors: u64,
+    /// The lifetime of tokens that are not JWTs. The default is five minutes.
+    pub(crate) token_ttl: Option<Duration>,
+    pub(crate) jwt: Option<Arc<Jwt>>,
+    /// How often an idle watcher with `progress_notify` is told the revision.
+    pub(crate) progress_interval: Option<Duration>,
+    pub(crate) is_gateway_disabled: bool,
+    /// The origins whose web pages may use the API. `*` allows all.
+    pub(crate) cors: Vec<String>,
+    /// The host names that HTTP requests without TLS may use. An empty list or `*` allows all.
+    pub(crate) host_whitelist: Vec<String>,
+}

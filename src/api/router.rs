@@ -1,0 +1,262 @@
+//! Passes a gRPC call through the guards to its handler. The JSON gateway comes this way too.
+//!
+//! Every call takes these steps, in this order:
+//!
+//! 1. The caller is identified from its token or certificate.
+//! 2. The call is refused if the member is corrupt, lacks a leader that the client requires, or does not serve the method.
+//! 3. [`Intake`] or [`Streams`] reads the request within the limits, and checks that the caller may use the method. The
+//!    handler of a stream of requests checks each request itself.
+//! 4. The handler runs until the client's deadline.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, Request, Response};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::admin::diagnostics;
+use super::admin::settings::{self, SettingsService};
+use super::admin::shards::{self, ShardsService};
+use super::auth::{AuthService, Tokens};
+use super::backend::{Backend, Routing};
+use super::cluster::ClusterService;
+use super::geo::{self, GeoService};
+use super::grpc::retries::Retries;
+use super::grpc::stream::Streams;
+use super::grpc::{self, Intake, RequestBody};
+use super::health;
+use super::kv::KvService;
+use super::lease::LeaseService;
+use super::locks::LockService;
+use super::maintenance::MaintenanceService;
+use super::member::caller::Context;
+use super::member::{Member, leadership};
+use super::messages::Request::{DeleteRange, Put, Txn};
+use super::options::Options;
+use super::watch::WatchService;
+use crate::node::client::Client;
+
+const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
+
+/// The services of one member.
+pub(crate) struct Router {
+    pub(crate) member: Arc<Member>,
+    pub(crate) backend: Backend,
+    pub(crate) intake: Arc<Intake>,
+    streams: Streams,
+    kv: Arc<KvService>,
+    pub(crate) watch: Arc<WatchService>,
+    lease: Arc<LeaseService>,
+    pub(crate) locks: Arc<LockService>,
+    cluster: ClusterService,
+    maintenance: MaintenanceService,
+    auth: AuthService,
+    shards: ShardsService,
+    settings: SettingsService,
+    pub(crate) geo: Arc<GeoService>,
+}
+
+impl Router {
+    pub(crate) fn new(client: Client, cluster: u64, options: Options) -> Router {
+        let member = Arc::new(Member::new(client, cluster, options.links, options.credentials));
+        let backend = Backend::new(member.clone(), options.shards);
+        let intake = Arc::new(Intake::new(options.limits));
+        let tokens = Tokens::new(options.token_ttl.unwrap_or(DEFAULT_TOKEN_TTL), options.jwt, cluster);
+        let watch = Arc::new(WatchService::new(member.clone(), backend.clone(), options.progress_interval));
+        let lease = Arc::new(LeaseService::new(member.clone(), backend.clone()));
+        Router {
+            streams: Streams { intake: intake.clone(), member: member.clone() },
+            kv: Arc::new(KvService {
+                member: member.clone(),
+                backend: backend.clone(),
+                txn_ops: options.limits.txn_ops,
+            }),
+            locks: Arc::new(LockService {
+                member: member.clone(),
+                leases: lease.clone(),
+                watches: watch.clone(),
+                unsettled: Default::default(),
+            }),
+            cluster: ClusterService { member: member.clone(), backend: backend.clone() },
+            maintenance: MaintenanceService { member: member.clone(), backend: backend.clone() },
+            auth: AuthService::new(member.clone(), backend.clone(), tokens),
+            shards: ShardsService { member: member.clone(), backend: backend.clone() },
+            settings: SettingsService { member: member.clone(), backend: backend.clone() },
+            geo: Arc::new(GeoService::new(member.clone(), backend.clone(), options.link_access)),
+            watch,
+            lease,
+            intake,
+            backend,
+            member,
+        }
+    }
+
+    pub(crate) async fn call(&self, request: Request<RequestBody>) -> Response<Body> {
+        let caller = self.auth.identify(request.headers(), request.extensions()).await;
+        let context = Context::new(Arc::clone(&self.member), caller, request.uri().path());
+        context.scope(pin!(self.route(request))).await
+    }
+
+    async fn guard(&self, method: &str, headers: &HeaderMap) -> Result<(), Status> {
+        let member = &self.member;
+        if !member.client.integrity().is_serving()
+            && let Some(error) = Box::pin(member.corruption_error(method)).await
+        {
+            return Err(Retries::of(method).reword(error));
+        }
+        if leadership::requires_leader(headers)
+            && member.client.raft_status().leader.is_none()
+            && let Some(error) = Box::pin(member.leader_error()).await
+        {
+            return Err(error);
+        }
+        self.backend.unsupported(method).map_or(Ok(()), Err)
+    }
+
+    async fn route(&self, request: Request<RequestBody>) -> Response<Body> {
+        let uri = request.uri().clone();
+        if let Err(error) = self.guard(uri.path(), request.headers()).await {
+            return Box::pin(grpc::refuse(request, error)).await;
+        }
+        let (Router { intake, kv, .. }, routing) = (self, Routing::of(request.headers()));
+        match uri.path() {
+            "/etcdserverpb.KV/Range" => {
+                intake.reply(request, |message, share| kv.range(message, routing, share)).await
+            }
+            "/etcdserverpb.KV/Put" => {
+                intake.reply(request, |message, share| kv.execute(Put(message), routing, share)).await
+            }
+            "/etcdserverpb.KV/DeleteRange" => {
+                intake.reply(request, |message, share| kv.execute(DeleteRange(message), routing, share)).await
+            }
+            "/etcdserverpb.KV/Txn" => {
+                intake.reply(request, |message, share| kv.execute(Txn(message), routing, share)).await
+            }
+            method => Box::pin(self.route_other(method, routing, request)).await,
+        }
+    }
+
+    /// Serves the less frequent methods. They are apart so that they do not enlarge the future of every call.
+    async fn route_other(
+        &self,
+        method: &str,
+        routing: Routing,
+        request: Request<RequestBody>,
+    ) -> Response<Body> {
+        let Router { intake, streams, lease, locks, cluster, maintenance, .. } = self;
+        match method {
+            "/etcdserverpb.KV/Compact" => {
+                intake.unary(request, |message| self.kv.compact(message, routing)).await
+            }
+            "/etcdserverpb.KV/RangeStream" => {
+                let serve = |kv: Arc<KvService>, message, memory, writer| {
+                    kv.range_stream(message, routing, memory, writer)
+                };
+                streams.server(request, &self.kv, serve).await
+            }
+            "/etcdserverpb.Watch/Watch" => {
+                streams
+                    .bidi(request, &self.watch, |watch, reader, writer| watch.serve(routing, reader, writer))
+                    .await
+            }
+
+            "/etcdserverpb.Lease/LeaseGrant" => intake.unary(request, |message| lease.grant(message)).await,
+            "/etcdserverpb.Lease/LeaseRevoke" => {
+                intake.reply(request, |message, share| lease.revoke(message, share)).await
+            }
+            "/etcdserverpb.Lease/LeaseKeepAlive" => {
+                streams.bidi(request, lease, LeaseService::keep_alive).await
+            }
+            "/etcdserverpb.Lease/LeaseTimeToLive" => {
+                intake.reply(request, |message, share| lease.time_to_live(message, share)).await
+            }
+            "/etcdserverpb.Lease/LeaseLeases" => intake.reply(request, |(), share| lease.leases(share)).await,
+
+            "/v3lockpb.Lock/Lock" => streams.server(request, locks, LockService::lock).await,
+            "/v3lockpb.Lock/Unlock" => intake.unary(request, |message| locks.unlock(message)).await,
+            "/v3electionpb.Election/Campaign" => streams.server(request, locks, LockService::campaign).await,
+            "/v3electionpb.Election/Proclaim" => {
+                intake.unary(request, |message| locks.proclaim(message)).await
+            }
+            "/v3electionpb.Election/Resign" => intake.unary(request, |message| locks.resign(message)).await,
+            "/v3electionpb.Election/Leader" => {
+                intake.reply(request, |message, share| locks.leader(message, share)).await
+            }
+            "/v3electionpb.Election/Observe" => streams.server(request, locks, LockService::observe).await,
+
+            "/etcdserverpb.Cluster/MemberList" => {
+                intake.unary(request, |message| cluster.member_list(message)).await
+            }
+            "/etcdserverpb.Cluster/MemberAdd" => {
+                intake.unary(request, |message| cluster.member_add(message)).await
+            }
+            "/etcdserverpb.Cluster/MemberRemove" => {
+                intake.unary(request, |message| cluster.member_remove(message)).await
+            }
+            "/etcdserverpb.Cluster/MemberUpdate" => {
+                intake.unary(request, |message| cluster.member_update(message)).await
+            }
+            "/etcdserverpb.Cluster/MemberPromote" => {
+                intake.unary(request, |message| cluster.member_promote(message)).await
+            }
+
+            "/etcdserverpb.Maintenance/MoveLeader" => {
+                intake.unary(request, |message| maintenance.move_leader(message)).await
+            }
+            "/etcdserverpb.Maintenance/Status" => {
+                intake.unary(request, |message| maintenance.status(message)).await
+            }
+            "/etcdserverpb.Maintenance/Alarm" => {
+                intake.unary(request, |message| maintenance.alarm(message)).await
+            }
+            "/etcdserverpb.Maintenance/Defragment" => {
+                intake.unary(request, |message| maintenance.defragment(message)).await
+            }
+            "/etcdserverpb.Maintenance/Hash" => {
+                intake.reply(request, |(), share| maintenance.hash(share)).await
+            }
+            "/etcdserverpb.Maintenance/HashKV" => {
+                intake.reply(request, |message, share| maintenance.hash_kv(message, routing, share)).await
+            }
+            "/etcdserverpb.Maintenance/Snapshot" => {
+                intake.stream(request, |message| maintenance.snapshot(message)).await
+            }
+
+            "/grpc.health.v1.Health/Check" => intake.unary(request, health::check).await,
+            "/grpc.health.v1.Health/Watch" => {
+                streams
+                    .server(request, &self.member, |_, message, _, writer| health::watch(message, writer))
+                    .await
+            }
+
+            shards::LIST => intake.unary(request, |()| self.shards.list()).await,
+            shards::CHANGE => intake.unary(request, |message| self.shards.change(message)).await,
+            settings::LIST => intake.unary(request, |()| self.settings.list()).await,
+            settings::SET => intake.unary(request, |message| self.settings.set(message)).await,
+            diagnostics::METHOD => {
+                intake
+                    .unary(request, |()| async { Ok(diagnostics::problems(&self.member, &self.backend)) })
+                    .await
+            }
+
+            geo::messages::LINK => intake.unary(request, |message| self.geo.link(message)).await,
+            geo::messages::UNLINK => intake.unary(request, |message| self.geo.unlink(message)).await,
+            geo::messages::FORGET => intake.unary(request, |message| self.geo.forget(message)).await,
+            geo::messages::HELLO => intake.unary(request, |()| self.geo.hello()).await,
+            geo::messages::STATUS => {
+                intake.reply(request, |message, share| self.geo.status(message, share)).await
+            }
+            geo::messages::STAMPS => {
+                intake.reply(request, |message, share| self.geo.stamps(message, share)).await
+            }
+            geo::messages::PULL => streams.server(request, &self.geo, GeoService::pull).await,
+
+            _ if let Some(name) = AuthService::method(method) => {
+                intake.unary(request, |message| self.auth.call(name, message)).await
+            }
+            _ => Status::unimplemented(format!("dkv does not implement {method}")).into_http(),
+        }
+    }
+}
