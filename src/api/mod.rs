@@ -36,13 +36,11 @@ mod limits;
 mod listen;
 mod locks;
 mod login {
-pub(super) use crate::client::needs_login;
+    pub(super) use crate::client::needs_login;
 }
 mod maintenance;
 mod member;
-pub mod messages;
 mod options;
-pub mod proto;
 mod router;
 mod watch;
 mod web;
@@ -50,8 +48,8 @@ mod web;
 pub use self::admin::diagnostics::read_refusal;
 pub(crate) use self::admin::{diagnostics, settings};
 pub(crate) use self::auth::Jwt;
-pub use self::compat::{messages, proto};
 pub use self::backend::LEAST_REVISION;
+pub use self::compat::{messages, proto};
 pub(crate) use self::limits::RequestLimits;
 pub use self::listen::Api;
 pub(crate) use self::listen::connections::serve_on;
@@ -65,5 +63,4 @@ pub use self::web::page;
 
 pub(crate) mod sharded {
     pub(crate) use super::admin::shards as admin;
-    pub(crate) use super::errors::shards::PINNED_GROUP;
 }
