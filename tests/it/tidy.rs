@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 const ARROWS: &[(&str, &[&str])] = &[
     ("handoff", &["host"]),
     ("tls", &[]),
+    ("proto", &[]),
     ("raft", &[]),
     ("kv", &["raft"]),
     ("codec", &["raft", "kv", "replica"]),
@@ -54,6 +55,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "recording",
             "handoff",
             "tls",
+            "proto",
         ],
     ),
     (
@@ -71,15 +73,17 @@ const ARROWS: &[(&str, &[&str])] = &[
             "node",
             "handoff",
             "tls",
+            "proto",
+            "client",
         ],
     ),
-    ("client", &["api", "tls"]),
+    ("client", &["tls", "proto"]),
     ("embed", &["raft", "kv", "machine", "shard", "replica", "node", "api", "client", "tls"]),
     (
         "tools",
         &[
             "embed", "raft", "kv", "codec", "machine", "engine", "replica", "host", "cluster", "sim", "node",
-            "api", "tls", "client", "shard", "geo", "auth",
+            "api", "tls", "proto", "client", "shard", "geo", "auth",
         ],
     ),
     (
@@ -99,6 +103,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "node",
             "api",
             "tls",
+            "proto",
             "client",
             "tools",
             "shard",
