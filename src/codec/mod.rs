@@ -38,6 +38,7 @@ pub mod kv;
 pub mod packet;
 pub(crate) mod pieces;
 pub mod raft;
+pub(crate) mod recording;
 pub mod replica;
 
 /// A decoding failure. Discard the reader that returned it. The partly decoded value is dropped, and nothing

@@ -27,14 +27,18 @@
 
 pub mod client;
 mod error;
-mod extras;
 mod group;
 pub mod membership;
+pub mod metrics;
 pub(crate) mod monitor;
 mod process;
+pub mod quota;
+pub mod recorder;
 pub(crate) mod runtime;
 pub mod server;
+mod settings;
 pub(crate) mod shards;
+pub mod status;
 pub(crate) mod storage;
 pub mod transport;
 
@@ -43,14 +47,12 @@ pub mod notes {
     pub use crate::host::metadata::{Listed, Metadata, Metadata as Note, Roster};
 }
 
-pub use self::group::recorder;
 pub(crate) use self::membership::admission::PeerRefusal;
 pub(crate) use self::membership::liveness::Liveness;
-pub use self::membership::member_file as member;
-pub use self::monitor::{metrics, quota, status};
 pub use self::storage::engine::{EngineKind, SharedEngine};
 #[doc(hidden)]
 pub use self::storage::engine::{Options as EngineOptions, StoredEngine};
+pub use self::storage::member_file as member;
 pub use self::storage::{backup, disk};
 pub use self::transport::{links, tcp};
 pub(crate) use crate::host::address::Address;

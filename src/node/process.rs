@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread;
 
 use super::error::ServerError;
-use super::monitor::metrics::Metrics;
+use super::metrics::Metrics;
 use crate::handoff::Sender;
 use crate::raft::NodeId;
 

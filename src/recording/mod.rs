@@ -20,18 +20,8 @@
 //! Recording must begin when the replica starts, because its in-memory state is not serialised. The work of
 //! other threads, such as applying entries, appears only as the reports that the replica receives.
 
-pub mod format;
 pub mod order;
-pub mod output;
 pub mod replay;
 pub mod together;
 
-use crate::kv::Response;
-use crate::raft::Bytes;
-use crate::replica;
-
-/// What a server's replica is given.
-pub type Input = replica::Input<Bytes, Response>;
-
-/// What it asks for.
-pub type Effects = replica::Effects<Bytes, Response>;
+pub use crate::codec::recording::{Effects, Input, format, output};

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use super::flusher;
-use super::pulse::Pulse;
 use super::snapshot_worker::Job;
 use crate::auth;
 use crate::codec::kv::ApplyError;
@@ -18,11 +17,12 @@ use crate::host::{ApplyWork, Input, ReplicaInput};
 use crate::kv::{Engine, EngineError, Revision, View};
 use crate::machine::{Level, Machine, Meta, Response};
 use crate::node::error::ServerError;
-use crate::node::monitor::activity::SLOW_APPLY;
-use crate::node::monitor::metrics::Metrics;
+use crate::node::metrics::Metrics;
+use crate::node::metrics::activity::SLOW_APPLY;
 use crate::node::storage::applied_hint::AppliedHint;
 use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::engine::{Base, SharedEngine, StoredEngine, Stores, start};
+use crate::node::storage::pulse::Pulse;
 use crate::node::storage::snapshots::Snapshots;
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, Index, Payload, SnapshotMeta};
 

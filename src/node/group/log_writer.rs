@@ -5,12 +5,12 @@ use std::io;
 use std::thread;
 use std::time::Instant;
 
-use super::pulse::Pulse;
 use crate::handoff::{Receiver, Sender, commit_in_groups};
 use crate::host::{Input, ReplicaInput};
-use crate::node::monitor::metrics::Metrics;
+use crate::node::metrics::Metrics;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::preallocator::FULL_DISK_PAUSE;
+use crate::node::storage::pulse::Pulse;
 use crate::node::storage::wal::{AppendError, Wal};
 use crate::raft::{Bytes, Write};
 

@@ -10,7 +10,7 @@ use crate::handoff::{Receiver, Sender, block_on};
 use crate::host::{Input, Packet, ReplicaInput, SnapshotFault};
 use crate::kv::View;
 use crate::machine::{Shipped, write_snapshot};
-use crate::node::monitor::activity::Activity;
+use crate::node::metrics::activity::Activity;
 use crate::node::storage::corruption::Damage;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::SharedEngine;

@@ -1,13 +1,12 @@
 //! The thread that runs [`Admission`] and keeps its two files.
 //!
-//! The [`member` file](super::member_file) is synced at every change. The file `told` holds the positions that peers
+//! The [`member` file](crate::node::storage::member_file) is synced at every change. The file `told` holds the positions that peers
 //! have acknowledged. It is written once a second and at shutdown, and never synced. It survives a crash of the
 //! process, but not always a power failure.
 
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
-use super::member_file::{self, Found};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::handoff::{Publisher, Receiver, Responder, Sender, Watch, answer, block_on};
 pub use crate::host::admission::LogPosition as Held;
@@ -18,6 +17,7 @@ use crate::host::metadata::Roster;
 use crate::machine::Level;
 use crate::node::process::{Event, Process};
 use crate::node::storage::disk::{self, Disk, DiskFile};
+use crate::node::storage::member_file::{self, Found};
 use crate::node::storage::two_slot::TwoSlotFile;
 use crate::node::transport::handshake::OTHER_CLUSTER;
 use crate::raft::{Index, NodeId, Term};

@@ -5,7 +5,6 @@
 #[doc(hidden)]
 pub mod admission;
 pub(crate) mod liveness;
-pub mod member_file;
 
 use std::future::pending;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::client::Client;
+pub use super::storage::member_file;
 use crate::handoff::Watch;
 use crate::host::metadata::{Listed, Metadata, Roster};
 pub use crate::host::{MembershipError, MembershipError as Denial};

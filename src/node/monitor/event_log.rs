@@ -13,8 +13,8 @@ use crate::host::metadata::Listed;
 use crate::machine::Level as FeatureLevel;
 use crate::node::EngineKind;
 use crate::node::client::{Client, RaftStatus};
-use crate::node::monitor::status::Follower;
 use crate::node::runtime::next_tick;
+use crate::node::status::Follower;
 use crate::raft::{Index, NodeId, Term};
 
 /// The time between two polls.

@@ -13,7 +13,6 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-use super::metrics::Counter;
 use crate::codec::{Wire, to_bytes};
 use crate::host::admission::Identity;
 pub(crate) use crate::host::integrity::Checks;
@@ -22,6 +21,7 @@ use crate::kv::{KeyRange, Revision, View};
 use crate::machine::{Meta, Visit, visits_at};
 use crate::node::SharedEngine;
 use crate::node::client::Client;
+use crate::node::metrics::Counter;
 use crate::node::shards::{Shards, group_cluster};
 use crate::node::transport::hashes;
 use crate::node::transport::links::Links;

@@ -7,11 +7,11 @@ use serde_json::Value;
 
 use super::digest::{Digests, is_too_large_to_hash};
 use super::links::LinkStatus;
-use super::quota::Filling;
-use super::status::Follower;
 use crate::kv::View;
 use crate::node::Liveness;
 use crate::node::client::Client;
+use crate::node::quota::Filling;
+use crate::node::status::Follower;
 
 /// The body of `/status`.
 #[derive(Serialize)]

@@ -12,7 +12,7 @@ use super::Shards;
 use super::report::{ClusterReport, GroupReport, MoveReport, ReplicaReport, ReplicaState};
 use crate::kv::View;
 use crate::node::client::Client;
-use crate::node::monitor::quota::Filling;
+use crate::node::quota::Filling;
 use crate::raft::NodeId;
 use crate::shard::{self, GroupId, Query, Reply, Shipped, Summary};
 

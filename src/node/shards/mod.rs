@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::holder::{GroupError, Launcher, group_cluster};
 use self::route::Routes;
 use super::client::Client;
-use super::monitor::metrics::Counter;
+use super::metrics::Counter;
 use super::transport::links::Links;
 use crate::auth::Caller;
 use crate::kv::{Delete, KeyRange, Range};

@@ -9,9 +9,9 @@ use super::bootstrap::{self, BEFORE};
 use super::corruption::{Corruption, Kind};
 use super::disk::{Disk, DiskFile};
 use super::engine::EngineKind;
+use super::member_file::Record;
 use super::two_slot::TwoSlotFile;
 use super::wal::SEGMENT_MAGIC;
-use crate::node::membership::member_file::Record;
 use crate::raft::{EntryId, Index, Term};
 
 /// The file that the process which uses the directory locks. It is never written.

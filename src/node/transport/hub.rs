@@ -11,7 +11,7 @@ use super::{Context, FetchCall, Transport, for_each};
 use crate::handoff::Sender;
 use crate::host::Packet;
 use crate::machine::Level;
-use crate::node::group::donations::Donations;
+use crate::node::client::donations::Donations;
 use crate::raft::NodeId;
 
 /// A [`Transport`] for members in one process. Give each member a clone of the same hub. Membership changes

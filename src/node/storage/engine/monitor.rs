@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::node::group::pulse::Pulse;
-use crate::node::monitor::metrics::{Counter, Times};
+use crate::node::metrics::{Counter, Times};
+use crate::node::storage::pulse::Pulse;
 
 /// The shared state and the counters of a member's engine.
 #[derive(Debug)]

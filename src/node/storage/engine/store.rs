@@ -13,10 +13,10 @@ use super::monitor::Monitor;
 use crate::codec::{Reader, Writer};
 use crate::kv::{EngineError, Key};
 use crate::machine::Row;
-use crate::node::group::pulse::Pulse;
 use crate::node::storage::corruption::system_remedy;
 use crate::node::storage::disk::is_full;
 use crate::node::storage::preallocator::FULL_DISK_PAUSE;
+use crate::node::storage::pulse::Pulse;
 use crate::raft::Bytes;
 
 /// The remedy for a damaged store.

@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use self::socket::{DATAGRAM_BYTES_MAX, Screened};
 use super::links::{SILENCE_MAX, TlsMismatch, check_usage};
-use crate::node::monitor::metrics::Counter;
+use crate::node::metrics::Counter;
 use crate::tls::refusals::{self, Ends};
 use crate::tls::{self, Credentials, Stream};
 

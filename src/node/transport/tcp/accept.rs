@@ -22,7 +22,7 @@ use crate::node::client::Client;
 use crate::node::group::driver::Call;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
-use crate::node::monitor::metrics::Metrics;
+use crate::node::metrics::Metrics;
 use crate::node::monitor::report::Reporter;
 use crate::node::runtime::wake_soon;
 use crate::node::transport::addresses::Advertised;

@@ -1,4 +1,4 @@
-//! The thread that stops a server whose data directory is no longer [in place](super::disk::tracking). It also
+//! The thread that stops a server whose data directory is no longer [in place](crate::node::storage::disk::tracking). It also
 //! tells the host of a lost snapshot file, which the host replaces.
 //!
 //! The check blocks on the file system, so it never runs on the event loop. The event loop only asks for it. The thread
@@ -8,11 +8,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::disk::{COPY_ON_WRITE_REMEDY, Tracker};
 use crate::handoff::{Sender, block_on, queue};
 use crate::host::{Input, SnapshotFault};
 use crate::node::process::{Event, Process};
 use crate::node::runtime::next_tick;
+use crate::node::storage::disk::{COPY_ON_WRITE_REMEDY, Tracker};
 
 /// The time between two checks.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);

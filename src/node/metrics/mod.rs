@@ -6,6 +6,9 @@
 //!
 //! Left out: rates and averages, which the monitoring system derives.
 
+pub(crate) mod activity;
+pub(crate) mod snapshot_faults;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,8 +17,8 @@ use std::time::Duration;
 
 use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 
-use super::activity::Activity;
-use super::snapshot_faults::SnapshotFaults;
+use self::activity::Activity;
+use self::snapshot_faults::SnapshotFaults;
 use crate::codec::from_bytes;
 use crate::machine::{Command, Outcome};
 use crate::raft::NodeId;
@@ -189,8 +192,8 @@ pub struct Metrics {
     /// The linearizable reads that this member served under its read lease, and those that a quorum confirmed.
     pub(crate) lease_reads: Counter,
     pub(crate) quorum_reads: Counter,
-    pub(crate) integrity: super::integrity::Integrity,
-    pub(crate) pullers: super::links::Pullers,
+    pub(crate) integrity: super::monitor::integrity::Integrity,
+    pub(crate) pullers: super::monitor::links::Pullers,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
     connections: Mutex<BTreeMap<NodeId, ConnectionHistory>>,
 }
@@ -213,8 +216,8 @@ impl Default for Metrics {
             evictions: Counter::default(),
             lease_reads: Counter::default(),
             quorum_reads: Counter::default(),
-            integrity: super::integrity::Integrity::default(),
-            pullers: super::links::Pullers::default(),
+            integrity: super::monitor::integrity::Integrity::default(),
+            pullers: super::monitor::links::Pullers::default(),
             traffic: Mutex::default(),
             connections: Mutex::default(),
         }

@@ -6,6 +6,8 @@
 //! Each member applies its own quota to its own clients before it proposes. Entries in the log are always applied. The log
 //! and the requests in flight have separate limits.
 
+mod memory;
+
 use std::fs;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -55,7 +57,7 @@ impl QuotaUsage {
 /// The default quota in bytes: a third of the memory that this process may use.
 #[must_use]
 pub fn default_bytes() -> u64 {
-    let limit = super::memory::limit_bytes(&|path| fs::read_to_string(path).unwrap_or_default());
+    let limit = memory::limit_bytes(&|path| fs::read_to_string(path).unwrap_or_default());
     limit.map_or(UNKNOWN_BYTES, |bytes| bytes / SHARE)
 }
 

@@ -1,22 +1,25 @@
 //! The handle through which any task sends requests to a server.
 
+pub(super) mod calls;
+pub(super) mod donations;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use tokio::time::{sleep, timeout};
 
-use super::group::donations::Donations;
+use self::calls::Waiter;
+use self::donations::Donations;
 use super::group::driver::Call;
-use super::group::waiters::Waiter;
 use super::membership::admission::Refusals;
 use super::membership::liveness::SharedVerdicts;
-use super::monitor::activity::SLOW_READ;
-use super::monitor::metrics::Metrics;
-use super::monitor::quota::Filling;
+use super::metrics::Metrics;
+use super::metrics::activity::SLOW_READ;
 use super::monitor::stalls::Stall;
-use super::monitor::status::Status;
+use super::quota::Filling;
 use super::runtime::wake_soon;
+use super::status::Status;
 use super::storage::engine::{Monitor, Options, SharedEngine};
 use crate::auth::{self, Caller};
 use crate::codec::to_bytes;

@@ -20,10 +20,10 @@ const LEVEL_2_MAGIC: &[u8; 8] = b"DKVMEMB3";
 
 /// An open `member` file.
 pub(crate) struct Found<F> {
-    pub(super) file: TwoSlotFile<F>,
+    pub(crate) file: TwoSlotFile<F>,
     pub(crate) record: Record,
     /// The feature level that the file demands of a build.
-    pub(super) level: Level,
+    pub(crate) level: Level,
 }
 
 /// The message for a directory that has a log but no `member` file.

@@ -16,10 +16,10 @@ pub(crate) struct Pulse {
 }
 
 /// Marks a thread as busy until it is dropped.
-pub(super) struct Busy<'a>(&'a Pulse);
+pub(crate) struct Busy<'a>(&'a Pulse);
 
 impl Pulse {
-    pub(super) fn busy(&self) -> Busy<'_> {
+    pub(crate) fn busy(&self) -> Busy<'_> {
         self.busy.fetch_add(1, Ordering::Relaxed);
         Busy(self)
     }
@@ -30,7 +30,7 @@ impl Pulse {
     }
 
     /// Takes a busy thread as idle while it waits for another, which has a pulse of its own.
-    pub(super) fn while_waiting<T>(&self, wait: impl FnOnce() -> T) -> T {
+    pub(crate) fn while_waiting<T>(&self, wait: impl FnOnce() -> T) -> T {
         self.busy.fetch_sub(1, Ordering::Relaxed);
         let outcome = wait();
         self.busy.fetch_add(1, Ordering::Relaxed);

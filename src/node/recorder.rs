@@ -18,14 +18,14 @@ use std::process;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use crate::codec::recording::format::{End, MAGIC, Start, put_end, put_steps, write_start};
+use crate::codec::recording::output::Output;
+use crate::codec::recording::{Effects, Input};
 use crate::handoff::{Publisher, Receiver, Sender, Watch, block_on, queue, watch};
 use crate::host;
 use crate::node::process::{Event, Process};
 use crate::node::storage::disk::create_for_owner;
 use crate::raft::{Bytes, Durable, Message, Payload};
-use crate::recording::format::{End, MAGIC, Start, put_end, put_steps, write_start};
-use crate::recording::output::Output;
-use crate::recording::{Effects, Input};
 use crate::replica::{Forward, Packet, Request};
 
 /// Before the thread looks again.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::metrics::{Counter, Times};
+use super::{Counter, Times};
 
 /// etcd counts an apply and a linearizable read as slow from these times on.
 pub(crate) const SLOW_APPLY: Duration = Duration::from_millis(100);

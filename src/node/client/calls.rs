@@ -21,27 +21,27 @@ impl Waiter {
         Waiter { responder, home: Home::current() }
     }
 
-    pub(super) fn answer(self, outcome: Outcome) -> Wakeup {
+    pub(crate) fn answer(self, outcome: Outcome) -> Wakeup {
         self.home.share(self.responder.answer_quietly(outcome))
     }
 }
 
 /// The first waiter of each ticket, and those that share it.
 #[derive(Default)]
-pub(super) struct Waiters {
+pub(crate) struct Waiters {
     by_ticket: BTreeMap<Ticket, (Waiter, Vec<Waiter>)>,
     last_ticket: Ticket,
 }
 
 impl Waiters {
-    pub(super) fn add(&mut self, first: Waiter, others: Vec<Waiter>) -> Ticket {
+    pub(crate) fn add(&mut self, first: Waiter, others: Vec<Waiter>) -> Ticket {
         self.last_ticket += 1;
         self.by_ticket.insert(self.last_ticket, (first, others));
         self.last_ticket
     }
 
     /// Answers the waiters of a ticket, and returns their number.
-    pub(super) fn answer(&mut self, ticket: Ticket, outcome: Outcome, wakeups: &mut Wakeups) -> u64 {
+    pub(crate) fn answer(&mut self, ticket: Ticket, outcome: Outcome, wakeups: &mut Wakeups) -> u64 {
         let Some((first, others)) = self.by_ticket.remove(&ticket) else { return 0 };
         let count = 1 + others.len() as u64;
         others.into_iter().for_each(|waiter| wakeups.add(waiter.answer(outcome.clone())));
@@ -50,7 +50,7 @@ impl Waiters {
     }
 
     /// Forgets a ticket if all its clients have gone. Returns whether no client waits for it.
-    pub(super) fn forget_if_abandoned(&mut self, ticket: Ticket) -> bool {
+    pub(crate) fn forget_if_abandoned(&mut self, ticket: Ticket) -> bool {
         let is_abandoned = self.by_ticket.get(&ticket).is_none_or(|(first, others)| {
             others.iter().chain([first]).all(|waiter| waiter.responder.is_abandoned())
         });

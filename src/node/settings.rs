@@ -1,6 +1,6 @@
 //! The settings of a server that came after [`Settings`](super::server::Settings), whose fields are frozen.
 
-use super::monitor::quota;
+use super::quota;
 use super::storage::engine::{EngineKind, Options};
 pub use crate::host::Keep;
 use crate::host::Retention;

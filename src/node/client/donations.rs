@@ -3,18 +3,18 @@
 use std::io;
 use std::sync::Arc;
 
-use super::driver::Call;
 use crate::handoff::{Sender, Watch};
 use crate::node::client::RaftStatus;
+use crate::node::group::driver::Call;
 use crate::node::storage::engine::copy::{Fetch, Piece, Source};
 use crate::raft::NodeId;
 
 /// The handle that a transport passes fetches to. It keeps no store open after its server has stopped.
 #[derive(Clone)]
 pub(crate) struct Donations {
-    pub(super) source: Arc<Source>,
-    pub(super) calls: Sender<Call>,
-    pub(super) status: Watch<u64, Arc<RaftStatus>>,
+    pub(crate) source: Arc<Source>,
+    pub(crate) calls: Sender<Call>,
+    pub(crate) status: Watch<u64, Arc<RaftStatus>>,
 }
 
 impl Donations {
