@@ -27,7 +27,8 @@ use crate::node::backup::{Frame, Summary};
 use crate::node::disk::{Directory, create_for_owner, missing_directories, sync_parent};
 use crate::node::founding::{NewMember, draw, finish, found_with};
 use crate::node::member::Identity;
-use crate::node::storage::layout::{self, Contents, GROUPS, LOCK};
+use crate::node::storage::contents::{Contents, contents, remove_member_files};
+use crate::node::storage::layout::{GROUPS, LOCK};
 use crate::node::storage::restore::{Extract, Layout};
 use crate::node::storage::snapshots::Put;
 use crate::node::wal::SEGMENT_BYTES;
@@ -424,7 +425,7 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
 }
 
 fn require_empty(disk: &Directory, path: &Path) -> Result<(), SnapshotError> {
-    let found = match layout::contents(disk).map_err(io_error(path))? {
+    let found = match contents(disk).map_err(io_error(path))? {
         Contents::Empty if path.join(GROUPS).exists() => format!("{GROUPS:?}"),
         Contents::Empty => return Ok(()),
         Contents::Member => "a member's data".to_owned(),
@@ -448,7 +449,7 @@ fn create_member(
             // The `member` file keeps a member from starting while some groups are left.
             match fs::remove_dir_all(path.join(GROUPS)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {}
-                _ => drop(layout::remove_member_files(&disk)),
+                _ => drop(remove_member_files(&disk)),
             }
             if is_lock_new {
                 drop(fs::remove_file(&lock));

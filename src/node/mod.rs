@@ -1,15 +1,21 @@
 //! The server: it runs a [`Host`](crate::host::Host) with real disks, sockets and clocks.
 //!
+//! Its parts form layers. A part uses only the parts in the rows below its own, which the `tidy` test enforces.
+//!
 //! | part | job |
 //! |---|---|
-//! | [`server`], [`client`] | start and stop a server; send requests to it |
-//! | `group` | one Raft group: its event loop and worker threads |
-//! | `runtime` | the runtime of a thread, and the batching of its wake-ups |
+//! | `integrity` | compares the member's replicas with their peers |
 //! | `shards` | the replicas and the routed requests of a sharded cluster |
-//! | `storage` | the write-ahead log, the engines, snapshots and other files of a data directory |
+//! | [`server`] | starts and stops one replica |
+//! | `group` | the event loop and the worker threads of one replica |
 //! | [`transport`] | packets, RPCs and gossip between members |
-//! | [`membership`] | membership calls and the admission of peers |
-//! | `monitor` | metrics, status, log events and the quota |
+//! | `monitor` | log events, status reports and hashes |
+//! | [`client`], `settings` | the handle for requests to a server; what a server is started with |
+//! | [`membership`], [`recorder`] | the threads that admit peers and that record inputs |
+//! | `process` | starts threads, and carries their errors to the server |
+//! | [`metrics`], [`quota`], [`status`] | the figures that a server reports |
+//! | `storage` | the write-ahead log, the engines, snapshots and other files of a data directory |
+//! | `error`, `instruments`, `runtime` | why a server stops; counters and histograms; the runtime of a thread |
 //!
 //! The host decides about requests, timers, membership and snapshots. This module carries out its effects, and itself
 //! decides only local matters such as the quota, queue limits, reconnects and when the server stops. Threads and tasks
@@ -28,6 +34,8 @@
 pub mod client;
 mod error;
 mod group;
+mod instruments;
+pub(crate) mod integrity;
 pub mod membership;
 pub mod metrics;
 pub(crate) mod monitor;
@@ -61,7 +69,8 @@ pub use crate::host::{Timeouts, Timeouts as Pace};
 #[doc(hidden)]
 pub use self::{
     membership::admission as roll,
+    membership::admission::OTHER_CLUSTER,
     monitor::digest,
     storage::{applied_hint as committed, bootstrap as founding, corruption as damage, snapshots, wal},
-    transport::{handshake::OTHER_CLUSTER, rpc as questions},
+    transport::rpc as questions,
 };

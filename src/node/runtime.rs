@@ -1,4 +1,5 @@
 //! The single-threaded runtimes of a server, and the [`Relay`] that batches the wake-ups of each.
+//! This is also where a server gets its ticks and random numbers.
 
 use std::cell::OnceCell;
 use std::io;
@@ -59,4 +60,9 @@ pub(super) async fn next_tick(interval: Duration) {
     static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
     let ticks = EPOCH.elapsed().as_nanos() / interval.as_nanos() + 1;
     sleep_until(*EPOCH + Duration::from_nanos_u128(ticks * interval.as_nanos())).await;
+}
+
+/// A random number from the operating system.
+pub(crate) fn random() -> io::Result<u64> {
+    getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,64 +14,31 @@ pub use super::error::ServerError;
 use super::group::driver::Driver;
 use super::group::guard::{CHECK_INTERVAL, Guard};
 use super::group::thread::ConsensusThread;
-use super::group::{self, Restored, random};
+use super::group::{self, Restored};
 use super::membership::admission::{self, AdmissionFiles, Command};
 use super::membership::wait_for_removal;
-use super::monitor::{event_log, stalls};
+use super::monitor::{event_log, warnings};
 use super::process::{Event, Process};
-use super::runtime::{Home, next_tick};
-pub use super::settings::{Extras, Keep};
+use super::runtime::{Home, next_tick, random};
+pub use super::settings::{Extras, Keep, Settings};
 use super::storage::disk::{Directory, Disk};
 use super::storage::pulse::{Pulse, Pulsing};
 use super::storage::{bootstrap, member_file};
 use super::transport::{Context, Transport};
-use super::{quota, recorder};
 use crate::codec::kv::note;
 use crate::handoff::{Receiver, Responder, Sender, answer, queue, watch};
-use crate::host::admission::{Identity, LogPosition};
-use crate::host::metadata::{Metadata, Roster};
-use crate::host::{self, Timeouts};
+use crate::host;
+use crate::host::admission::LogPosition;
+use crate::host::metadata::Roster;
 use crate::machine::Level as FeatureLevel;
 use crate::raft::{Bytes, Node, NodeId, Payload, Raft};
-use crate::replica::{Rules, SnapshotPolicy};
+use crate::replica::Rules;
 
 /// How often the positions that peers have acknowledged are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the disk's state is checked for a log message.
-const DISK_POLL_INTERVAL: Duration = Duration::from_millis(250);
-
 /// How long a stopping server waits for the error of a worker, and for its last save.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
-
-/// The settings of a server.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// The ids of the cluster and the member.
-    pub identity: Identity,
-    /// All members, including this one: the initial members, or the list that this member received when it
-    /// joined.
-    pub members: BTreeMap<NodeId, Metadata>,
-    /// Whether to bootstrap a new cluster with `members` as its voters. If false, a new member joins a
-    /// running cluster.
-    pub is_founder: bool,
-    /// The name and URLs that this member publishes.
-    pub note: Metadata,
-    /// Additional peer addresses to try, by member name.
-    pub addresses: BTreeMap<String, String>,
-    /// The data directory.
-    pub directory: PathBuf,
-    /// The heartbeat, election and request timeouts.
-    pub pace: Timeouts,
-    /// When to take snapshots.
-    pub snapshots: SnapshotPolicy,
-    /// The size of a write-ahead log segment.
-    pub segment_bytes: usize,
-    /// The quota for the size of keys and values. The member refuses puts once it is reached.
-    pub quota_bytes: u64,
-    /// Where to record the replica's inputs for `dkv replay`. `None` disables recording.
-    pub recording: Option<recorder::Settings>,
-}
 
 /// A member that has started and is ready to [`run`](Server::run). Tests replace `R` to inject a bug.
 pub struct Server<R = Raft> {
@@ -161,7 +127,7 @@ impl<R: Rules> Server<R> {
         let (publish_refusals, refusals) = watch(0, BTreeMap::new());
         let (standby, client, queues, guard) =
             restored.spawn((settings, extras), &process, (admission.clone(), refusals), admission_pulse)?;
-        let (roster, reporter) = (client.roster.clone(), process.clone());
+        let (roster, reporter) = (client.published.roster.clone(), process.clone());
         process
             .spawn("admission", move || Ok(files.run(commands, &roster, &reporter, publish_refusals)?))?;
 
@@ -184,8 +150,8 @@ impl<R: Rules> Server<R> {
 
         let mut config =
             host::Config::new(settings.pace, incarnation.generation, random()?, settings.note.clone());
-        config.initial_members = BTreeMap::clone(&client.initial_members);
-        (config.max_level, config.retention) = (client.max_level, client.retention);
+        config.initial_members = BTreeMap::clone(&client.config.initial_members);
+        (config.max_level, config.retention) = (extras.max_level, extras.retention(settings.quota_bytes));
         config.is_on_disk = extras.engine.is_on_disk();
         (config.is_spare, config.is_sharded) = (extras.is_spare, extras.is_sharded);
         config.region.clone_from(&extras.region);
@@ -241,14 +207,14 @@ impl<R: Rules> Server<R> {
                 Err(error.unwrap_or(ServerError::WorkerEnded))
             }
             error = handle_events(&mut events, &log, linger, &admission) => Err(error),
-            never = log_disk_space(&client, &log) => never,
-            never = quota::watch(&client, &log) => never,
-            never = stalls::watch(&client, &log) => never,
+            never = warnings::log_disk_space(&client, &log) => never,
+            never = warnings::log_quota(&client, &log) => never,
+            never = warnings::log_stalls(&client, &log) => never,
             never = event_log::watch(&client, &log) => never,
             never = guard.run(client.poll_interval(CHECK_INTERVAL)) => never,
             never = follow_level(&client, &admission, &log) => never,
             never = save_positions(&admission) => never,
-            () = wait_for_removal(&client.roster, client.standing().id) => {
+            () = wait_for_removal(&client.published.roster, client.standing().id) => {
                 sleep(linger).await;
                 Err(ServerError::Removed)
             }
@@ -303,12 +269,12 @@ async fn follow_level<N>(client: &Client, admission: &Sender<Command>, log: &imp
     let at_start = client.level();
     if let Some(level) = client.reached_level(FeatureLevel::HISTORY).await {
         drop(admission.push(Command::Raise(level)));
-        if level > client.max_level {
+        if level > client.config.max_level {
             log(
                 Level::WARN,
                 &format!("--max-level has no effect: the cluster is already at feature level {level}"),
             );
-        } else if level > at_start && !client.is_sharded {
+        } else if level > at_start && !client.config.is_sharded {
             log(
                 Level::INFO,
                 &format!("the cluster is at feature level {level}: history, watches and leases are on"),
@@ -322,24 +288,6 @@ async fn save_positions<N>(admission: &Sender<Command>) -> N {
     loop {
         next_tick(SAVE_INTERVAL).await;
         admission::ask(admission, Command::SavePositions).await;
-    }
-}
-
-/// Logs when the disk becomes full, and when it has space again.
-async fn log_disk_space<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
-    let mut has_space = true;
-    loop {
-        while client.has_space_for_writes() == has_space {
-            next_tick(client.poll_interval(DISK_POLL_INTERVAL)).await;
-        }
-        has_space = !has_space;
-        let line = if has_space {
-            "the disk has free space again"
-        } else {
-            "the disk is full: this member leaves leadership to a voter with free space. If there is \
-             none, writes are refused until space is freed"
-        };
-        log(Level::WARN, line);
     }
 }
 

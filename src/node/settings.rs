@@ -1,13 +1,50 @@
-//! The settings of a server that came after [`Settings`](super::server::Settings), whose fields are frozen.
+//! The settings of a server. The fields of [`Settings`] are frozen, so newer settings are in [`Extras`].
 
-use super::quota;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use super::quota::{self, Quota};
+use super::recorder;
 use super::storage::engine::{EngineKind, Options};
 pub use crate::host::Keep;
-use crate::host::Retention;
+use crate::host::admission::Identity;
+use crate::host::metadata::Metadata;
+use crate::host::{Retention, Timeouts};
 use crate::machine::{Level, Region};
+use crate::raft::NodeId;
+use crate::replica::SnapshotPolicy;
 
 /// The part of the quota that history may take before the leader compacts it.
 const HISTORY_SHARE: u64 = 4;
+
+/// The settings of a server.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The ids of the cluster and the member.
+    pub identity: Identity,
+    /// All members, including this one: the initial members, or the list that this member received when it
+    /// joined.
+    pub members: BTreeMap<NodeId, Metadata>,
+    /// Whether to bootstrap a new cluster with `members` as its voters. If false, a new member joins a
+    /// running cluster.
+    pub is_founder: bool,
+    /// The name and URLs that this member publishes.
+    pub note: Metadata,
+    /// Additional peer addresses to try, by member name.
+    pub addresses: BTreeMap<String, String>,
+    /// The data directory.
+    pub directory: PathBuf,
+    /// The heartbeat, election and request timeouts.
+    pub pace: Timeouts,
+    /// When to take snapshots.
+    pub snapshots: SnapshotPolicy,
+    /// The size of a write-ahead log segment.
+    pub segment_bytes: usize,
+    /// The quota for the size of keys and values. The member refuses puts once it is reached.
+    pub quota_bytes: u64,
+    /// Where to record the replica's inputs for `dkv replay`. `None` disables recording.
+    pub recording: Option<recorder::Settings>,
+}
 
 /// Further settings for [`Server::start_with`](super::server::Server::start_with).
 #[derive(Clone, Debug)]
@@ -88,6 +125,10 @@ impl Extras {
     #[must_use]
     pub fn region(self, region: Option<Region>) -> Extras {
         Extras { region, ..self }
+    }
+
+    pub(super) fn quota(&self, limit_bytes: u64) -> Quota {
+        Quota { limit_bytes, compacts_history: self.compacts_by_size }
     }
 
     pub(super) fn retention(&self, quota_bytes: u64) -> Retention {

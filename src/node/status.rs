@@ -1,14 +1,64 @@
-//! The detailed status of a replica: the last entries of its log and, on a leader, the progress of the followers.
+//! What the event loop reports about its replica.
 //!
-//! It is computed on demand. What clients need for every request is in [`RaftStatus`](crate::node::client::RaftStatus).
+//! The loop publishes a [`RaftStatus`] at every change, because each request needs one. It computes the detailed
+//! [`Status`] only on demand.
 
 use std::collections::BTreeMap;
 
+use crate::host::Thread;
 use crate::raft::progress::Flow;
 use crate::raft::{Bytes, Configuration, EntryId, Index, Node, NodeId, Rules, Term};
 
 /// How many entries at the end of the log are listed.
 const LISTED_ENTRIES_MAX: usize = 32;
+
+/// A summary of a member's Raft state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RaftStatus {
+    /// The member's id.
+    pub id: NodeId,
+    /// The current term.
+    pub term: Term,
+    /// The known leader, which may be this member.
+    pub leader: Option<NodeId>,
+    /// The index of the last log entry.
+    pub last: Index,
+    /// The commit index.
+    pub commit: Index,
+    /// The latest configuration in the log, which may be uncommitted.
+    pub configuration: Configuration,
+}
+
+impl RaftStatus {
+    pub(super) fn of<R: Rules>(node: &Node<Bytes, R>) -> RaftStatus {
+        RaftStatus {
+            id: node.id(),
+            term: node.term(),
+            leader: node.leader(),
+            last: node.log().last().index,
+            commit: node.commit_index(),
+            configuration: node.configuration().clone(),
+        }
+    }
+
+    /// Whether this is still the node's status. Allocates nothing.
+    pub(super) fn describes<R: Rules>(&self, node: &Node<Bytes, R>) -> bool {
+        let RaftStatus { id: _, term, leader, last, commit, configuration } = self;
+        (*term, *leader, *last, *commit, configuration)
+            == (
+                node.term(),
+                node.leader(),
+                node.log().last().index,
+                node.commit_index(),
+                node.configuration(),
+            )
+    }
+}
+
+/// A thread that makes no progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the {0} thread has made no progress for two election timeouts; the disk may be hung")]
+pub(crate) struct Stall(pub(crate) Thread);
 
 /// The detailed Raft status of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use super::limits::{
 };
 use crate::kv::{EngineError, Refusal};
 use crate::node::membership::Denial;
-use crate::node::monitor::integrity::{Corrupt, REMEDY};
+use crate::node::metrics::integrity::{Corrupt, REMEDY};
 use crate::replica::Failure;
 use crate::{machine, raft};
 

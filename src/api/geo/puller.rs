@@ -18,7 +18,7 @@ use crate::codec::{DecodeError, from_bytes, to_bytes};
 use crate::geo::{Batch, CLOCK_AHEAD_MAX, Command, Conflict, Peer, Refusal, Reply};
 use crate::kv::Key;
 use crate::node::client::{Client, clock_micros};
-use crate::node::monitor::links::{Activity, SharedProgress};
+use crate::node::metrics::pullers::{Activity, SharedProgress};
 use crate::replica::Failure;
 
 /// The pause after a failure. It doubles each time that all URLs have failed.

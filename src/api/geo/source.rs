@@ -19,7 +19,7 @@ use crate::codec::{from_bytes, to_bytes};
 use crate::geo::{LINKS_MAX, PREFIXES_MAX, Pull, Refusal, Shipped, read_batch};
 use crate::kv::View;
 use crate::node::client::clock_micros;
-use crate::node::monitor::links::HEARTBEAT;
+use crate::node::metrics::pullers::HEARTBEAT;
 
 /// How many streams a member serves. Each may hold two batches, and that of a cut link stays until a ping fails.
 pub(crate) const PULLS_MAX: usize = 4 * LINKS_MAX * PREFIXES_MAX;

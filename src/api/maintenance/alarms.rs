@@ -17,7 +17,7 @@ use crate::api::member::contact::{Contact, StatusError};
 use crate::api::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use crate::auth::Need;
 use crate::kv::View;
-use crate::node::monitor::integrity::REMEDY;
+use crate::node::metrics::integrity::REMEDY;
 use crate::tls::HandshakeError;
 
 /// The part of a member's `/status` that decides whether it has an alarm.

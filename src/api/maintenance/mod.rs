@@ -45,7 +45,8 @@ impl MaintenanceService {
     pub(crate) async fn status(&self, _request: StatusRequest) -> Result<StatusResponse, Status> {
         let (status, view) = (self.member.client.raft_status(), self.member.client.view());
         let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
-        let [db_size, db_size_in_use] = crate::node::quota::db_sizes(&self.member.client, &view).map(bytes);
+        let [db_size, db_size_in_use] =
+            crate::node::quota::db_sizes(self.member.client.engine_monitor(), &view).map(bytes);
         let position = view.position();
         Ok(StatusResponse {
             header: Some(self.member.header(position.revision)),

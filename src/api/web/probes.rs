@@ -20,9 +20,9 @@ use super::response::{TEXT, json, text};
 use crate::api::errors;
 use crate::kv::{EngineError, KeyRange, View};
 use crate::node::client::Client;
-use crate::node::monitor::integrity::{Corrupt, REMEDY};
-use crate::node::monitor::stalls::Stall;
+use crate::node::metrics::integrity::{Corrupt, REMEDY};
 use crate::node::quota::Filling;
+use crate::node::status::Stall;
 use crate::replica::Failure;
 use crate::shard::GroupId;
 

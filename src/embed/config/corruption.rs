@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::ArgAction::Set;
 use clap::builder::BoolishValueParser;
 
-use crate::node::monitor::integrity::Checks;
+use crate::node::integrity::Checks;
 
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct CorruptionFlags {

@@ -1,4 +1,4 @@
-//! The clients that wait for the host's replies.
+//! The calls to the event loop, and the tasks that wait for the host's replies.
 //!
 //! The reads of one turn share a ticket, so the host's work does not grow with their number. That is safe because all
 //! of them began before the host got the request.
@@ -6,8 +6,17 @@
 use std::collections::BTreeMap;
 
 use crate::handoff::{Responder, Wakeup, Wakeups};
-use crate::host::{Outcome, Ticket};
+use crate::host::{Input, Outcome, Request, Ticket};
 use crate::node::runtime::Home;
+use crate::node::status::Status;
+
+/// What a [`Client`](super::Client) sends to the event loop.
+pub(crate) enum Call {
+    Request(Request, Waiter),
+    Status(Responder<Status>),
+    /// Something that needs no answer.
+    Input(Input),
+}
 
 /// A task that waits for the outcome of its request.
 pub(crate) struct Waiter {

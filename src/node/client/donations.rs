@@ -3,18 +3,25 @@
 use std::io;
 use std::sync::Arc;
 
+use super::calls::Call;
+use super::{Client, RaftStatus};
 use crate::handoff::{Sender, Watch};
-use crate::node::client::RaftStatus;
-use crate::node::group::driver::Call;
 use crate::node::storage::engine::copy::{Fetch, Piece, Source};
 use crate::raft::NodeId;
 
 /// The handle that a transport passes fetches to. It keeps no store open after its server has stopped.
 #[derive(Clone)]
 pub(crate) struct Donations {
-    pub(crate) source: Arc<Source>,
-    pub(crate) calls: Sender<Call>,
-    pub(crate) status: Watch<u64, Arc<RaftStatus>>,
+    source: Arc<Source>,
+    calls: Sender<Call>,
+    status: Watch<u64, Arc<RaftStatus>>,
+}
+
+impl Client {
+    pub(crate) fn donations(&self) -> Donations {
+        let source = Arc::clone(&self.store.source);
+        Donations { source, calls: self.calls.clone(), status: self.published.status.clone() }
+    }
 }
 
 impl Donations {

@@ -1,7 +1,13 @@
 //! The handle through which any task sends requests to a server.
+//!
+//! A [`Client`] has no state of its own. It sends a call to the event loop through a bounded queue, and fails at once if
+//! that queue is full. It reads the store, the members and the Raft status from what the server's threads have published,
+//! so it never blocks them. A view that it takes after the reply to a proposal contains that proposal.
 
 pub(super) mod calls;
 pub(super) mod donations;
+mod membership;
+pub(super) mod published;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,28 +15,27 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tokio::time::{sleep, timeout};
 
-use self::calls::Waiter;
-use self::donations::Donations;
-use super::group::driver::Call;
-use super::membership::admission::Refusals;
-use super::membership::liveness::SharedVerdicts;
+use self::calls::{Call, Waiter};
+use self::published::Published;
 use super::metrics::Metrics;
 use super::metrics::activity::SLOW_READ;
-use super::monitor::stalls::Stall;
-use super::quota::Filling;
+use super::metrics::integrity::Integrity;
+use super::quota::{Filling, Quota};
 use super::runtime::wake_soon;
 use super::status::Status;
+pub use super::status::{RaftStatus, RaftStatus as Standing};
+use super::storage::engine::copy::Source;
 use super::storage::engine::{Monitor, Options, SharedEngine};
 use crate::auth::{self, Caller};
 use crate::codec::to_bytes;
 use crate::geo::{self, Stamp};
-use crate::handoff::{Refused, Responder, Sender, Watch, answer};
+use crate::handoff::{Refused, Responder, Sender, answer};
 use crate::host::admission::PEERS_MAX;
-use crate::host::metadata::{Metadata, Roster, advertised_level};
-use crate::host::{Outcome, Reply, Request, Retention, Timeouts};
-use crate::kv::{Command, LeaseId, Op, Response, Revision, View};
+use crate::host::metadata::Metadata;
+use crate::host::{Input, Outcome, Reply, Request, Timeouts};
+use crate::kv::{Command, LeaseId, Op, Response, View};
 use crate::machine::{self, Level, Meta, Tables};
-use crate::raft::{Bytes, Configuration, EntryId, Index, Node, NodeId, Refusal, Rules, Term};
+use crate::raft::{Bytes, EntryId, NodeId, Refusal};
 use crate::replica::Failure;
 
 /// How many members a cluster can have, learners included.
@@ -45,58 +50,35 @@ const SHARDED_POLL_FACTOR: u32 = 5;
 /// The outcome of a proposal: the id of its log entry and the store's response, or the failure.
 pub type Proposed = Result<(EntryId, Response), Failure>;
 
-/// A summary of a member's Raft state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RaftStatus {
-    /// The member's id.
-    pub id: NodeId,
-    /// The current term.
-    pub term: Term,
-    /// The known leader, which may be this member.
-    pub leader: Option<NodeId>,
-    /// The index of the last log entry.
-    pub last: Index,
-    /// The commit index.
-    pub commit: Index,
-    /// The latest configuration in the log, which may be uncommitted.
-    pub configuration: Configuration,
-}
-
-pub use self::RaftStatus as Standing;
-
-/// What a member is in its group.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Role {
-    pub(crate) is_leader: bool,
-    pub(crate) is_voter: bool,
-    pub(crate) knows_leader: bool,
-}
-
 /// A handle for sending requests to a running [`Server`](super::server::Server). Clones refer to the same
 /// server.
 #[derive(Clone)]
 pub struct Client {
-    pub(super) roster: Watch<Index, Roster>,
+    pub(super) calls: Sender<Call>,
+    pub(super) published: Arc<Published>,
+    pub(super) store: Arc<StoreHandle>,
+    pub(super) config: Arc<Config>,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+/// The settings of a group that its clients need. They do not change while it runs.
+pub(super) struct Config {
     /// The metadata of the initial members, used until they have announced themselves.
-    pub(super) initial_members: Arc<BTreeMap<NodeId, Metadata>>,
+    pub(super) initial_members: BTreeMap<NodeId, Metadata>,
     pub(super) timeouts: Timeouts,
     pub(super) max_level: Level,
-    pub(super) retention: Retention,
     pub(super) is_sharded: bool,
     pub(super) engine: Options,
+    pub(super) quota: Quota,
+}
+
+/// Reaches the store on disk without the event loop.
+pub(super) struct StoreHandle {
     pub(super) monitor: Arc<Monitor>,
-    pub(super) donations: Donations,
-    /// Asks for a rewrite of the store on disk.
+    /// Serves the members that copy the store.
+    pub(super) source: Arc<Source>,
+    /// Asks for a rewrite of the store.
     pub(super) defragment: Sender<Responder<bool>>,
-    pub(super) calls: Sender<Call>,
-    pub(super) view: Watch<Index, Arc<SharedEngine>>,
-    pub(super) status: Watch<u64, Arc<RaftStatus>>,
-    pub(super) has_space: Watch<u64, bool>,
-    pub(super) stalls: Watch<u64, Vec<Stall>>,
-    pub(super) quota_bytes: u64,
-    pub(super) refusals: Watch<u64, Refusals>,
-    pub(super) verdicts: SharedVerdicts,
-    pub(super) metrics: Arc<Metrics>,
 }
 
 impl Client {
@@ -197,11 +179,12 @@ impl Client {
     /// Whether the quota admits a put. If history fills the quota and the leader is about to compact it, this waits.
     async fn await_quota(&self) -> bool {
         let usage = self.latest().usage();
-        if usage.total_bytes() < self.quota_bytes || self.filling() == Filling::Full {
-            return usage.total_bytes() < self.quota_bytes;
+        if usage.total_bytes() < self.config.quota.limit_bytes || self.filling() == Filling::Full {
+            return usage.total_bytes() < self.config.quota.limit_bytes;
         }
         let has_room = |view: SharedEngine| {
-            view.size_bytes() < self.quota_bytes || meta(&view).compacted == Some(view.position().revision)
+            view.size_bytes() < self.config.quota.limit_bytes
+                || meta(&view).compacted == Some(view.position().revision)
         };
         // A sweep frees memory without applying an entry, so it would not wake `view_where`.
         let freed = async {
@@ -209,46 +192,12 @@ impl Client {
                 sleep(QUOTA_POLL).await;
             }
         };
-        Box::pin(timeout(self.timeouts.patience, freed)).await.is_ok()
-    }
-
-    /// Waits for a view that meets a condition, which is checked again when entries are applied. Returns `None` if the server stops.
-    pub(crate) async fn view_where(&self, holds: impl Fn(&SharedEngine) -> bool) -> Option<SharedEngine> {
-        let mut seen = self.view.latest();
-        while !holds(&seen.value) {
-            let next = seen.version.next();
-            // An old view would keep replaced values alive.
-            drop(seen);
-            seen = self.view.reached(next).await.ok()?;
-        }
-        Some(Arc::unwrap_or_clone(seen.value))
-    }
-
-    /// The cluster's feature level, as far as this member has applied it.
-    pub(crate) fn level(&self) -> Level {
-        meta(&self.latest()).level
-    }
-
-    /// The replicated settings, as far as this member has applied them.
-    pub(crate) fn settings(&self) -> machine::Settings {
-        machine::Settings::of(&*self.latest()).expect("the Meta table is in memory")
+        Box::pin(timeout(self.config.timeouts.patience, freed)).await.is_ok()
     }
 
     /// The highest feature level that this member agrees to.
     pub(crate) fn max_level(&self) -> Level {
-        self.max_level
-    }
-
-    /// The highest feature level that each current member has advertised.
-    pub(crate) fn advertised_levels(&self) -> BTreeMap<NodeId, Level> {
-        let Roster { configuration, members } = self.roster.latest().value;
-        let level = |id| members.get(id).map_or(Level::FIRST, |note| advertised_level(note));
-        configuration.members().map(|id| (id, level(id))).collect()
-    }
-
-    /// Waits until this member has applied at least `level`, and returns its level. Returns `None` if the server stops.
-    pub(crate) async fn reached_level(&self, level: Level) -> Option<Level> {
-        self.view_where(|view| meta(view).level >= level).await.map(|view| meta(&view).level)
+        self.config.max_level
     }
 
     /// The time that a lease has left by this member's timer, if this member knows the lease.
@@ -272,14 +221,9 @@ impl Client {
         self.request(Request::Sweep).await.map(drop)
     }
 
-    /// The region that a member has announced.
-    pub(crate) fn region(&self, id: NodeId) -> Option<String> {
-        self.roster.latest().value.region(id)
-    }
-
     /// This member's timeouts.
     pub(crate) fn timeouts(&self) -> Timeouts {
-        self.timeouts
+        self.config.timeouts
     }
 
     /// Performs a linearizable read. Returns a view that contains every write committed before the call.
@@ -308,9 +252,9 @@ impl Client {
         let begun = Instant::now();
         self.await_sweep().await?;
         self.request(Request::Defragment).await?;
-        if self.engine.is_on_disk() {
+        if self.config.engine.is_on_disk() {
             let (responder, had_space) = answer();
-            drop(self.defragment.push(responder));
+            drop(self.store.defragment.push(responder));
             had_space
                 .await
                 .map_err(|_| Failure::Unknown)?
@@ -323,12 +267,17 @@ impl Client {
 
     /// The settings of this member's engine.
     pub(crate) fn engine(&self) -> Options {
-        self.engine
+        self.config.engine
     }
 
     /// The figures of this member's engine.
     pub(crate) fn engine_monitor(&self) -> &Monitor {
-        &self.monitor
+        &self.store.monitor
+    }
+
+    /// Hands the host an input that needs no answer. Returns false if the server is stopping or overloaded.
+    pub(super) fn notify(&self, input: Input) -> bool {
+        self.calls.push(Call::Input(input)).is_ok()
     }
 
     /// Hands a request to the host and waits for its outcome.
@@ -351,51 +300,21 @@ impl Client {
         }
     }
 
-    /// Returns a view of this member's store without contacting the leader. The view may be stale.
-    #[must_use]
-    pub fn view(&self) -> SharedEngine {
-        Arc::unwrap_or_clone(self.latest())
-    }
-
-    /// As [`view`](Client::view), with one reference count to update instead of eight.
-    pub(crate) fn latest(&self) -> Arc<SharedEngine> {
-        self.view.latest().value
-    }
-
-    /// Waits until this member's store has reached revision `least`, and returns a view of it. Returns `None`
-    /// after the request timeout, or if the server stops.
-    pub async fn view_after(&self, least: Revision) -> Option<SharedEngine> {
-        timeout(self.timeouts.patience, self.view_where(|view| view.position().revision >= least))
-            .await
-            .ok()?
-    }
-
-    /// Whether this member's disk has free space for writes and snapshots.
-    #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.has_space_for_writes() && !self.metrics.snapshot_faults.lacks_space()
-    }
-
-    /// Whether the log and the store can be written. If not, a leader transfers leadership.
-    pub(crate) fn has_space_for_writes(&self) -> bool {
-        self.has_space.latest().value && !self.monitor.is_full()
-    }
-
     /// How much of its quota this member uses. History that is compacted automatically gives way, so it does not count.
     #[must_use]
     pub fn filling(&self) -> Filling {
-        Filling::of(self.used_bytes(&self.latest()), self.quota_bytes)
+        self.config.quota.usage(&self.latest())
     }
 
     /// The bytes of a view that count for [`filling`](Client::filling).
     pub(crate) fn used_bytes(&self, view: &SharedEngine) -> u64 {
-        if self.retention.bytes.is_some() { view.usage().live_bytes } else { view.usage().total_bytes() }
+        self.config.quota.used_bytes(view)
     }
 
     /// The quota for this member's keys and values, in bytes.
     #[must_use]
     pub fn quota_bytes(&self) -> u64 {
-        self.quota_bytes
+        self.config.quota.limit_bytes
     }
 
     /// Returns the detailed Raft status. Returns `None` if the server is stopping or overloaded.
@@ -405,18 +324,8 @@ impl Client {
         status.await.ok()
     }
 
-    /// The peers that this member refused at their last attempt, or at whose address it found another cluster.
-    pub(crate) fn refusals(&self) -> Refusals {
-        let (mut refusals, roster) = (self.refusals.latest().value, self.roster.latest().value);
-        refusals.retain(|member, _| !roster.has_lost(*member));
-        refusals
-    }
-
-    /// The peers that this member does not accept, each with the reason. Either the peer's latest handshake
-    /// was refused, or a member of another cluster runs at its address.
-    #[must_use]
-    pub fn refused(&self) -> BTreeMap<NodeId, String> {
-        self.refusals().into_iter().map(|(member, refusal)| (member, refusal.to_string())).collect()
+    pub(crate) fn integrity(&self) -> &Integrity {
+        &self.metrics.integrity
     }
 
     /// The server's metrics.
@@ -427,43 +336,7 @@ impl Client {
 
     /// The time between two polls of a monitor that would otherwise wait for `interval`.
     pub(crate) fn poll_interval(&self, interval: Duration) -> Duration {
-        if self.is_sharded { interval * SHARDED_POLL_FACTOR } else { interval }
-    }
-
-    /// Completes when the server has stopped.
-    pub(crate) fn stopped(&self) -> impl Future<Output = ()> + use<> {
-        let status = self.status.clone();
-        async move { drop(status.reached(u64::MAX).await) }
-    }
-
-    /// Waits until this member knows a leader. Returns `None` if the server stops.
-    pub(crate) async fn await_leader(&self) -> Option<NodeId> {
-        let mut seen = self.status.latest();
-        while seen.value.leader.is_none() {
-            seen = self.status.reached(seen.version + 1).await.ok()?;
-        }
-        seen.value.leader
-    }
-
-    /// What this member is in its group.
-    pub(crate) fn role(&self) -> Role {
-        let RaftStatus { id, leader, configuration, .. } = self.standing();
-        Role {
-            is_leader: leader == Some(id),
-            is_voter: configuration.is_voter(id),
-            knows_leader: leader.is_some(),
-        }
-    }
-
-    /// A summary of this member's Raft state.
-    #[must_use]
-    pub fn standing(&self) -> RaftStatus {
-        Arc::unwrap_or_clone(self.raft_status())
-    }
-
-    /// As [`standing`](Client::standing), without a copy.
-    pub(crate) fn raft_status(&self) -> Arc<RaftStatus> {
-        self.status.latest().value
+        if self.config.is_sharded { interval * SHARDED_POLL_FACTOR } else { interval }
     }
 }
 
@@ -478,30 +351,4 @@ fn writes_keys(command: &Command) -> bool {
 
 fn meta(view: &SharedEngine) -> Meta {
     Meta::of(view).expect("the Meta table is in memory")
-}
-
-impl RaftStatus {
-    pub(super) fn of<R: Rules>(node: &Node<Bytes, R>) -> RaftStatus {
-        RaftStatus {
-            id: node.id(),
-            term: node.term(),
-            leader: node.leader(),
-            last: node.log().last().index,
-            commit: node.commit_index(),
-            configuration: node.configuration().clone(),
-        }
-    }
-
-    /// Whether this is still the node's status. Allocates nothing.
-    pub(super) fn describes<R: Rules>(&self, node: &Node<Bytes, R>) -> bool {
-        let RaftStatus { id: _, term, leader, last, commit, configuration } = self;
-        (*term, *leader, *last, *commit, configuration)
-            == (
-                node.term(),
-                node.leader(),
-                node.log().last().index,
-                node.commit_index(),
-                node.configuration(),
-            )
-    }
 }

@@ -23,7 +23,7 @@ use super::backlog::Backlog;
 use super::clock::Clock;
 use super::snapshot_worker::Job;
 use super::timers::TimerFile;
-use crate::handoff::{Publisher, Receiver, Responder, Sender, Wakeups, Watch, answer};
+use crate::handoff::{Publisher, Receiver, Sender, Wakeups, Watch, answer};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
 use crate::host::{
@@ -31,15 +31,14 @@ use crate::host::{
 };
 use crate::machine::Level;
 use crate::node::client::RaftStatus;
-use crate::node::client::calls::{Waiter, Waiters};
+use crate::node::client::calls::{Call, Waiters};
 use crate::node::membership::admission;
 use crate::node::membership::liveness::SharedVerdicts;
 use crate::node::metrics::Metrics;
-use crate::node::monitor::stalls::Stall;
 use crate::node::process::{Event, Process};
 use crate::node::recorder::Recorder;
 use crate::node::runtime::Home;
-use crate::node::status::Status;
+use crate::node::status::{Stall, Status};
 use crate::node::storage::pulse::Pulse;
 use crate::node::transport::ForwardedChange;
 use crate::node::transport::peers::{Lane, Peers};
@@ -51,14 +50,6 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often the loop samples the worker threads for the host's watchdog.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-
-/// What a [`Client`](crate::node::client::Client) sends to the loop.
-pub(crate) enum Call {
-    Request(Request, Waiter),
-    Status(Responder<Status>),
-    /// Something that needs no answer.
-    Input(Input),
-}
 
 /// The loop's ends of its channels.
 pub(super) struct Channels {

@@ -37,13 +37,14 @@ use self::apply::{Applier, ServerStore, StoreChannels};
 use self::driver::{Channels, Driver, SAMPLE_INTERVAL};
 use self::flusher::Flusher;
 use self::guard::Guard;
-use super::client::donations::Donations;
-use super::client::{Client, RaftStatus};
+use super::client::published::Published;
+use super::client::{Client, Config, RaftStatus, StoreHandle};
 use super::error::ServerError;
 use super::membership::admission::{self, Refusals};
 use super::process::Process;
 use super::recorder::{Recorder, now_us};
-use super::server::{Extras, Settings};
+use super::runtime::random;
+use super::settings::{Extras, Settings};
 use super::storage::applied_hint::{self, AppliedHint};
 use super::storage::corruption::REPLACE;
 use super::storage::disk::Disk;
@@ -104,11 +105,6 @@ impl Drop for Running {
     fn drop(&mut self) {
         self.0.stop();
     }
-}
-
-/// A random number from the operating system.
-pub(crate) fn random() -> io::Result<u64> {
-    getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
 }
 
 /// Opens the log, or creates it in a new directory.
@@ -285,28 +281,25 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         let (status, latest_status) = watch(0, Arc::new(RaftStatus::of(node)));
         let (stalls, latest_stalls) = watch(0, Vec::new());
         let client = Client {
-            stalls: latest_stalls,
-            roster: latest_roster,
-            initial_members: Arc::new(if settings.is_founder {
-                settings.members.clone()
-            } else {
-                BTreeMap::new()
-            }),
-            timeouts: settings.pace,
-            max_level: extras.max_level,
-            retention: extras.retention(settings.quota_bytes),
-            is_sharded: extras.is_sharded,
-            engine: extras.engine,
-            monitor,
-            donations: Donations { source, calls: call.clone(), status: latest_status.clone() },
-            defragment,
             calls: call,
-            view,
-            status: latest_status,
-            has_space: has_space.clone(),
-            quota_bytes: settings.quota_bytes,
-            refusals,
-            verdicts: Default::default(),
+            published: Arc::new(Published {
+                view,
+                roster: latest_roster,
+                status: latest_status,
+                stalls: latest_stalls,
+                has_space: has_space.clone(),
+                refusals,
+                verdicts: Default::default(),
+            }),
+            store: Arc::new(StoreHandle { monitor, source, defragment }),
+            config: Arc::new(Config {
+                initial_members: if settings.is_founder { settings.members.clone() } else { BTreeMap::new() },
+                timeouts: settings.pace,
+                max_level: extras.max_level,
+                is_sharded: extras.is_sharded,
+                engine: extras.engine,
+                quota: extras.quota(settings.quota_bytes),
+            }),
             metrics: Arc::clone(&process.metrics),
         };
 
@@ -338,9 +331,9 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             position,
             timers,
             sample_slack: SAMPLE_INTERVAL.max(client.poll_interval(SAMPLE_INTERVAL) - SAMPLE_INTERVAL),
-            heartbeat: client.timeouts.heartbeat,
-            verdicts: client.verdicts.clone(),
-            roster: client.roster.clone(),
+            heartbeat: client.config.timeouts.heartbeat,
+            verdicts: client.published.verdicts.clone(),
+            roster: client.published.roster.clone(),
             process: process.clone(),
         };
         Ok((Standby { replica, roster, channels, recorder }, client, queues, guard))

@@ -14,7 +14,8 @@ use crate::node::metrics::activity::Activity;
 use crate::node::storage::corruption::Damage;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::SharedEngine;
-use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots, name};
+use crate::node::storage::layout::snapshot_name;
+use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
 use crate::raft::ready::Stage;
 use crate::raft::{Bytes, Configuration, EntryId, Envelope, Message, SnapshotMeta};
 
@@ -164,7 +165,7 @@ impl<D: Disk> Worker<D> {
 fn failure(fault: SnapshotFault, last: EntryId, error: io::Error) -> Input {
     // The remedy in a `Damage` is for a member that cannot start.
     let reason = error.downcast::<Damage>().map_or_else(|error| error.to_string(), |damage| damage.reason);
-    Input::SnapshotFailed(fault, last, format!("{}: {reason}", name(last)))
+    Input::SnapshotFailed(fault, last, format!("{}: {reason}", snapshot_name(last)))
 }
 
 #[cfg(test)]

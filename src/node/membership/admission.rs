@@ -19,11 +19,14 @@ use crate::node::process::{Event, Process};
 use crate::node::storage::disk::{self, Disk, DiskFile};
 use crate::node::storage::member_file::{self, Found};
 use crate::node::storage::two_slot::TwoSlotFile;
-use crate::node::transport::handshake::OTHER_CLUSTER;
 use crate::raft::{Index, NodeId, Term};
 
 const POSITIONS_FILE: &str = "told";
 const MAGIC: &[u8; 8] = b"DKVTOLD1";
+
+/// Explains that a member of another cluster answered. `dkv doctor` of release 0.1.0 compares this text.
+pub const OTHER_CLUSTER: &str =
+    "a member of another cluster is there; all that found one have the same names and the same token";
 
 /// Why this member does not talk to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,110 +1,31 @@
 //! The counters and histograms that a server's threads update.
 //!
-//! They are relaxed atomics: no decision depends on them, so the order of two updates does not matter. Values
-//! that the server [publishes](crate::node::client::Client::standing) anyway are not counted again.
+//! Values that the server [publishes](crate::node::client::Client::standing) anyway are not counted again.
 //! `api::metrics` exports both to Prometheus.
 //!
 //! Left out: rates and averages, which the monitoring system derives.
 
 pub(crate) mod activity;
+pub(crate) mod integrity;
+pub(crate) mod pullers;
 pub(crate) mod snapshot_faults;
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
-
 use self::activity::Activity;
+use self::integrity::Integrity;
+use self::pullers::Pullers;
 use self::snapshot_faults::SnapshotFaults;
+pub use super::instruments::{Counter, Times};
 use crate::codec::from_bytes;
 use crate::machine::{Command, Outcome};
 use crate::raft::NodeId;
 
 /// How many log lines this process has dropped.
 pub(crate) static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
-
-/// A counter that starts at zero with the server.
-#[derive(Debug, Default)]
-pub struct Counter(AtomicU64);
-
-impl Counter {
-    /// Adds `count`.
-    pub fn add(&self, count: u64) {
-        self.0.fetch_add(count, Ordering::Relaxed);
-    }
-
-    /// The current value.
-    #[must_use]
-    pub fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
-/// A histogram of durations. Each bucket's upper bound is twice the previous one.
-///
-/// It keeps its own counts because the histogram of `prometheus-client` cannot be read back.
-#[derive(Debug)]
-pub struct Times {
-    /// The upper bound of the first bucket.
-    first: Duration,
-    /// Observations per bucket. The last bucket has no upper bound.
-    counts: Vec<Counter>,
-    total_micros: Counter,
-}
-
-impl Times {
-    /// A histogram with `bounded` buckets that have an upper bound, and one that has none.
-    pub(crate) fn new(first: Duration, bounded: usize) -> Times {
-        let counts = (0..=bounded).map(|_| Counter::default()).collect();
-        Times { first, counts, total_micros: Counter::default() }
-    }
-
-    /// Records one observation.
-    pub fn add(&self, time: Duration) {
-        let last = self.counts.len() - 1;
-        let bucket = (0..last).find(|bucket| time <= self.upper_bound(*bucket));
-        self.counts[bucket.unwrap_or(last)].add(1);
-        self.total_micros.add(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
-    }
-
-    fn upper_bound(&self, bucket: usize) -> Duration {
-        self.first * (1 << bucket)
-    }
-
-    /// Each upper bound with its cumulative count. The last item has no bound and counts all observations.
-    pub fn counts(&self) -> impl Iterator<Item = (Option<Duration>, u64)> {
-        let (mut count, last) = (0, self.counts.len() - 1);
-        self.counts.iter().enumerate().map(move |(bucket, in_bucket)| {
-            count += in_bucket.get();
-            ((bucket < last).then(|| self.upper_bound(bucket)), count)
-        })
-    }
-
-    /// The sum of all observations.
-    #[must_use]
-    pub fn total(&self) -> Duration {
-        Duration::from_micros(self.total_micros.get())
-    }
-
-    /// Exports the histogram in a unit, of which a second has `per_second`.
-    pub(crate) fn encode(&self, per_second: u32, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
-        let mut count = 0;
-        let buckets = self.counts().map(|(bound, cumulative)| {
-            let in_bucket = cumulative - std::mem::replace(&mut count, cumulative);
-            (bound.map_or(f64::INFINITY, |bound| (bound * per_second).as_secs_f64()), in_bucket)
-        });
-        let buckets: Vec<_> = buckets.collect();
-        encoder.encode_histogram::<NoLabelSet>(
-            (self.total() * per_second).as_secs_f64(),
-            count,
-            &buckets,
-            None,
-        )
-    }
-}
 
 /// The traffic between this member and one peer.
 #[derive(Debug)]
@@ -192,8 +113,8 @@ pub struct Metrics {
     /// The linearizable reads that this member served under its read lease, and those that a quorum confirmed.
     pub(crate) lease_reads: Counter,
     pub(crate) quorum_reads: Counter,
-    pub(crate) integrity: super::monitor::integrity::Integrity,
-    pub(crate) pullers: super::monitor::links::Pullers,
+    pub(crate) integrity: Integrity,
+    pub(crate) pullers: Pullers,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
     connections: Mutex<BTreeMap<NodeId, ConnectionHistory>>,
 }
@@ -216,8 +137,8 @@ impl Default for Metrics {
             evictions: Counter::default(),
             lease_reads: Counter::default(),
             quorum_reads: Counter::default(),
-            integrity: super::monitor::integrity::Integrity::default(),
-            pullers: super::monitor::links::Pullers::default(),
+            integrity: Integrity::default(),
+            pullers: Pullers::default(),
             traffic: Mutex::default(),
             connections: Mutex::default(),
         }
@@ -274,17 +195,6 @@ impl Drop for Proposal<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn observations_are_sorted_into_buckets() {
-        let times = Times::new(Duration::from_millis(1), 14);
-        [0, 1, 2, 5, 9_000].into_iter().for_each(|millis| times.add(Duration::from_millis(millis)));
-        let counts: Vec<_> = times.counts().collect();
-        let millis = |millis| Some(Duration::from_millis(millis));
-        assert_eq!(counts[..4], [(millis(1), 2), (millis(2), 3), (millis(4), 3), (millis(8), 4)]);
-        assert_eq!(counts[13..], [(millis(8192), 4), (None, 5)]);
-        assert_eq!(times.total(), Duration::from_millis(9_008));
-    }
 
     #[test]
     fn a_proposal_ends_when_its_guard_is_dropped() {

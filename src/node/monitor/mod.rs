@@ -1,8 +1,8 @@
-//! What a server reports about itself: metrics, status, log events and quota usage.
+//! Observes a running group through its [`Client`](super::client::Client): log events, status reports and hashes.
 
 pub mod digest;
 pub(crate) mod event_log;
-pub(crate) mod integrity;
 pub(crate) mod links;
 pub(crate) mod report;
-pub(crate) mod stalls;
+pub(crate) mod sample;
+pub(crate) mod warnings;

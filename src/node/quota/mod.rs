@@ -10,23 +10,17 @@ mod memory;
 
 use std::fs;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use tracing::Level;
+use crate::machine::Tables;
+use crate::node::storage::engine::{Monitor, SharedEngine};
 
-use crate::node::client::Client;
-use crate::node::runtime::next_tick;
-use crate::node::storage::engine::SharedEngine;
-
-/// The part of the memory that keys may take unless somebody says otherwise. A snapshot that comes in is beside what there was for
-/// a moment, and the system wants something too.
+/// The part of the memory that keys may take by default. A member briefly holds two stores while it installs a snapshot,
+/// and the operating system needs memory too.
 const SHARE: u64 = 3;
-/// Where nobody knows how much memory there is, as much as in etcd.
+/// The default if the size of the memory is unknown. It is etcd's default.
 const UNKNOWN_BYTES: u64 = 2 << 30;
 /// A store has much padding if it takes more than this after a rewrite, in percent of its content.
 const PADDED_PERCENT: u64 = 150;
-/// How often the usage is checked for a warning.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How much of its quota a store uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +48,25 @@ impl QuotaUsage {
     }
 }
 
+/// The quota of one replica.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Quota {
+    pub(crate) limit_bytes: u64,
+    /// Whether the leader compacts the history by size. The history then gives way to live keys, so it does not count.
+    pub(crate) compacts_history: bool,
+}
+
+impl Quota {
+    /// The bytes of a view that count against the limit.
+    pub(crate) fn used_bytes(self, view: &SharedEngine) -> u64 {
+        if self.compacts_history { view.usage().live_bytes } else { view.usage().total_bytes() }
+    }
+
+    pub(crate) fn usage(self, view: &SharedEngine) -> QuotaUsage {
+        QuotaUsage::of(self.used_bytes(view), self.limit_bytes)
+    }
+}
+
 /// The default quota in bytes: a third of the memory that this process may use.
 #[must_use]
 pub fn default_bytes() -> u64 {
@@ -62,8 +75,8 @@ pub fn default_bytes() -> u64 {
 }
 
 /// etcd's `dbSize` and `dbSizeInUse`. Their difference is about what a defragmentation would free: nothing in memory.
-pub(crate) fn db_sizes(client: &Client, view: &SharedEngine) -> [u64; 2] {
-    let (monitor, content_bytes) = (client.engine_monitor(), view.size_bytes());
+pub(crate) fn db_sizes(monitor: &Monitor, view: &SharedEngine) -> [u64; 2] {
+    let content_bytes = view.size_bytes();
     if !view.is_on_disk() {
         return [content_bytes; 2];
     }
@@ -76,33 +89,6 @@ pub(crate) fn db_sizes(client: &Client, view: &SharedEngine) -> [u64; 2] {
 fn in_use_bytes(content_bytes: u64, disk_bytes: u64, packed_percent: u64) -> u64 {
     let packed_bytes = (content_bytes.saturating_mul(packed_percent) / 100).min(disk_bytes);
     if packed_percent > PADDED_PERCENT { packed_bytes.max(content_bytes) } else { content_bytes }
-}
-
-/// Logs when the store is nearly full, when it is full, and when it has space again.
-pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
-    let mut logged = QuotaUsage::Low;
-    loop {
-        let filling = client.filling();
-        // One that goes up and down at a bound is told of once.
-        if filling > logged || filling == QuotaUsage::Low && logged != QuotaUsage::Low {
-            let warn = |line| log(Level::WARN, line);
-            match (filling, logged) {
-                (QuotaUsage::Low, QuotaUsage::Full) => {
-                    warn("the store is below --quota-backend-bytes again: puts are accepted")
-                }
-                (QuotaUsage::Low, _) => {}
-                (QuotaUsage::High, _) => {
-                    warn("the store has reached 90% of --quota-backend-bytes: puts will be refused at 100%")
-                }
-                (QuotaUsage::Full, _) => warn(
-                    "the store has reached --quota-backend-bytes: puts are refused, deletes and reads \
-                     still work. Delete keys, compact the history, or raise the quota",
-                ),
-            }
-            logged = filling;
-        }
-        next_tick(client.poll_interval(POLL_INTERVAL)).await;
-    }
 }
 
 #[cfg(test)]

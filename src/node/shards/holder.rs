@@ -23,7 +23,7 @@ use crate::node::server::{Extras, Server, Settings};
 use crate::node::storage::bootstrap;
 use crate::node::storage::disk::{Directory, sync_parent};
 use crate::node::storage::layout::GROUPS;
-use crate::node::storage::member_file::Record;
+use crate::node::storage::member_file::{Record, group_cluster};
 use crate::node::transport::rpc;
 use crate::node::transport::tcp::PeerPort;
 use crate::raft::NodeId;
@@ -43,11 +43,6 @@ const START_PAUSE: Duration = Duration::from_millis(100);
 
 /// A directory gets this extension before it is deleted, so that no replica starts from a part of it.
 const DELETED: &str = "deleted";
-
-/// The cluster id of a data group.
-pub(crate) fn group_cluster(meta: u64, group: GroupId) -> u64 {
-    meta ^ u64::from(group.0)
-}
 
 /// Why a replica has stopped its member.
 #[derive(Debug, thiserror::Error)]

@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::holder::{GroupError, Launcher, group_cluster};
+pub(crate) use self::holder::{GroupError, Launcher};
 use self::route::Routes;
 use super::client::Client;
 use super::metrics::Counter;
@@ -131,7 +131,7 @@ impl Shards {
             replicas: RwLock::default(),
             routes: Routes::default(),
             range_requests: Semaphore::new(RANGE_REQUESTS_MAX),
-            random: Mutex::new(Random::new(super::group::random()?)),
+            random: Mutex::new(Random::new(super::runtime::random()?)),
             counters: Counters::default(),
         }))
     }

@@ -23,13 +23,15 @@ use std::sync::Arc;
 use crate::kv::View;
 use crate::machine::{Machine, Meta, Shipped, write_snapshot};
 use crate::node::group::apply;
+use crate::node::runtime::random;
 use crate::node::storage::applied_hint;
+use crate::node::storage::contents::{Contents, contents, magic, remove_member_files};
 use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::{SharedEngine, start};
-use crate::node::storage::layout::{self, Contents, is_member_file};
+use crate::node::storage::layout::{self, is_member_file, segment_name};
 use crate::node::storage::member_file::{self, Identity, Record};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
-use crate::node::storage::wal::{SEGMENT_MAGIC, Wal, inspect, segment_name};
+use crate::node::storage::wal::{SEGMENT_MAGIC, Wal, inspect};
 use crate::raft::{Configuration, Durable, EntryId, HardState, NodeId, Payload, SnapshotMeta};
 
 /// The subdirectory in which a recovery archives the old files.
@@ -64,8 +66,7 @@ pub use self::NewMember as Founding;
 /// # Errors
 /// The operating system provides no random numbers.
 pub fn draw() -> io::Result<[u64; 2]> {
-    let number = || getrandom::u64().map_err(|error| io::Error::other(error.to_string()));
-    Ok([number()?, number()?])
+    Ok([random()?, random()?])
 }
 
 /// Creates a member in an empty directory.
@@ -144,7 +145,7 @@ pub fn finish(disk: &impl Disk) -> io::Result<()> {
         disk.sync_names()?;
     }
     if is_unused(disk)? {
-        layout::remove_member_files(disk)?;
+        remove_member_files(disk)?;
     }
     Ok(())
 }
@@ -158,7 +159,7 @@ pub(super) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
     // A user's file may have the same name. Ours is a segment, and the only one in the directory.
     Ok(names.iter().any(|name| name == COMMITTED_LOG)
         && names.iter().all(|name| layout::segment_number(name).is_none())
-        && layout::magic(disk, COMMITTED_LOG).is_ok_and(|magic| magic == *SEGMENT_MAGIC))
+        && magic(disk, COMMITTED_LOG).is_ok_and(|magic| magic == *SEGMENT_MAGIC))
 }
 
 /// The first file that dkv did not write, if the directory holds no member. A new member must not be created there.
@@ -166,7 +167,7 @@ pub(super) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
 /// # Errors
 /// The directory cannot be read.
 pub fn stranger(disk: &impl Disk) -> io::Result<Option<String>> {
-    Ok(match layout::contents(disk)? {
+    Ok(match contents(disk)? {
         Contents::Foreign(name) => Some(name),
         Contents::Empty | Contents::Member => None,
     })
@@ -335,7 +336,7 @@ mod tests {
                 break;
             }
             disk.crash(&mut Random::new(crash_at));
-            assert_eq!(layout::contents(&disk).expect("the power is back"), Contents::Member);
+            assert_eq!(contents(&disk).expect("the power is back"), Contents::Member);
             finish(&disk).expect("the power is back");
             let found = reopen(&disk);
             assert!(found == old || found == new, "crash at {crash_at}: {found:?}");

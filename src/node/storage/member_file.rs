@@ -13,6 +13,7 @@ use crate::node::storage::corruption::{Corruption, Kind, PUT_BACK, USE_ITS_VERSI
 use crate::node::storage::disk::Disk;
 use crate::node::storage::two_slot::{TwoSlotFile, is_half_damaged};
 use crate::raft::NodeId;
+use crate::shard::GroupId;
 
 const FILE: &str = "member";
 const MAGIC: &[u8; 8] = b"DKVMEMB2";
@@ -137,4 +138,9 @@ impl Identity {
         };
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }
+}
+
+/// The cluster id of a data group.
+pub(crate) fn group_cluster(meta: u64, group: GroupId) -> u64 {
+    meta ^ u64::from(group.0)
 }

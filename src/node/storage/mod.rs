@@ -3,6 +3,7 @@
 pub mod applied_hint;
 pub mod backup;
 pub mod bootstrap;
+pub(crate) mod contents;
 pub mod corruption;
 pub mod disk;
 pub(crate) mod engine;

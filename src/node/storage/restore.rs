@@ -12,12 +12,11 @@ use super::bootstrap::{NewMember, draw, found_with};
 use super::disk::{Directory, create_directory_for_owner, sync_parent};
 use super::engine::SharedEngine;
 use super::layout::GROUPS;
-use super::member_file::Identity;
+use super::member_file::{Identity, group_cluster};
 use super::snapshots::{CHUNK_BYTES, Put};
 use crate::auth::Accounts;
 use crate::kv::{Key, Revision, SESSION_TTL_ENTRIES};
 use crate::machine::{Machine, RowChange, Shipped, commit_rows, write_snapshot};
-use crate::node::shards::group_cluster;
 use crate::raft::{EntryId, NodeId, Term};
 use crate::shard::{self, Change, ChangeError, Command, GroupId, Map, slot_of};
 

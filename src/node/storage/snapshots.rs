@@ -14,7 +14,7 @@ use crate::codec::packet::{open_snapshot_file, snapshot_file};
 use crate::codec::{Crc32c, DecodeError};
 use crate::node::storage::corruption::{Damage, Kind, PUT_BACK};
 use crate::node::storage::disk::{Disk, DiskFile, require_space};
-use crate::node::storage::layout::{image_end, is_snapshot};
+use crate::node::storage::layout::{image_end, is_snapshot, snapshot_name};
 use crate::raft::ready::Stage;
 use crate::raft::{Configuration, EntryId, SnapshotMeta};
 
@@ -43,10 +43,6 @@ pub struct Snapshots<D: Disk> {
     disk: D,
     /// What a leader is sending.
     arriving: Option<(SnapshotMeta, D::File)>,
-}
-
-pub(crate) fn name(last: EntryId) -> String {
-    format!("snapshot-{:020}-{:020}", last.term.0, last.index.0)
 }
 
 impl<D: Disk> Snapshots<D> {
@@ -96,7 +92,7 @@ impl<D: Disk> Snapshots<D> {
             drop(self.disk.remove(WRITING));
             return Err(error);
         }
-        self.disk.rename(WRITING, &name(last))?;
+        self.disk.rename(WRITING, &snapshot_name(last))?;
         Ok((size_bytes, checksum.finish()))
     }
 
@@ -105,7 +101,7 @@ impl<D: Disk> Snapshots<D> {
     /// # Errors
     /// The disk failed, or the file is shorter.
     pub fn piece(&self, last: EntryId, offset: u64, length: u32) -> io::Result<Option<Vec<u8>>> {
-        let file = match self.disk.open(&name(last)) {
+        let file = match self.disk.open(&snapshot_name(last)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
@@ -166,7 +162,7 @@ impl<D: Disk> Snapshots<D> {
             return Ok(false);
         }
         file.sync()?;
-        self.disk.rename(ARRIVING, &name(snapshot.last))?;
+        self.disk.rename(ARRIVING, &snapshot_name(snapshot.last))?;
         Ok(true)
     }
 
@@ -180,7 +176,7 @@ impl<D: Disk> Snapshots<D> {
         read: impl FnOnce(More<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
         self.verify(snapshot)?;
-        let (name, file) = (name(snapshot.last), self.open_marked(snapshot)?);
+        let (name, file) = (snapshot_name(snapshot.last), self.open_marked(snapshot)?);
         let (last, _, from) = head(&file, snapshot.size_bytes).map_err(|error| {
             let wrong = |error: DecodeError| damaged(name.clone(), error.offset as u64, error.reason).into();
             error.downcast().map_or_else(|error| error, wrong)
@@ -200,13 +196,13 @@ impl<D: Disk> Snapshots<D> {
         if sum(&file, snapshot.size_bytes)? == snapshot.checksum {
             Ok(())
         } else {
-            Err(damaged(name(snapshot.last), 0, WRONG_SUM).into())
+            Err(damaged(snapshot_name(snapshot.last), 0, WRONG_SUM).into())
         }
     }
 
     /// Opens a snapshot that is as long as the log says.
     fn open_marked(&self, snapshot: &SnapshotMeta) -> io::Result<D::File> {
-        let name = name(snapshot.last);
+        let name = snapshot_name(snapshot.last);
         let file = match self.disk.open(&name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let gone = damaged(name, 0, "the snapshot is missing, and the log starts after it");
@@ -230,7 +226,7 @@ impl<D: Disk> Snapshots<D> {
     /// The disk failed.
     pub fn remove_before(&self, last: EntryId) -> io::Result<()> {
         // Their names are in the order of what they end at.
-        let marked = name(last);
+        let marked = snapshot_name(last);
         let names = self.disk.names()?;
         let has_file = names.contains(&marked);
         let is_old_image = |name| image_end(name).is_some_and(|end| end < last || end == last && has_file);

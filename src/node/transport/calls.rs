@@ -17,9 +17,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, split};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
+use super::frame::{FRAME_HEADER_BYTES, put_frame};
 use super::links::{Links, send};
 use super::rpc;
-use super::tcp::{FRAME_HEADER_BYTES, put_frame};
 use crate::codec::{Reader, Writer, crc32c};
 use crate::tls::Stream;
 

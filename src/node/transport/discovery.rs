@@ -17,8 +17,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
 use super::links::Links;
+use super::opening::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Opening, read_opening};
 use super::rpc::{self, Introduction, Request};
-use super::tcp::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Opening, read_opening};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
 use crate::host::MembershipError;
 use crate::host::address::Address;
@@ -27,7 +27,7 @@ use crate::host::metadata::{Listed, Metadata};
 use crate::host::seeds::{Answer, Bootstrap, Conflict, Next};
 pub(crate) use crate::host::seeds::{Candidate, Terms, cluster_id};
 use crate::node::client::{Client, MEMBERS_MAX};
-use crate::node::group::random;
+use crate::node::runtime::random;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::layout::BOOTSTRAP;
 use crate::node::storage::two_slot::TwoSlotFile;

@@ -188,7 +188,7 @@ impl<F: Fn(Outbox)> Gossip<F> {
 
     /// Greets the members that are new, and the next one that gossip has as dead or does not know.
     fn greet(&mut self) {
-        let roster = self.client.roster.latest().value;
+        let roster = self.client.published.roster.latest().value;
         self.peers.retain(|id, _| !roster.has_lost(*id));
         let identities = self.foca.iter_members().map(|member| member.id()).chain([self.foca.identity()]);
         let active: BTreeSet<NodeId> = identities.map(|identity| NodeId(identity.member)).collect();
@@ -209,7 +209,7 @@ impl<F: Fn(Outbox)> Gossip<F> {
         }
         while let Some((Identity { member, .. }, message)) = self.effects.to_send() {
             let to = NodeId(member);
-            if !self.peers.contains_key(&to) && !self.client.roster.latest().value.has_lost(to) {
+            if !self.peers.contains_key(&to) && !self.client.published.roster.latest().value.has_lost(to) {
                 let ((sender, messages), is_old) =
                     (mpsc::channel(OUTGOING_MAX), Arc::<AtomicBool>::default());
                 (self.connect)(Outbox { to, messages, is_old: Arc::clone(&is_old) });

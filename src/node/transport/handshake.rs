@@ -20,6 +20,7 @@ use super::peers::Lane;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::host::admission::{Claim, Incarnation, LogPosition};
 use crate::machine::Level;
+use crate::node::membership::admission::OTHER_CLUSTER;
 use crate::raft::{Index, NodeId, Term};
 
 /// The versions of the peer protocol that this build speaks.
@@ -75,10 +76,6 @@ pub(super) enum Verdict {
     /// The sender was removed from the cluster.
     Removed { is_proven: bool },
 }
-
-/// Explains that a member of another cluster answered. `dkv doctor` of release 0.1.0 compares this text.
-pub const OTHER_CLUSTER: &str =
-    "a member of another cluster is there; all that found one have the same names and the same token";
 
 impl Hello {
     pub(super) fn to_bytes(&self) -> Vec<u8> {

@@ -53,7 +53,7 @@ impl Hub {
 impl Transport for Hub {
     async fn connect(self, member: Context) -> Result<(), String> {
         let (id, max_level) = (member.identity.member, member.client.max_level());
-        let donations = member.client.donations.clone();
+        let donations = member.client.donations();
         let own = Member {
             incoming: member.queues.incoming,
             peer_levels: member.queues.peer_levels,

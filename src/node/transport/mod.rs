@@ -7,11 +7,13 @@ mod addresses;
 pub(crate) mod calls;
 pub(crate) mod discovery;
 mod faulty;
+mod frame;
 mod gossip;
 pub(crate) mod handshake;
 pub(crate) mod hashes;
 mod hub;
 pub mod links;
+mod opening;
 pub(crate) mod peers;
 pub(crate) mod quic;
 #[doc(hidden)]

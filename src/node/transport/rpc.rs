@@ -364,7 +364,7 @@ pub(super) async fn withdraw(links: Links, address: Address, hello: Hello) -> io
 async fn take_back(claim: Claim, own: NodeId, client: &Client, admission: &Sender<Command>) -> Option<()> {
     let leads = || client.standing().leader == Some(own);
     while leads() && ask(admission, |responder| Command::HasAdvanced(claim.clone(), responder)).await? {
-        let voters = client.roster.latest().value.configuration.voters;
+        let voters = client.published.roster.latest().value.configuration.voters;
         let others: Vec<_> = voters.into_iter().filter(|voter| ![own, claim.from].contains(voter)).collect();
         for voter in others {
             if client.move_leader(voter).await.is_ok() {
@@ -424,7 +424,7 @@ pub(super) async fn serve(
             take_back(claim, own.member, client, admission).await.ok_or(io::ErrorKind::BrokenPipe)?;
             Vec::new()
         }
-        Request::Fetch(from, fetch) => client.donations.answer(from.member, fetch).await?,
+        Request::Fetch(from, fetch) => client.donations().answer(from.member, fetch).await?,
         Request::Change(_, changes) => {
             encode_outcome(&client.request(host::Request::ForwardedChange(changes)).await)
         }

@@ -17,8 +17,8 @@ use crate::node::disk::{Directory, Disk, ETCD_DIRECTORY, ETCD_REMEDY, is_etcd_di
 use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
 use crate::node::roll::{Held, told};
+use crate::node::storage::contents::{Contents, contents};
 use crate::node::storage::corruption::system_remedy;
-use crate::node::storage::layout::{Contents, contents};
 use crate::node::wal::{OpenError, SEGMENT_BYTES};
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, NodeId, Payload};
 use crate::tools::inspect::{self, Content, StoreState, read, retry_until_stable};

@@ -294,7 +294,7 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
             findings.push(Finding::new(address, Problem::OpenPeerPort, reason, remedy));
         }
         if let Some(cause) = &problems.corruption {
-            let remedy = crate::node::monitor::integrity::REMEDY;
+            let remedy = crate::node::metrics::integrity::REMEDY;
             let reason = format!("alarm CORRUPT: {cause}");
             findings.push(Finding::new(address, Problem::ReplicasDiffer, reason, remedy));
         }

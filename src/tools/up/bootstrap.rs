@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Error, Notice};
 use crate::node::disk::{Directory, Disk, DiskFile};
-use crate::node::storage::layout::{Contents, contents};
+use crate::node::storage::contents::{Contents, contents};
 use crate::raft::NodeId;
 use crate::shard::Map;
 use crate::tools::json;

@@ -73,7 +73,7 @@ impl GroupMetrics {
         let (client, view) = (&self.client, self.client.view());
         let revision = view.position().revision;
         out.gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", revision.0)?;
-        let [size, size_in_use] = db_sizes(client, &view);
+        let [size, size_in_use] = db_sizes(client.engine_monitor(), &view);
         out.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory or disk space of the store.", size)?;
         let help = "The content of the store, with its history.";
         out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, size_in_use)?;

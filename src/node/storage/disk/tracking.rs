@@ -17,9 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::node::storage::corruption::system_remedy;
-use crate::node::storage::layout::{LOCK, MEMBER, segment_number, snapshot_end};
-use crate::node::storage::snapshots;
-use crate::node::storage::wal::segment_name;
+use crate::node::storage::layout::{LOCK, MEMBER, segment_name, segment_number, snapshot_end, snapshot_name};
 use crate::raft::EntryId;
 
 /// The position and the header of a durable batch of the log.
@@ -196,7 +194,7 @@ impl Tracker {
     /// The newest snapshot and what happened to its file, if that is gone or has another size.
     pub(crate) fn lost_snapshot(&self) -> Option<(EntryId, String)> {
         let (last, length_bytes) = self.state().snapshot?;
-        let path = self.path.join(snapshots::name(last));
+        let path = self.path.join(snapshot_name(last));
         let what = match locate(&path, None) {
             Ok(found) if found.len() == length_bytes => return None,
             Ok(_) => "was truncated or overwritten".to_owned(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::node::metrics::{Counter, Times};
+use crate::node::instruments::{Counter, Times};
 use crate::node::storage::pulse::Pulse;
 
 /// The shared state and the counters of a member's engine.

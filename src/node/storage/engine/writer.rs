@@ -14,7 +14,7 @@ use super::store::{Base, Store, Write, writes_before};
 use super::stores::Stores;
 use crate::engine::FlushId;
 use crate::machine::Counts;
-use crate::node::group::random;
+use crate::node::runtime::random;
 use crate::node::storage::disk::Disk;
 
 /// A store is rewritten when its files exceed twice its content, plus this.

@@ -45,6 +45,7 @@ use self::segment::{FRAME_HEADER_BYTES, Header, frame_bytes, seal};
 use crate::codec::{Wire, Writer};
 use crate::node::storage::disk::tracking::BatchHeader;
 use crate::node::storage::disk::{Disk, DiskFile, explain_overwrite, is_full};
+use crate::node::storage::layout::segment_name;
 use crate::raft::{Bytes, Durable, EntryId, HardState, Index, SnapshotMeta, Write};
 
 /// The default size of a segment. A larger batch gets a larger segment.
@@ -134,10 +135,6 @@ impl fmt::Display for AppendError {
 }
 
 impl std::error::Error for AppendError {}
-
-pub(crate) fn segment_name(number: u64) -> String {
-    format!("log-{number:020}")
-}
 
 impl<D: Disk> Wal<D> {
     /// Makes a log that begins with the content of `genesis`, which has no entries. `id` should be drawn at random.

@@ -7,11 +7,11 @@ use std::io;
 use super::segment::{
     ALIGNMENT, FRAME_HEADER_BYTES, Frame, HEADER_BYTES, Header, batch_named_at, frame_at, later_frame,
 };
-use super::{Base, Segment, segment_name};
+use super::{Base, Segment};
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::node::storage::corruption::{Corruption, Kind, REPLACE, USE_ITS_VERSION};
 use crate::node::storage::disk::{Disk, DiskFile};
-use crate::node::storage::layout::segment_number;
+use crate::node::storage::layout::{segment_name, segment_number};
 use crate::raft::{Bytes, Durable, EntryId, HardState, Index, SnapshotMeta, Write};
 
 /// Why a log was not opened. Nothing was changed.

@@ -11,23 +11,22 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::port::Opening;
-use super::{FRAME_HEADER_BYTES, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, position};
 use crate::codec::{crc32c, from_bytes};
 use crate::handoff::{Publisher, Refused, Sender, watch};
 use crate::host::admission::{Answer, Identity, LogPosition, PEERS_MAX};
 use crate::host::{Input, Packet};
 use crate::machine::Level;
 use crate::node::client::Client;
-use crate::node::group::driver::Call;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::metrics::Metrics;
 use crate::node::monitor::report::Reporter;
 use crate::node::runtime::wake_soon;
 use crate::node::transport::addresses::Advertised;
+use crate::node::transport::frame::{FRAME_HEADER_BYTES, position};
 use crate::node::transport::handshake::{Hello, Verdict, check_level, common_version};
 use crate::node::transport::links::{Links, send};
+use crate::node::transport::opening::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Opening};
 use crate::node::transport::peers::Lane;
 use crate::node::transport::{gossip, rpc};
 use crate::raft::NodeId;
@@ -102,7 +101,7 @@ impl Acceptor {
                         publisher.publish(version, Arc::new(advertised.clone()));
                     }
                     if connection.hello.lane == Lane::Packets && !connected.insert(peer) {
-                        drop(acceptor.client.calls.push(Call::Input(Input::Reconnected(peer))));
+                        acceptor.client.notify(Input::Reconnected(peer));
                     }
                     while receivers.try_join_next().is_some() {}
                     if receivers.len() < RECEIVERS_MAX {
@@ -206,7 +205,7 @@ impl Acceptor {
         let peer = connection.hello.claim.from;
         tokio::select! {
             ended = self.receive_packets(connection) => ended,
-            () = wait_for_removal(&self.client.roster, peer) => Ok(()),
+            () = wait_for_removal(&self.client.published.roster, peer) => Ok(()),
         }
     }
 

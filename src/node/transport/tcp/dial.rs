@@ -10,7 +10,6 @@ use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{HANDSHAKE_TIMEOUT, put_frame, put_position};
 use crate::codec::Wire;
 use crate::handoff::{Receiver, Sender, Watch};
 use crate::host::address::Address;
@@ -18,16 +17,17 @@ use crate::host::admission::{Incarnation, LogPosition};
 use crate::host::{Input, Packet};
 use crate::node::client::Client;
 use crate::node::error::ServerError;
-use crate::node::group::driver::Call;
-use crate::node::membership::admission::{self, Command};
+use crate::node::membership::admission::{self, Command, OTHER_CLUSTER};
 use crate::node::membership::wait_for_removal;
 use crate::node::process::{Event, Process};
 use crate::node::transport::addresses::Addresses;
+use crate::node::transport::frame::{put_frame, put_position};
 use crate::node::transport::gossip::Outbox;
 use crate::node::transport::handshake::{
-    GOSSIP_SINCE, Hello, OTHER_CLUSTER, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES, Verdict, check_level,
+    GOSSIP_SINCE, Hello, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES, Verdict, check_level,
 };
 use crate::node::transport::links::{Link, Links, send};
+use crate::node::transport::opening::HANDSHAKE_TIMEOUT;
 use crate::node::transport::peers::{Lane, Outgoing};
 use crate::node::transport::rpc;
 use crate::raft::NodeId;
@@ -192,7 +192,7 @@ impl Dialer {
             let (mut last_address, mut was_connected) = (None, false);
             while let Some((link, version)) = self.reconnect(to, lane, &mut last_address).await {
                 if std::mem::replace(&mut was_connected, true) && lane == Lane::Packets {
-                    drop(self.client.calls.push(Call::Input(Input::Reconnected(to))));
+                    self.client.notify(Input::Reconnected(to));
                 }
                 if self.stream_packets(link, version, (to, lane), &mut packets).await.is_ok() {
                     return;

@@ -2,13 +2,6 @@
 //!
 //! Each member dials every peer once per lane, and sends on those connections. Nothing comes back
 //! but the reply to the handshake. [`Links`] decides what carries a connection, and whether it is encrypted.
-//!
-//! ```text
-//! frame   length u32  crc32c u32 of the content  content
-//! ```
-//!
-//! The content is a packet, or a leader's durable position: `0xff  term u64  index u64`. On the gossip lane it is a
-//! gossip message. A bad frame closes the connection. Memory grows with the bytes that arrive, not with the length that a frame claims.
 
 mod accept;
 mod dial;
@@ -24,29 +17,15 @@ use tokio::sync::{Mutex, mpsc};
 use self::accept::Acceptor;
 use self::dial::Dialer;
 pub(crate) use self::port::PeerPort;
-pub(super) use self::port::{Opening, read_opening};
 use super::addresses::{Addresses, Advertised};
 use super::gossip::{self, Gossip};
 use super::links::Links;
 use super::{Context, FetchCall, ForwardedChange, GroupQueues, Transport, for_each, rpc};
-use crate::codec::{Reader, Writer, crc32c};
 use crate::handoff::{Receiver, watch};
 use crate::host::admission::{Identity, LogPosition};
 use crate::node::client::Client;
 use crate::node::error::ServerError;
 use crate::node::membership::admission::{Command, ask};
-use crate::raft::{Index, Term};
-
-pub(super) const FRAME_HEADER_BYTES: usize = 8;
-
-/// The first byte of a frame that holds a position. No packet begins with it.
-const POSITION: u8 = 0xff;
-
-/// How long a handshake may take.
-pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How many connections may be in their handshake at once. Further ones are closed, and a member dials again.
-pub(super) const HANDSHAKES_MAX: usize = 256;
 
 /// A [`Transport`] over TCP, with optional TLS, or over [QUIC](Links::with_quic).
 pub struct Tcp {
@@ -76,13 +55,13 @@ impl Transport for Tcp {
         // It has never run, and was not asked to join a cluster.
         let bootstraps = incarnation.generation == 1
             && position == LogPosition::default()
-            && !client.initial_members.is_empty();
+            && !client.config.initial_members.is_empty();
         let (publish_advertised, advertised) = watch(0, Advertised::default());
         let (publish_gossiped, gossiped) = watch(0, Advertised::default());
         let addresses = Addresses {
             advertised,
             gossiped,
-            roster: client.roster.clone(),
+            roster: client.published.roster.clone(),
             initial: Arc::new(member.peers),
             of_first_group: self.port.first_addresses.get().cloned(),
         };
@@ -207,27 +186,4 @@ async fn fetch_all(
         });
     })
     .await;
-}
-
-/// Appends a frame whose content `write` produces.
-pub(super) fn put_frame(bytes: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    let start = bytes.len();
-    bytes.resize(start + FRAME_HEADER_BYTES, 0);
-    write(bytes);
-    let content = &bytes[start + FRAME_HEADER_BYTES..];
-    let (length, checksum) = (content.len() as u64 as u32, crc32c(content));
-    bytes[start..start + 4].copy_from_slice(&length.to_le_bytes());
-    bytes[start + 4..start + FRAME_HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
-}
-
-fn put_position(position: LogPosition, bytes: &mut Vec<u8>) {
-    bytes.push(POSITION);
-    bytes.put_u64(position.term.0);
-    bytes.put_u64(position.last.0);
-}
-
-/// The position in a frame's content, unless it holds a packet.
-fn position(content: &[u8]) -> Option<LogPosition> {
-    let mut reader = Reader::new(content.strip_prefix(&[POSITION])?);
-    Some(LogPosition { term: Term(reader.u64().ok()?), last: Index(reader.u64().ok()?) })
 }

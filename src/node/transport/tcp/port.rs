@@ -2,29 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Tcp};
+use super::Tcp;
 use crate::host::address::Address;
 use crate::node::transport::addresses::Addresses;
-use crate::node::transport::handshake::{HEADER_BYTES, Hello, Verdict};
-use crate::node::transport::links::{Arrival, Links, TlsMismatch, send};
+use crate::node::transport::handshake::Verdict;
+use crate::node::transport::links::{Arrival, Links, send};
+use crate::node::transport::opening::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Opening, read_opening};
 use crate::node::transport::rpc;
 use crate::tls::Stream;
-
-/// What a new connection begins with.
-pub(in crate::node::transport) enum Opening {
-    /// A handshake, with the sender's protocol versions, and whether its use of TLS fits.
-    Hello(Hello, RangeInclusive<u16>, Result<(), TlsMismatch>),
-    Rpc(rpc::Request),
-}
 
 type Inbox = mpsc::Sender<(Stream, Opening)>;
 
@@ -116,27 +108,4 @@ impl PeerPort {
         }
         Ok(())
     }
-}
-
-/// Accepts a connection, and reads how it opens.
-pub(in crate::node::transport) async fn read_opening(
-    links: &Links,
-    arrival: Arrival,
-) -> io::Result<(Stream, Opening)> {
-    let (mut stream, tls) = links.accept(arrival).await?;
-    if tls == Err(TlsMismatch::Unexpected) {
-        // The peer speaks TLS and cannot read a reason. Any plain bytes show it that this end does not.
-        send(&mut stream, &Verdict::Unavailable(String::new()).to_bytes()).await?;
-        return Err(io::ErrorKind::ConnectionRefused.into());
-    }
-    let mut header = [0; HEADER_BYTES];
-    stream.read_exact(&mut header).await?;
-    if let Some(length) = rpc::length(&header).filter(|_| tls.is_ok()) {
-        let request = rpc::Request::read(&mut stream, length).await?;
-        return Ok((stream, Opening::Rpc(request)));
-    }
-    let (versions, length) = Hello::header(&header).ok_or(io::ErrorKind::InvalidData)?;
-    let mut content = vec![0; length];
-    stream.read_exact(&mut content).await?;
-    Ok((stream, Opening::Hello(Hello::decode(&content)?, versions, tls)))
 }

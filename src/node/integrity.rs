@@ -1,0 +1,140 @@
+//! Runs the [corruption checks](crate::host::integrity) of a member's replicas, and raises the alarm `CORRUPT`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::host::admission::Identity;
+pub(crate) use crate::host::integrity::Checks;
+use crate::host::integrity::{Schedule, Verdict, verdict};
+use crate::kv::Revision;
+use crate::machine::Meta;
+use crate::node::client::Client;
+use crate::node::metrics::integrity::{Corrupt, REMEDY, in_group};
+use crate::node::monitor::sample::Sample;
+use crate::node::shards::Shards;
+use crate::node::storage::member_file::group_cluster;
+use crate::node::transport::hashes;
+use crate::node::transport::links::Links;
+use crate::shard::GroupId;
+
+/// The longest time that client requests wait for the initial check.
+const INITIAL_WAIT: Duration = Duration::from_secs(3);
+
+/// How often the schedules are consulted.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Compares one replica with the other voters of its group.
+async fn check(client: &Client, links: &Links, cluster: u64) -> Option<(Verdict, Revision)> {
+    // After a restart, the entries that are not yet applied may be the damaged ones.
+    let last = client.standing().last;
+    let is_current = client.await_applied(last).await;
+    let (sample, own) = (Sample::of(client)?, client.standing());
+    let (point, is_voter, mut others) = (sample.point, own.configuration.is_voter(own.id), client.members());
+    others.retain(|member| member.id != own.id && own.configuration.is_voter(member.id));
+    let voters = own.configuration.members().filter(|id| own.configuration.is_voter(*id)).count();
+    let mut answers: JoinSet<_> = others
+        .into_iter()
+        .map(|peer| {
+            hashes::ask(links.clone(), peer.note.peer_urls, Identity { cluster, member: peer.id }, point)
+        })
+        .collect();
+    // The hash of the only voter would be compared with nothing.
+    let hash = if answers.is_empty() { 0 } else { sample.hash(client, point.revision).await? };
+    let mut evidence = Vec::new();
+    while matches!(verdict(hash, is_voter, voters, &evidence), Verdict::Unknown | Verdict::Disputed)
+        && let Some(answer) = answers.join_next().await
+    {
+        evidence.extend(answer.ok().flatten());
+    }
+    let verdict = verdict(hash, is_voter, voters, &evidence);
+    (is_current || verdict != Verdict::Agrees).then_some((verdict, point.revision))
+}
+
+/// Gives up leadership whenever this replica gains it, because a leader answers forwarded writes and sends snapshots.
+async fn avoid_leading(client: Client) {
+    while timeout(POLL_INTERVAL, client.stopped()).await.is_err() {
+        if client.role().is_leader {
+            client.hand_over(client.config.timeouts.patience).await;
+        }
+    }
+}
+
+/// Checks the replicas of one member, one at a time.
+pub(crate) struct Checker {
+    pub(crate) checks: Checks,
+    /// The meta group, or the only group.
+    pub(crate) first: Client,
+    pub(crate) shards: Option<Arc<Shards>>,
+    pub(crate) links: Links,
+    pub(crate) cluster: u64,
+}
+
+impl Checker {
+    /// Starts the enabled checks. Call this before clients are served. Raft never waits for a check.
+    pub(crate) fn start(self) {
+        if self.checks.initial {
+            let first = self.first.clone();
+            first.integrity().begin_wait();
+            tokio::spawn(async move {
+                sleep(INITIAL_WAIT).await;
+                first.integrity().end_wait();
+            });
+        }
+        if self.checks != Checks::default() {
+            tokio::spawn(self.run());
+        }
+    }
+
+    async fn run(self) {
+        let (started, mut schedules) = (Instant::now(), BTreeMap::new());
+        loop {
+            let mut replicas = self.shards.as_ref().map(|shards| shards.replicas()).unwrap_or_default();
+            replicas.entry(GroupId::META).or_insert_with(|| Arc::new(self.first.clone()));
+            replicas.retain(|_, client| client.integrity().alarm().is_none());
+            schedules.retain(|group, _| replicas.contains_key(group));
+            for (group, client) in replicas {
+                let schedule = schedules.entry(group).or_insert(Schedule::FIRST);
+                let compacted = Meta::of(&client.view()).ok().and_then(|meta| meta.compacted);
+                if schedule.is_due(self.checks, started.elapsed(), compacted) {
+                    schedule.record(self.check(group, &client).await, started.elapsed(), compacted);
+                }
+            }
+            self.first.integrity().end_wait();
+            if timeout(POLL_INTERVAL, self.first.stopped()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Checks one replica, and acts on the verdict.
+    async fn check(&self, group: GroupId, client: &Client) -> Verdict {
+        let checked = check(client, &self.links, group_cluster(self.cluster, group)).await;
+        let (verdict, revision) = checked.unwrap_or((Verdict::Unknown, Revision(0)));
+        let member = self.first.integrity();
+        match verdict {
+            Verdict::Agrees => member.passed.add(1),
+            Verdict::Unknown => member.undecided.add(1),
+            Verdict::Disputed => {
+                member.undecided.add(1);
+                tracing::warn!(
+                    "the members' keys{} differ at revision {}, and no majority agrees. Start all voters, and compare \
+                     them with `dkv doctor`",
+                    in_group(group),
+                    revision.0
+                );
+            }
+            Verdict::Corrupt => {
+                let alarm = Corrupt { group, revision };
+                tracing::error!("alarm CORRUPT: {alarm}. {REMEDY}");
+                client.integrity().raise(alarm);
+                member.raise(alarm);
+                tokio::spawn(avoid_leading(client.clone()));
+            }
+        }
+        verdict
+    }
+}
