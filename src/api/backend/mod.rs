@@ -7,6 +7,7 @@
 //! | the keys are in | this member's Raft group | data groups, on any members |
 //! | a read | uses a view of the store | is a transaction that a coordinator runs |
 //! | a write | is one log entry | is such a transaction too |
+//! | a watcher | reads the history from views | is fed with pages from a replica of its group |
 //! | the cost of a write is limited | from a view, before it is proposed | by each group, when it is applied |
 //!
 //! The interface is an enum, because a trait object would allocate a future for every put and get.
@@ -28,6 +29,7 @@ use tonic::Status;
 use self::local::Local;
 pub use self::routing::LEAST_REVISION;
 pub(crate) use self::routing::Routing;
+pub(crate) use self::sharded::GroupEvents;
 use self::sharded::Sharded;
 use super::errors;
 use super::grpc::budget::Share;
@@ -113,6 +115,18 @@ impl Backend {
         match self {
             Backend::Local(local) => local.view(Need::Read(keys), routing).await.map(Some),
             Backend::Sharded(_) => Ok(None),
+        }
+    }
+
+    /// Prepares a watch stream for the current caller. Returns where to fetch its events, or `None` if this member's views
+    /// have them all.
+    pub(crate) async fn open_watch(&self, routing: &Routing) -> Result<Option<GroupEvents>, Status> {
+        match self {
+            Backend::Local(Local { member }) => {
+                member.require_history("Watch").await?;
+                member.catch_up_with_caller().await.map(|()| None)
+            }
+            Backend::Sharded(sharded) => sharded.open_watch(routing).await.map(Some),
         }
     }
 

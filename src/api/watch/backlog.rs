@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 /// The hub encodes nothing while the backlog has this size.
 const BYTES_MAX: usize = 256 << 20;
@@ -9,6 +10,9 @@ const BYTES_MAX: usize = 256 << 20;
 /// A revision cannot be split, and may be of any size. It counts at most this much, so that one client cannot hold up
 /// the others.
 const CHARGE_BYTES_MAX: usize = BYTES_MAX / 4;
+
+/// How often a task that waits for a full backlog looks whether it has shrunk.
+pub(super) const BACKLOG_POLL: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Default)]
 pub(super) struct Backlog(Arc<Counters>);

@@ -16,10 +16,9 @@ use crate::api::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::api::messages::ResponseHeader;
 use crate::api::proto::event::EventType;
 use crate::api::proto::{self, WatchResponse};
-use crate::auth::AuthError;
 use crate::kv::{KeyValue, LeaseId, Record, Revision};
 use crate::machine::Event;
-use crate::machine::watch::{Body, Message, Rejection};
+use crate::machine::watch::{Body, Message, Rejection, is_cured_by_login};
 
 /// The id in a response that is for no single watcher.
 const NO_WATCHER: i64 = -1;
@@ -88,11 +87,6 @@ impl Encoder<'_> {
         }
         frame(&response, &[], parts)
     }
-}
-
-/// Whether a denial is about the stream's token, and not about the rights of its user.
-pub(super) fn is_cured_by_login(error: AuthError) -> bool {
-    matches!(error, AuthError::InvalidToken | AuthError::NoUserName)
 }
 
 fn reason(rejection: Rejection) -> String {

@@ -1,38 +1,37 @@
 //! The thread that owns the watchers of a member.
 //!
-//! In each round it takes commands from the streams, lets the watchers advance on the latest view, and gives each stream
-//! one batch of encoded messages. A round may be long, because a revision may have any number of events, so it does not
-//! run on a thread that serves connections. The thread starts with the first stream, and ends with the API or the server.
+//! In each round it takes commands from the streams and pages from the fetcher, lets the watchers advance on the latest
+//! view, gives each stream one batch of encoded messages, and starts the fetches that are due. A round may be long, because
+//! a revision may have any number of events, so it does not run on a thread that serves connections. The thread starts
+//! with the first stream, and ends with the API or the server.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use prost::bytes::Bytes;
 use tokio::runtime;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, mpsc, oneshot};
-use tokio::task::yield_now;
+use tokio::task::{JoinError, yield_now};
 use tokio::time::sleep;
 use tonic::Status;
 
 use super::WatchStats;
-use super::backlog::{Backlog, Charge};
-use super::encode::{Encoder, is_cured_by_login};
+use super::backlog::{BACKLOG_POLL, Backlog, Charge};
+use super::encode::Encoder;
+use super::fetcher::{Fetched, Fetcher, Source};
 use crate::api::errors;
-use crate::api::member::caller;
-use crate::api::messages::ResponseHeader;
+use crate::api::member::{Member, caller};
 use crate::auth::{Caller, WatchGuard};
 use crate::kv::{EngineError, Revision, View};
 use crate::machine::Event;
-use crate::machine::watch::{Body, Create, Message, Rejection, StreamId, WatchId, Watchers};
+use crate::machine::watch::{
+    Body, Create, Message, Rejection, StreamId, WatchId, Watchers, is_cured_by_login,
+};
 use crate::node::SharedEngine;
-use crate::node::client::Client;
-
-/// etcd's default interval between periodic progress reports.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// A stream starts with this credit. Each create request adds as much, up to [`CREDIT_BYTES_MAX`], so that the
 /// watchers of a stream can share one reading of their events.
@@ -44,12 +43,10 @@ const COMMANDS_PER_ROUND: usize = 1024;
 /// Roughly what a part of a batch costs, without shared events.
 const PART_BYTES: usize = 96;
 
-/// How often the hub looks whether a full backlog has shrunk.
-const BACKLOG_POLL: Duration = Duration::from_millis(5);
-
 /// A request of a client.
 pub(super) enum Request {
-    Create(Create),
+    /// On a fed stream, a create request comes with the revision of its group, or the reason why it has none.
+    Create(Create, Option<Result<Revision, Rejection>>),
     /// A create request that is refused. Clients match the answers to their create requests by order.
     NegativeStart,
     Cancel(WatchId),
@@ -87,7 +84,7 @@ impl Batch {
 }
 
 enum Command {
-    Open(Sink, Arc<Caller>),
+    Open(Sink, Arc<Caller>, Option<Source>),
     Request { request: Request, turn: OwnedSemaphorePermit, _memory: Option<OwnedSemaphorePermit> },
     Credit(usize),
     Close,
@@ -104,10 +101,9 @@ struct Counters {
 }
 
 /// The handle of the hub.
-pub(in crate::api) struct Hub {
-    client: Client,
-    cluster: u64,
-    pub(super) progress_interval: Duration,
+pub(super) struct Hub {
+    member: Arc<Member>,
+    progress_interval: Duration,
     commands: OnceCell<Commands>,
     next_stream: AtomicU64,
     counters: Arc<Counters>,
@@ -115,11 +111,10 @@ pub(in crate::api) struct Hub {
 }
 
 impl Hub {
-    pub(in crate::api) fn new(client: Client, cluster: u64) -> Hub {
+    pub(super) fn new(member: Arc<Member>, progress_interval: Duration) -> Hub {
         Hub {
-            client,
-            cluster,
-            progress_interval: PROGRESS_INTERVAL,
+            member,
+            progress_interval,
             commands: OnceCell::new(),
             next_stream: AtomicU64::new(0),
             counters: Arc::default(),
@@ -137,22 +132,21 @@ impl Hub {
         }
     }
 
-    /// Opens a stream for the current caller. If the hub has ended, the sink is dropped.
-    pub(super) async fn subscribe(&self, sink: Sink) -> Result<Subscription, Status> {
+    /// Opens a stream for the current caller, which is fed if it has a source. If the hub has ended, the sink is dropped.
+    pub(super) async fn subscribe(&self, sink: Sink, source: Option<Source>) -> Result<Subscription, Status> {
         let commands = self.commands.get_or_try_init(|| self.start()).await;
         let commands = commands
             .map_err(|error| Status::unavailable(format!("cannot start the watch thread: {error}")))?;
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
         let subscription = Subscription { commands: commands.clone(), stream };
-        subscription.send(Command::Open(sink, caller::current()));
+        subscription.send(Command::Open(sink, caller::current(), source));
         Ok(subscription)
     }
 
     async fn start(&self) -> io::Result<Commands> {
         let (commands, inbox) = mpsc::unbounded_channel();
         let worker = Worker {
-            client: self.client.clone(),
-            cluster: self.cluster,
+            member: Arc::clone(&self.member),
             counters: Arc::clone(&self.counters),
             backlog: self.backlog.clone(),
             watchers: Watchers::default(),
@@ -160,6 +154,9 @@ impl Hub {
             streams: BTreeMap::new(),
             unencoded: Vec::new(),
             filled: Vec::new(),
+            ending: BTreeMap::new(),
+            fetcher: Fetcher::new(),
+            started: Instant::now(),
         };
         let work = worker.run(inbox, self.progress_interval);
         thread::Builder::new().name("watch".to_owned()).spawn(move || {
@@ -204,6 +201,7 @@ impl Drop for Subscription {
 
 struct Stream {
     sink: Sink,
+    source: Option<Source>,
     /// The credit that the stream has when all its messages are sent.
     credit_max: usize,
     /// What the stream gets at the end of this round.
@@ -213,8 +211,7 @@ struct Stream {
 }
 
 struct Worker {
-    client: Client,
-    cluster: u64,
+    member: Arc<Member>,
     counters: Arc<Counters>,
     backlog: Backlog,
     watchers: Watchers,
@@ -224,6 +221,10 @@ struct Worker {
     unencoded: Vec<Message>,
     /// The streams that have a batch.
     filled: Vec<StreamId>,
+    /// The streams that fail after the messages of this round.
+    ending: BTreeMap<StreamId, Status>,
+    fetcher: Fetcher,
+    started: Instant,
 }
 
 impl Worker {
@@ -239,8 +240,9 @@ impl Worker {
                 biased;
                 () = &mut progress_timer, if has_watchers => is_progress_due = true,
                 count = inbox.recv_many(&mut commands, COMMANDS_PER_ROUND) => if count == 0 { return },
+                Some(fetched) = self.fetcher.tasks.join_next() => self.feed(fetched),
                 () = yield_now(), if has_more => {}
-                view = self.client.view_where(has_news), if has_watchers => {
+                view = self.member.client.view_where(has_news), if has_watchers => {
                     if view.is_none() {
                         return;
                     }
@@ -249,7 +251,10 @@ impl Worker {
             if is_progress_due || !has_watchers {
                 progress_timer.set(sleep(interval));
             }
-            let view = self.client.view();
+            while let Some(fetched) = self.fetcher.tasks.try_join_next() {
+                self.feed(fetched);
+            }
+            let view = self.member.client.view();
             let executed =
                 commands.drain(..).try_for_each(|(stream, command)| self.execute(stream, command, &view));
             // A store that cannot be read stops the server, which logs the reason. All streams end here.
@@ -268,39 +273,50 @@ impl Worker {
             self.publish_counters();
             self.encode_within_backlog().await;
             self.deliver();
+            while let Some(fetch) = self.watchers.next_fetch() {
+                let source = self.streams.get_mut(&fetch.stream).and_then(|stream| stream.source.as_mut());
+                self.fetcher.start(fetch, source.expect("a fed stream has a source"));
+            }
         }
     }
 
-    fn header(&self) -> ResponseHeader {
-        let status = self.client.standing();
-        ResponseHeader {
-            cluster_id: self.cluster,
-            member_id: status.id.0,
-            revision: 0,
-            raft_term: status.term.0,
+    fn feed(&mut self, fetched: Result<Fetched, JoinError>) {
+        match fetched {
+            Ok(Fetched { fetch, page: Ok(page), .. }) => {
+                self.watchers.feed(fetch, page, self.started.elapsed(), &mut self.unencoded)
+            }
+            Ok(Fetched { fetch, page: Err(status), .. }) => _ = self.ending.insert(fetch.stream, status),
+            Err(error) => assert!(error.is_cancelled(), "a fetch has panicked"),
         }
     }
 
     fn execute(&mut self, id: StreamId, command: Command, view: &SharedEngine) -> Result<(), EngineError> {
         match command {
-            Command::Open(mut sink, caller) => {
+            Command::Open(mut sink, caller, source) => {
                 self.guard.open(id, Arc::unwrap_or_clone(caller));
-                self.watchers.open(id, CREDIT_BYTES);
+                match source {
+                    Some(_) => self.watchers.open_fed(id, CREDIT_BYTES),
+                    None => self.watchers.open(id, CREDIT_BYTES),
+                }
                 if let Sink::Once(watchers, _) = &mut sink {
                     watchers.drain(..).try_for_each(|create| self.create(id, create, view))?;
                 }
-                self.streams
-                    .insert(id, Stream { sink, credit_max: CREDIT_BYTES, batch: None, was_admitted: false });
+                let stream =
+                    Stream { sink, source, credit_max: CREDIT_BYTES, batch: None, was_admitted: false };
+                self.streams.insert(id, stream);
             }
             Command::Request { request, turn, .. } => {
                 let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
                 match request {
-                    Request::Create(create) => {
+                    Request::Create(create, latest) => {
                         if stream.credit_max < CREDIT_BYTES_MAX {
                             stream.credit_max += CREDIT_BYTES;
                             self.watchers.add_credit(id, CREDIT_BYTES);
                         }
-                        self.create(id, create, view)?;
+                        match latest {
+                            Some(latest) => self.watchers.create_fed(id, create, latest, &mut self.unencoded),
+                            None => self.create(id, create, view)?,
+                        }
                     }
                     Request::NegativeStart => {
                         self.watchers.reject(id, Rejection::NegativeStart, view, &mut self.unencoded)
@@ -340,8 +356,7 @@ impl Worker {
     /// Encodes the output of the watchers. While the backlog is full, it waits for the streams to send or to end.
     async fn encode_within_backlog(&mut self) {
         let backlog = self.backlog.clone();
-        let mut encoder = Encoder::new(self.header(), &backlog);
-        let mut outdated = BTreeSet::new();
+        let mut encoder = Encoder::new(self.member.header(Revision(0)), &backlog);
         for message in std::mem::take(&mut self.unencoded) {
             while backlog.is_full() {
                 self.deliver();
@@ -349,19 +364,25 @@ impl Worker {
             }
             match (&message.body, self.streams.get_mut(&message.stream)) {
                 (Body::Created, Some(stream)) => stream.was_admitted = matches!(stream.sink, Sink::Client(_)),
-                (Body::Denied(error), _) if is_cured_by_login(*error) => _ = outdated.insert(message.stream),
+                (Body::Denied(error), _) if is_cured_by_login(*error) => {
+                    self.ending.entry(message.stream).or_insert_with(errors::login_outdated);
+                }
+                (
+                    Body::Cancelled | Body::Compacted(_) | Body::Denied(_),
+                    Some(Stream { source: Some(source), .. }),
+                ) => source.stop(message.watch.expect("a watcher has ended")),
                 // A rejected watcher is lost for good, but one without an answer is created again on the next stream.
                 (Body::Rejected(Rejection::Denied(error)), Some(stream))
                     if is_cured_by_login(*error) && stream.was_admitted =>
                 {
-                    outdated.insert(message.stream);
+                    self.ending.insert(message.stream, errors::login_outdated());
                     continue;
                 }
                 _ => {}
             }
             self.route(&message, &mut encoder);
         }
-        outdated.into_iter().for_each(|stream| self.fail(stream, errors::login_outdated()));
+        std::mem::take(&mut self.ending).into_iter().for_each(|(stream, status)| self.fail(stream, status));
     }
 
     /// Ends a client's stream after its batch.

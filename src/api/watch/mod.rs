@@ -5,7 +5,7 @@
 //! | this one | the task of a stream: it passes requests to the hub, and batches of replies to HTTP/2 |
 //! | `hub` | the thread that owns all watchers, follows the store and fills the batches |
 //! | `encode` | turns messages into bytes |
-//! | `sharded` | the service of a sharded cluster, which has no hub |
+//! | `fetcher` | brings the hub the events of the groups of a sharded cluster |
 //! | `backlog` | counts the memory of unsent batches |
 //!
 //! # A client that does not read
@@ -16,8 +16,8 @@
 
 mod backlog;
 mod encode;
+mod fetcher;
 mod hub;
-mod sharded;
 
 use std::future::pending;
 use std::pin::pin;
@@ -28,10 +28,9 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tonic::Status;
 
-pub(super) use self::hub::Hub;
-use self::hub::{Batch, Request, Sink, Subscription};
-pub(super) use self::sharded::WATCHERS_MAX;
-use super::backend::{Backend, Routing};
+use self::fetcher::Source;
+use self::hub::{Batch, Hub, Request, Sink, Subscription};
+use super::backend::{Backend, GroupEvents, Routing};
 use super::errors;
 use super::grpc::budget::acquire;
 use super::grpc::stream::{Reader, Writer};
@@ -42,6 +41,9 @@ use super::proto::{WatchCreateRequest, WatchRequest};
 use crate::kv::{KeyRange, Revision};
 use crate::machine::Event;
 use crate::machine::watch::Create;
+
+/// etcd's default interval between periodic progress reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The shortest interval between periodic progress reports, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -70,10 +72,8 @@ pub(super) struct WatchStats {
 }
 
 pub(crate) struct WatchService {
-    member: Arc<Member>,
     backend: Backend,
     hub: Hub,
-    pub(crate) sharded_watchers: Arc<Semaphore>,
 }
 
 impl WatchService {
@@ -82,9 +82,8 @@ impl WatchService {
         backend: Backend,
         progress_interval: Option<Duration>,
     ) -> WatchService {
-        let mut hub = Hub::new(member.client.clone(), member.cluster);
-        hub.progress_interval = progress_interval.unwrap_or(hub.progress_interval).max(PROGRESS_INTERVAL_MIN);
-        WatchService { member, backend, hub, sharded_watchers: Arc::new(Semaphore::new(WATCHERS_MAX)) }
+        let interval = progress_interval.unwrap_or(PROGRESS_INTERVAL).max(PROGRESS_INTERVAL_MIN);
+        WatchService { backend, hub: Hub::new(member, interval) }
     }
 
     pub(super) fn stats(&self) -> WatchStats {
@@ -98,15 +97,11 @@ impl WatchService {
         reader: Reader<WatchRequest>,
         writer: Writer,
     ) -> Result<(), Status> {
-        if let Backend::Sharded(sharded) = self.backend.clone() {
-            return self.sharded_watch(sharded.pinned(&routing).await?, sharded.shards, reader, writer).await;
-        }
-        self.member.require_history("Watch").await?;
-        self.member.catch_up_with_caller().await?;
+        let groups = self.backend.open_watch(&routing).await?.map(Arc::new);
         let (sink, batches) = mpsc::unbounded_channel();
-        let subscription = self.hub.subscribe(Sink::Client(sink)).await?;
+        let subscription = self.hub.subscribe(Sink::Client(sink), groups.clone().map(Source::new)).await?;
         tokio::select! {
-            outcome = self.pass_requests(reader, &subscription) => outcome,
+            outcome = self.pass_requests(reader, groups.as_deref(), &subscription) => outcome,
             outcome = self.pass_batches(batches, &writer, &subscription) => outcome,
         }
     }
@@ -114,13 +109,14 @@ impl WatchService {
     /// Waits for the first event of any of these watchers. Returns `None` if a compaction has ended one.
     pub(super) async fn first_event(&self, watchers: Vec<Create>) -> Result<Option<Arc<Event>>, Status> {
         let (sink, event) = tokio::sync::oneshot::channel();
-        let _subscription = self.hub.subscribe(Sink::Once(watchers, sink)).await?;
+        let _subscription = self.hub.subscribe(Sink::Once(watchers, sink), None).await?;
         event.await.map_err(|_| errors::stopped())?
     }
 
     async fn pass_requests(
         &self,
         mut reader: Reader<WatchRequest>,
+        groups: Option<&GroupEvents>,
         subscription: &Subscription,
     ) -> Result<(), Status> {
         let turns = Arc::new(Semaphore::new(UNANSWERED_MAX));
@@ -128,7 +124,10 @@ impl WatchService {
             let turn = acquire(&turns, 1).await;
             // A client that has closed its side still gets its events.
             let Some(WatchRequest { request_union }) = reader.next().await? else { return pending().await };
-            let Some(request) = request_union.map(request) else { continue };
+            let Some(mut request) = request_union.map(request) else { continue };
+            if let (Request::Create(create, latest), Some(groups)) = (&mut request, groups) {
+                *latest = Some(Box::pin(groups.latest(&create.selector)).await?);
+            }
             subscription.request(request, turn, reader.take_memory());
         }
     }
@@ -195,5 +194,5 @@ fn create(request: &WatchCreateRequest) -> Request {
     create.selector.prev_kv = request.prev_kv;
     create.selector.no_put = request.filters.contains(&FilterType::Noput.into());
     create.selector.no_delete = request.filters.contains(&FilterType::Nodelete.into());
-    Request::Create(create)
+    Request::Create(create, None)
 }

@@ -102,12 +102,13 @@ impl<R: Rules> Watchers<R> {
         cursor.ticket = feed.last_ticket;
         cursor.owes_progress |= take(&mut cursor.is_progress_requested);
         let Watcher { selector, next, .. } = &watchers[&watch];
-        Some(Fetch { stream, watch, selector: selector.clone(), from: *next, ticket: cursor.ticket })
+        let (ticket, is_repeated) = (cursor.ticket, feed.turns.contains(&watch));
+        Some(Fetch { stream, watch, selector: selector.clone(), from: *next, is_repeated, ticket })
     }
 
     /// Takes the answer to a fetch, unless its watcher has ended. `now` is the time on any monotonic clock.
     pub fn feed(&mut self, fetch: Fetch, page: Page, now: Duration, out: &mut Vec<Message>) {
-        let Fetch { stream, watch: id, selector, from, ticket } = fetch;
+        let Fetch { stream, watch: id, selector, from, ticket, .. } = fetch;
         let Some(Stream { watchers, credit, feed: Some(feed), .. }) = self.streams.get_mut(&stream) else {
             return;
         };

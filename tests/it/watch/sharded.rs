@@ -29,3 +29,24 @@ async fn a_stream_has_no_revision_of_its_own() {
     let mut pinned = connection.with("dkv-shard", "9").watch().await;
     assert_fails(pinned.try_next().await, Code::NotFound, "no data group 9");
 }
+
+#[tokio::test]
+async fn more_watchers_than_can_fetch_at_once_get_more_than_their_credit() {
+    const COUNT: usize = 4200;
+    let (_cluster, member) = single_member("watch-sharded-many", &["--shards", "2"]);
+    let connection = Connection::to(&member).await;
+    connection.put("a", "").await;
+    let mut stream = connection.watch().await;
+    for _ in 0..COUNT {
+        assert!(!stream.create(key("a")).await.canceled);
+    }
+    let written = connection.put("a", vec![0; 4 << 10]).await;
+    let mut seen = BTreeMap::new();
+    for _ in 0..COUNT {
+        let response = stream.next().await;
+        seen.insert(response.watch_id, Vec::from_iter(revisions(&response)));
+    }
+    assert!(seen.len() == COUNT && seen.values().all(|revisions| *revisions == [written]));
+    drop(stream);
+    await_metric(&member, WATCHERS, |count| count == 0).await;
+}

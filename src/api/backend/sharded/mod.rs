@@ -4,11 +4,13 @@
 //! `docs/scale/shards.md` says what holds.
 
 mod backup;
+mod events;
 
 use std::sync::Arc;
 
 use tonic::Status;
 
+pub(crate) use self::events::GroupEvents;
 use super::{Routing, compaction_revision};
 use crate::api::errors::{failed, shards as errors};
 use crate::api::grpc::budget::Share;
@@ -28,7 +30,7 @@ use crate::shard::{self, Answer, Command, GroupId, TxnError};
 #[derive(Clone)]
 pub(crate) struct Sharded {
     pub(super) member: Arc<Member>,
-    pub(crate) shards: Arc<Shards>,
+    pub(super) shards: Arc<Shards>,
 }
 
 /// The error for a method that needs one order of all writes.
@@ -43,7 +45,7 @@ pub(super) fn unsupported(method: &str) -> Option<Status> {
 
 impl Sharded {
     /// The data group that the call names, if any.
-    pub(crate) async fn pinned(&self, routing: &Routing) -> Result<Option<GroupId>, Status> {
+    async fn pinned(&self, routing: &Routing) -> Result<Option<GroupId>, Status> {
         let Some(group) = routing.group()? else { return Ok(None) };
         let has_group = |map: Option<Arc<shard::Map>>| map.is_some_and(|map| map.groups.contains_key(&group));
         let exists = has_group(self.shards.await_map().await)
@@ -71,6 +73,12 @@ impl Sharded {
         // A write has taken effect by now, so its reply must not be refused.
         let reservation = share.reserve(size_bytes as usize).await.unwrap_or_default();
         share.compute(false, move || Ok(encode(outcome, header).with_reservation(reservation))).await
+    }
+
+    /// The data groups check the caller themselves, and serve even while the meta group has no quorum.
+    pub(super) async fn open_watch(&self, routing: &Routing) -> Result<GroupEvents, Status> {
+        let pinned = self.pinned(routing).await?;
+        Ok(GroupEvents { shards: Arc::clone(&self.shards), pinned, caller: caller::current() })
     }
 
     pub(super) async fn compact(

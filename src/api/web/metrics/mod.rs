@@ -34,7 +34,7 @@ use super::Web;
 use crate::api::errors::code_name;
 use crate::api::grpc::counters::Calls;
 use crate::api::member::ETCD_VERSION;
-use crate::api::watch::{WATCHERS_MAX, WatchStats};
+use crate::api::watch::WatchStats;
 use crate::node::Liveness;
 use crate::node::client::Client;
 use crate::node::links::Links;
@@ -57,7 +57,6 @@ impl Web {
             watches: self.router.watch.stats(),
             shards: self.router.backend.shards().cloned(),
             links: self.router.member.links.clone(),
-            sharded_watchers: (WATCHERS_MAX - self.router.watch.sharded_watchers.available_permits()) as u64,
         };
         let groups = self.router.backend.local_groups();
         let scrape = tokio::task::spawn_blocking(move || {
@@ -165,7 +164,6 @@ struct MemberMetrics {
     watches: WatchStats,
     shards: Option<Arc<Shards>>,
     links: Option<Links>,
-    sharded_watchers: u64,
 }
 
 impl fmt::Debug for MemberMetrics {
@@ -214,7 +212,7 @@ impl MemberMetrics {
 
     fn watches(&self, out: &mut Exporter<'_>) -> fmt::Result {
         if self.shards.is_some() {
-            return out.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", self.sharded_watchers);
+            return out.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", self.watches.watchers);
         }
         let WatchStats { streams, watchers, slow_watchers, events_total } = self.watches;
         out.gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", streams)?;

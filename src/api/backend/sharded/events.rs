@@ -1,0 +1,66 @@
+//! Reads the events of data groups for a watch stream, from replicas on this member or on others.
+//!
+//! A watcher of one key or one tag follows its slot. History does not move, so it may end as compacted when the slot does.
+//! A stream that is pinned to a group gets the writes that this group applies.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::api::errors::no_leader;
+use crate::api::errors::shards::{no_map, no_such_group};
+use crate::auth::Caller;
+use crate::kv::Revision;
+use crate::machine::Refusal;
+use crate::machine::watch::{Page, Rejection, Selector};
+use crate::node::shards::Shards;
+use crate::shard::{GroupId, Pause, Query, Reply, Request, slot_of_range};
+
+/// The groups as one stream sees them.
+pub(crate) struct GroupEvents {
+    pub(super) shards: Arc<Shards>,
+    pub(super) pinned: Option<GroupId>,
+    pub(super) caller: Arc<Caller>,
+}
+
+impl GroupEvents {
+    /// Reads the revision of a new watcher's group linearizably, or finds that no group serves the watcher.
+    pub(crate) async fn latest(&self, selector: &Selector) -> Result<Result<Revision, Rejection>, Status> {
+        if self.pinned.is_none() && slot_of_range(&selector.keys).is_none() {
+            return Ok(Err(Rejection::SpansGroups));
+        }
+        Ok(match self.read(selector, None).await? {
+            Page::Events { next, .. } | Page::Compacted(next) => Ok(Revision(next.0.saturating_sub(1))),
+            Page::Denied(error) => Err(Rejection::Denied(error)),
+        })
+    }
+
+    /// Reads the events from a revision on, and tries until a replica answers. The replica waits up to a second for the
+    /// first event. A read without a revision gives up after the retry time.
+    pub(crate) async fn read(&self, selector: &Selector, from: Option<Revision>) -> Result<Page, Status> {
+        let slot = slot_of_range(&selector.keys).filter(|_| self.pinned.is_none());
+        let query = Query::Changes { keys: selector.keys.clone(), slot, from, prev_kv: selector.prev_kv };
+        let request = if from.is_some() { Request::StaleRead(query) } else { Request::Read(query) };
+        let begun = Instant::now();
+        for pauses in 0.. {
+            let group = match slot {
+                Some(slot) => self.shards.await_map().await.ok_or_else(no_map)?.owner(slot),
+                None => self.pinned.expect("a watcher that spans groups is rejected"),
+            };
+            let pause = match self.shards.call_as(group, &request, Some(&self.caller)).await {
+                Reply::Events { events, next } => return Ok(Page::Events { events, next }),
+                Reply::Compacted(first) => return Ok(Page::Compacted(first)),
+                Reply::Refused(Refusal::Auth(error)) => return Ok(Page::Denied(error)),
+                Reply::Removed if slot.is_none() => return Err(no_such_group(group)),
+                Reply::Failed(_) => Pause::Unavailable,
+                _ => Pause::Moved,
+            };
+            if from.is_none() && begun.elapsed() >= self.shards.retry_time() {
+                break;
+            }
+            self.shards.pause(pause, pauses).await;
+        }
+        Err(no_leader())
+    }
+}
