@@ -33,6 +33,8 @@ extern crate alloc;
 pub mod api;
 #[doc(hidden)]
 pub mod auth;
+#[doc(hidden)]
+pub mod checkpoint;
 #[cfg(feature = "std")]
 #[doc(hidden)]
 pub mod cli;
@@ -42,8 +44,6 @@ pub mod cluster;
 pub mod codec;
 #[cfg(feature = "std")]
 mod embed;
-#[doc(hidden)]
-pub mod engine;
 #[doc(hidden)]
 pub mod geo;
 #[cfg(feature = "std")]
@@ -73,3 +73,7 @@ pub mod state_machine;
 pub mod tls;
 #[cfg(feature = "std")]
 mod tools;
+
+/// The name in release 0.1.1.
+#[doc(hidden)]
+pub use self::checkpoint as engine;

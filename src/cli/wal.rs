@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::entries::describe;
 use super::{FAILED, USAGE, fail, print};
-use crate::engine::is_checkpoint;
+use crate::checkpoint::is_checkpoint;
 use crate::node::EngineKind;
 use crate::node::damage::{Corruption, Kind, REPLACE};
 use crate::node::disk::Directory;

@@ -1,10 +1,10 @@
-//! Connects [checkpoints](crate::engine) with the replica, which takes them for snapshots of zero bytes.
+//! Connects [checkpoints](crate::checkpoint) with the replica, which takes them for snapshots of zero bytes.
 //!
 //! A replica that is sent one has received all of it at once, and waits for the verdict on its content. The host then
-//! has the leader's store [copied](crate::engine::copy). A newer checkpoint only moves the goal of that copy.
+//! has the leader's store [copied](crate::checkpoint::copy). A newer checkpoint only moves the goal of that copy.
 
 use super::{Effect, Host, Output, ReplicaInput, Rules};
-use crate::engine::is_checkpoint;
+use crate::checkpoint::is_checkpoint;
 use crate::machine::Level;
 use crate::raft::{EntryId, Index, NodeId};
 use crate::replica;

@@ -112,7 +112,7 @@ pub use self::transfers::SnapshotFault;
 use self::transfers::Transfers;
 pub use self::watchdog::Thread;
 use self::watchdog::Watchdog;
-use crate::engine::is_checkpoint;
+use crate::checkpoint::is_checkpoint;
 use crate::machine::{Level, Region, Report, Response};
 use crate::raft::{Bytes, EntryId, Index, Message, Node, NodeId, Raft, Term, Timer};
 use crate::random::Random;

@@ -16,7 +16,7 @@ use core::time::Duration;
 use super::backoff::Backoff;
 use super::compaction::payload_bytes;
 use super::{Effect, Host, Output, Packet, ReplicaInput, Rules, SnapshotWork};
-use crate::engine::is_checkpoint;
+use crate::checkpoint::is_checkpoint;
 use crate::raft::progress::Flow;
 use crate::raft::{Bytes, EntryId, Envelope, Index, Message, NodeId};
 use crate::replica;

@@ -55,11 +55,14 @@ pub mod script;
 #[doc(hidden)]
 pub mod servers;
 mod shapes;
-pub mod shard;
 #[doc(hidden)]
 pub mod shards;
 pub mod shrink;
+pub mod split;
 pub mod world;
+
+/// The name in release 0.1.1.
+pub use self::split as shard;
 
 use alloc::vec::Vec;
 use core::marker::PhantomData;

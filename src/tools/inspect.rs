@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::checkpoint::is_checkpoint;
 pub(crate) use crate::embed::config::engine::{engine_at, stored_engine as engine};
-use crate::engine::is_checkpoint;
 use crate::kv::{KeyRange, View};
 use crate::machine::{Table, Tables};
 use crate::node::committed;

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use clap::Args;
 use dkv::cluster::Shipped;
-use dkv::sim::shard::Shard;
+use dkv::sim::split::Shard;
 use dkv_models::actors;
 use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::checker::difference::{Difference, States};

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dkv::sim::shard::Shard;
+use dkv::sim::split::Shard;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::path::PathBuf;
 
 use clap::Args;
-use dkv::sim::shard::Shard;
+use dkv::sim::split::Shard;
 use serde_json::Value;
 
 use super::report::Report;

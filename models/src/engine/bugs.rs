@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use dkv::engine::{Rules, Shipped};
+use dkv::checkpoint::{Rules, Shipped};
 use dkv::raft::Index;
 
 use crate::checker::injection::bugs;

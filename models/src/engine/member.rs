@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 
-use dkv::engine::{Fitness, FlushId, Overlay, fitness, is_checkpoint};
+use dkv::checkpoint::{Fitness, FlushId, Overlay, fitness, is_checkpoint};
 use dkv::raft::{Durable, Entry, EntryId, Payload, Term};
 
 use super::bugs::{EngineBug, Injected, is};

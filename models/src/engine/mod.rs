@@ -1,4 +1,4 @@
-//! A stateright model of the [disk engines](dkv::engine): `cargo model engine`.
+//! A stateright model of the [disk engines](dkv::checkpoint): `cargo model engine`.
 //!
 //! It runs the production overlay, start and copy logic on maps of three keys. Raft, the host and the shell's threads
 //! and files are stand-ins. Every check compares with the fold of one committed log.

@@ -1,6 +1,6 @@
 //! The states, actions and properties of the model.
 
-use dkv::engine::Fitness;
+use dkv::checkpoint::Fitness;
 use stateright::{Model, Property};
 
 use super::bugs::{EngineBug, with_bug};

@@ -2,8 +2,8 @@
 //!
 //! A request and its answer are one step. A delay would change nothing, because the recipient waits for the answer.
 
-use dkv::engine::FlushId;
-use dkv::engine::copy::{Answer, Cursor, Donor, Fetch, Recipient};
+use dkv::checkpoint::FlushId;
+use dkv::checkpoint::copy::{Answer, Cursor, Donor, Fetch, Recipient};
 use dkv::raft::NodeId;
 
 use super::bugs::{EngineBug, Injected, is};

@@ -14,7 +14,7 @@ use self::replay::Replay;
 use super::{FAILED, USAGE, fail, fail_with_report, print};
 use crate::cluster::Shipped;
 use crate::sim::BriefSessions;
-use crate::sim::shard::Shard;
+use crate::sim::split::Shard;
 use crate::tools::campaign::groups::Kind;
 use crate::tools::campaign::scenario_file::{NoScenario, write_scenario};
 use crate::tools::campaign::summary::{self, Finding};

@@ -1,4 +1,4 @@
-//! The thread that [copies](crate::engine::copy) the leader's store when the log no longer reaches this member.
+//! The thread that [copies](crate::checkpoint::copy) the leader's store when the log no longer reaches this member.
 
 use std::future::poll_fn;
 use std::io;
@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::engine::copy::Recipient;
+use crate::checkpoint::copy::Recipient;
 use crate::handoff::{Pending, Receiver, Sender, answer, block_on};
 use crate::host::{CopyWork, Input, SnapshotFault};
 use crate::kv::View;

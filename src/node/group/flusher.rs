@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
-use crate::engine::FlushId;
+use crate::checkpoint::FlushId;
 use crate::handoff::{Receiver, Responder, Sender};
 use crate::node::storage::disk::is_full;
 use crate::node::storage::engine::copy::Source;

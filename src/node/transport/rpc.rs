@@ -19,7 +19,7 @@
 //!
 //! A member that [joins](try_join) a running cluster uses the first to learn its id. A follower uses the second to
 //! forward a membership change. The status page and the list of alarms use the third. A member whose start was refused
-//! sends the fourth, and one that [copies](crate::engine::copy) its leader's store the fifth.
+//! sends the fourth, and one that [copies](crate::checkpoint::copy) its leader's store the fifth.
 //! Release 0.1.0 knows only the first two, and closes the connection at the others.
 
 use std::collections::BTreeMap;

@@ -35,7 +35,7 @@ use crate::cluster::Policies;
 use crate::kv;
 use crate::sim::Report;
 use crate::sim::coverage::Coverage;
-use crate::sim::shard::Shard;
+use crate::sim::split::Shard;
 use crate::sim::world::{Failure, StoreOf, Work};
 
 /// After so many failures the rest would say the same again.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::summary::Finding;
 use super::{Campaign, Total, servers};
-use crate::sim::shard::Shard;
+use crate::sim::split::Shard;
 
 /// The report of one shard as a line of JSON. `whole` is the campaign of all shards together.
 pub(crate) fn line(

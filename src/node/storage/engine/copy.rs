@@ -1,4 +1,4 @@
-//! The messages of a [copy](crate::engine::copy), and its two ends on real stores.
+//! The messages of a [copy](crate::checkpoint::copy), and its two ends on real stores.
 //!
 //! ```text
 //! fetch    0 | 1 cursor | 2 index:8        start, go on, or ask for a checkpoint
@@ -18,14 +18,14 @@ use super::layer::{Space, change_bytes};
 use super::store::{Base, Write, writes_before};
 use super::stored::StoredEngine;
 use super::writer::Writer as StoreWriter;
+use crate::checkpoint::FlushId;
+use crate::checkpoint::copy::{Answer, Donor};
 use crate::codec::{DecodeError, Reader, Wire, Writer, crc32c};
-use crate::engine::FlushId;
-use crate::engine::copy::{Answer, Donor};
 use crate::machine::Row;
 use crate::raft::{Bytes, Index, NodeId};
 
-pub(crate) type Cursor = crate::engine::copy::Cursor<Vec<u8>>;
-pub(crate) type Fetch = crate::engine::copy::Fetch<Vec<u8>>;
+pub(crate) type Cursor = crate::checkpoint::copy::Cursor<Vec<u8>>;
+pub(crate) type Fetch = crate::checkpoint::copy::Fetch<Vec<u8>>;
 
 /// The memory for flushes that recipients still need. A recipient that falls further behind starts over.
 const KEPT_BYTES_MAX: u64 = 128 << 20;

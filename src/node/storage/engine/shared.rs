@@ -12,7 +12,7 @@ use super::head::{Head, Replicated};
 use super::layer::{Layer, Space, stored_key};
 use super::maps::Previous;
 use super::store::Base;
-use crate::engine::{FlushId, Overlay};
+use crate::checkpoint::{FlushId, Overlay};
 use crate::kv::{
     Batch, Change, Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Rules, Sessions, Shipped,
     Snapshot, View,

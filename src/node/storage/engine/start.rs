@@ -13,7 +13,7 @@ use super::shared::SharedEngine;
 use super::store::REMEDY;
 use super::stored::StoredEngine;
 use super::stores::Stores;
-use crate::engine::{Fitness, Shipped, fitness, is_checkpoint};
+use crate::checkpoint::{Fitness, Shipped, fitness, is_checkpoint};
 use crate::kv::{SESSION_TTL_ENTRIES, View};
 use crate::machine::Snapshot;
 use crate::node::error::ServerError;

@@ -12,7 +12,7 @@ use super::head::{Head, Origin};
 use super::shared::{Flush, SharedEngine};
 use super::store::{Base, Store, Write, writes_before};
 use super::stores::Stores;
-use crate::engine::FlushId;
+use crate::checkpoint::FlushId;
 use crate::machine::Counts;
 use crate::node::runtime::random;
 use crate::node::storage::disk::Disk;

@@ -1,5 +1,5 @@
-//! The decisions of the disk engines, as pure values. `node::storage::engine` and the stateright model
-//! (`models/src/engine`) both run them.
+//! How a member on disk takes a checkpoint, copies one and starts from one, as pure values. The engines in
+//! `node::storage::engine` and their stateright model (`models/src/engine`) both run them.
 //!
 //! A member on disk applies entries to an [`Overlay`] in memory. Each *flush* writes the changes since the previous one to
 //! the *store* on disk, atomically and together with the position. The store therefore always holds the state at one entry.
