@@ -32,6 +32,8 @@ extern crate alloc;
 #[doc(hidden)]
 pub mod api;
 #[doc(hidden)]
+pub mod apply;
+#[doc(hidden)]
 pub mod auth;
 #[doc(hidden)]
 pub mod checkpoint;

@@ -191,8 +191,8 @@ pub enum Effect {
     ReserveGeneration(u64),
 }
 
-/// Work for the store, to be done in order.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// Work for the [apply loop](crate::apply), to be done in order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum ApplyWork {
     /// Apply entries and report `Applied`.

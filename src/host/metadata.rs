@@ -128,7 +128,7 @@ pub(super) fn offers_to_vote(bytes: &[u8]) -> bool {
 }
 
 /// The configuration and the metadata of all members, past ones included, after some log entry.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Roster {
     /// The current members.
     pub configuration: Configuration,
@@ -148,15 +148,6 @@ pub struct Listed {
 }
 
 impl Roster {
-    /// Follows a store after it has applied entries. `configuration` is the last one among them. Returns whether
-    /// anything changed.
-    pub(crate) fn update(&mut self, configuration: Option<&Configuration>, members: &Members) -> bool {
-        let has_changed = configuration.is_some() || *members != self.members;
-        configuration.into_iter().for_each(|configuration| self.configuration.clone_from(configuration));
-        self.members.clone_from(members);
-        has_changed
-    }
-
     /// The metadata of a member, if it has any that this build can decode.
     #[must_use]
     pub fn note(&self, member: NodeId) -> Option<Metadata> {

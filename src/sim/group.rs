@@ -3,21 +3,26 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt::Display;
-use core::marker::PhantomData;
 
 use super::links::SmallBatches;
+use crate::apply::{ApplyLoop, Executor};
+use crate::auth;
 use crate::cluster::{Cluster, Options, Outcome};
 use crate::codec::from_bytes;
 use crate::codec::kv::ApplyError;
-use crate::geo;
+use crate::host::{ApplyWork, Input, ReplicaInput};
 use crate::kv::EngineError;
-use crate::machine::{self, Machine, Meta, Response, Snapshot};
-use crate::raft::{Bytes, Entry, EntryId, Index, NodeId, Payload, Refusal, RequestId};
+use crate::machine::{self, Meta, ReferenceEngine, Snapshot};
+use crate::raft::{
+    Bytes, Configuration, Entry, EntryId, Index, NodeId, Payload, Refusal, RequestId, SnapshotMeta,
+};
 use crate::random::Random;
-use crate::replica::{Failure, SnapshotPolicy, StateMachine};
+use crate::replica::{self, Failure, SnapshotPolicy};
 use crate::shard::{self, Query, Reply, Request, Rules};
+use crate::state_machine::{Response, RuleSet, StateMachine};
 
 pub(super) const REPLICAS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 pub(super) const ELECTION_MS: u64 = 80;
@@ -28,11 +33,53 @@ const REQUEST_MS: u64 = 3 * ELECTION_MS;
 
 pub(super) const IN_MEMORY: &str = "an engine in memory does not fail";
 
-/// The state machine of one replica.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct GroupMachine<R>(Machine, PhantomData<R>);
+type GroupRules<R> = RuleSet<machine::Shipped, auth::Shipped, SmallBatches, R>;
 
-impl<R: Rules> StateMachine for GroupMachine<R> {
+/// The apply loop of one replica. The cluster takes the place of the host, and asks for snapshots directly.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct GroupMachine<R: Rules>(ApplyLoop<ReferenceEngine, GroupRules<R>>);
+
+/// The executor of one item of work.
+#[derive(Default)]
+struct Applier {
+    snapshot: Option<ReferenceEngine>,
+    response: Option<Response>,
+}
+
+impl Executor<ReferenceEngine> for Applier {
+    type Error = ApplyError;
+
+    fn load(&mut self, _: &SnapshotMeta) -> Result<ReferenceEngine, ApplyError> {
+        Ok(self.snapshot.take().expect("a load comes with its snapshot"))
+    }
+
+    fn report(&mut self, reports: impl Iterator<Item = Input>) -> Result<(), ApplyError> {
+        for report in reports {
+            if let Input::Report(ReplicaInput::Applied { mut responses, .. }) = report {
+                self.response = responses.pop().map(|(_, response)| response);
+            }
+        }
+        Ok(())
+    }
+
+    fn write_snapshot(&mut self, _: ReferenceEngine, _: Configuration) -> Result<(), ApplyError> {
+        unreachable!("no work of a group asks for a snapshot")
+    }
+}
+
+impl<R: Rules> GroupMachine<R> {
+    /// Applies an entry, and takes a step of the sweep in the same batch.
+    fn run(&mut self, entry: Entry<Bytes>) -> Result<Option<Response>, ApplyError> {
+        self.0.push(ApplyWork::Entries { entries: vec![entry], wants_responses: true, snapshot: None });
+        if let Some(compacted) = Meta::of(self.0.machine().engine()).expect(IN_MEMORY).compacted {
+            self.0.push(ApplyWork::Sweep(compacted));
+        }
+        let mut applier = Applier::default();
+        self.0.run(&mut applier).map(|_| applier.response)
+    }
+}
+
+impl<R: Rules> replica::StateMachine for GroupMachine<R> {
     type Command = Bytes;
     type Response = Response;
     type Query = Query;
@@ -40,38 +87,33 @@ impl<R: Rules> StateMachine for GroupMachine<R> {
     type Fault = ApplyError;
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Response, ApplyError> {
-        let entry = Entry { id, payload: Payload::Command(command.clone()) };
-        let response = if shard::is_command(command) {
-            shard::apply_entry::<R, _, _>(&mut self.0, &entry)?
-        } else {
-            geo::apply_entry::<SmallBatches, _, _>(&mut self.0, &entry)?
-        };
-        if let Some(compacted) = Meta::of(self.0.engine()).map_err(ApplyError::Engine)?.compacted {
-            self.0.sweep(compacted, 2).map_err(ApplyError::Engine)?;
-        }
+        let response = self.run(Entry { id, payload: Payload::Command(command.clone()) })?;
         Ok(response.expect("a command has a response"))
     }
 
     fn skip(&mut self, id: EntryId) -> Result<(), ApplyError> {
-        self.0.apply_entry(&Entry { id, payload: Payload::Noop }).map(drop)
+        self.run(Entry { id, payload: Payload::Noop }).map(drop)
     }
 
     fn applied(&self) -> EntryId {
-        self.0.applied()
+        self.0.machine().applied()
     }
 
     fn query(&self, query: &Query) -> Reply {
-        shard::answer::<R>(self.0.engine(), query).expect(IN_MEMORY)
+        shard::answer::<R>(self.0.machine().engine(), query).expect(IN_MEMORY)
     }
 
     fn snapshot(&self) -> Result<Vec<u8>, ApplyError> {
-        self.0.snapshot().map_err(ApplyError::Engine)
+        self.0.machine().snapshot().map_err(ApplyError::Engine)
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), ApplyError> {
         let invalid =
             |error| ApplyError::Engine(EngineError { reason: format!("invalid snapshot: {error:?}") });
-        self.0.restore(Snapshot::from_bytes(bytes).map_err(invalid)?).map_err(ApplyError::Engine)
+        let mut restored: StateMachine = StateMachine::default();
+        restored.restore(Snapshot::from_bytes(bytes).map_err(invalid)?).expect(IN_MEMORY);
+        self.0.push(ApplyWork::Load(SnapshotMeta { last: restored.applied(), ..SnapshotMeta::default() }));
+        self.0.run(&mut Applier { snapshot: Some(restored.engine().clone()), response: None }).map(drop)
     }
 }
 
@@ -106,8 +148,8 @@ impl<R: Rules, W> Group<R, W> {
     }
 
     /// The state of a replica. It may be stale, and it is empty while the replica is down.
-    pub(super) fn machine(&self, replica: NodeId) -> &Machine {
-        &self.cluster.members()[&replica].machine().0
+    pub(super) fn machine(&self, replica: NodeId) -> &StateMachine<ReferenceEngine, GroupRules<R>> {
+        self.cluster.members()[&replica].machine().0.machine()
     }
 
     /// The leader more often than not, and otherwise any replica.

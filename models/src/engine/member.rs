@@ -1,12 +1,19 @@
-//! One member on disk: the shipped [`Overlay`] and [`fitness`], and a stand-in for the shell's threads and files.
+//! One member on disk: the shipped [`ApplyLoop`] and [`fitness`], and a stand-in for the shell's threads and files.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::sync::Arc;
 
+use dkv::apply::{ApplyLoop, Executor};
 use dkv::checkpoint::{Fitness, FlushId, Overlay, fitness, is_checkpoint};
-use dkv::raft::{Durable, Entry, EntryId, Payload, Term};
+use dkv::codec::kv::ApplyError;
+use dkv::host::metadata::Roster;
+use dkv::host::{ApplyWork, Input, ReplicaInput};
+use dkv::raft::{Configuration, Durable, Entry, EntryId, Payload, SnapshotMeta, Term};
+use dkv::state_machine::StateMachine;
 
 use super::bugs::{EngineBug, Injected, is};
+use super::overlay::OverlayEngine;
 use super::rows::{KEYS, Layer, Log, Rows, ascending, entry, write};
 
 /// A store in the member's directory.
@@ -37,8 +44,7 @@ pub(super) struct Member {
     accepted: VecDeque<(u8, Store)>,
     /// The copy under way.
     pub(super) copy: Option<Store>,
-    overlay: Overlay<Layer, Rows, Injected>,
-    pub(super) applied: u8,
+    apply: Arc<ApplyLoop<OverlayEngine>>,
     /// The latest flush that was ordered, and the latest checkpoint.
     ordered: (FlushId, u8),
     /// The flushes that are not durable yet.
@@ -70,14 +76,17 @@ impl Member {
     /// Starts a process on this store, with a log from `mark` to `end`. The other stores are removed.
     pub(super) fn start(mark: u8, end: u8, store: Store) -> Member {
         let id = FlushId::default();
+        let mut machine =
+            StateMachine::open(OverlayEngine::over(store.rows, id, store.position.unwrap_or(0)));
+        // As in a server, the host takes the first report at the start.
+        machine.take_report().expect("the engine does not fail");
         Member {
             mark,
             end,
             opened: [(id.lineage, store)].into(),
             accepted: VecDeque::new(),
             copy: None,
-            overlay: Overlay::over(Some((store.rows, id))),
-            applied: store.position.unwrap_or(0),
+            apply: Arc::new(ApplyLoop::new(machine, Roster::default(), 1)),
             ordered: (id, mark),
             flushes: VecDeque::new(),
             messages: VecDeque::new(),
@@ -85,9 +94,17 @@ impl Member {
         }
     }
 
+    pub(super) fn applied(&self) -> u8 {
+        self.apply.machine().engine().applied
+    }
+
+    fn overlay(&self) -> &Overlay<Layer, Rows, Injected> {
+        &self.apply.machine().engine().overlay
+    }
+
     /// The member needs no checkpoint up to this entry.
     pub(super) fn commit(&self) -> u8 {
-        self.accepted.back().map_or(self.applied, |(checkpoint, _)| *checkpoint)
+        self.accepted.back().map_or(self.applied(), |(checkpoint, _)| *checkpoint)
     }
 
     /// The rows of the store in use.
@@ -121,54 +138,51 @@ impl Member {
     /// The steps that the member may take on its own.
     pub(super) fn new_work(&self, log: &Log) -> impl Iterator<Item = Work> {
         enabled([
-            (self.applied < log.last() && self.accepted.is_empty(), Work::Apply),
-            (*self.overlay.active() != Layer::default(), Work::Freeze),
-            (self.ordered.1 < self.applied, Work::Checkpoint),
+            (self.applied() < log.last() && self.accepted.is_empty(), Work::Apply),
+            (*self.overlay().active() != Layer::default(), Work::Freeze),
+            (self.ordered.1 < self.applied(), Work::Checkpoint),
         ])
     }
 
     pub(super) fn perform(&mut self, work: Work, log: &Log) {
-        let mut checkpoints = Vec::new();
+        let entries = |entries, snapshot| ApplyWork::Entries { entries, wants_responses: false, snapshot };
         match work {
             Work::Apply => {
-                log.apply(self.applied, self.applied + 1, self.overlay.active_mut());
-                self.applied += 1;
-                self.end = self.end.max(self.applied);
+                let next = self.applied() + 1;
+                self.end = self.end.max(next);
+                self.run(|apply| apply.push(entries(vec![log.encoded(next)], None)));
             }
-            Work::Freeze | Work::Checkpoint => {
-                let checkpoint = (work == Work::Checkpoint).then_some(self.applied);
-                let layer = self.overlay.freeze(checkpoint.map(entry), &mut checkpoints);
-                self.ordered.0.number += 1;
-                self.ordered.1 = checkpoint.unwrap_or(self.ordered.1);
-                self.flushes.push_back(Flush { id: self.ordered.0, layer, position: self.applied });
+            Work::Freeze => self.run(|apply| apply.engine_mut().is_flush_due = true),
+            Work::Checkpoint => {
+                self.ordered.1 = self.applied();
+                self.run(|apply| apply.push(entries(Vec::new(), Some(Configuration::default()))));
             }
-            Work::Flush => self.flush(),
+            Work::Flush => self.write_flush(),
             Work::Flushed(skipped) => {
-                let (base, id) = self.messages.drain(..=skipped).next_back().expect("the step is enabled");
-                self.overlay.flushed(base, id, &mut checkpoints);
+                let base = self.messages.drain(..=skipped).next_back().expect("the step is enabled");
+                self.run(|apply| apply.flushed(base));
             }
             Work::SyncMark => {
                 self.mark = self.marks.pop_front().expect("the step is enabled");
                 self.end = self.end.max(self.mark);
             }
             Work::Switch => {
-                let (checkpoint, store) = self.accepted.pop_front().expect("the step is enabled");
-                let id = FlushId { lineage: self.ordered.0.lineage + 1, number: 0 };
-                self.opened.push_back((id.lineage, store));
-                self.overlay = Overlay::over(Some((store.rows, id)));
-                (self.applied, self.ordered) = (checkpoint, (id, checkpoint));
+                let checkpoint = SnapshotMeta { last: entry(self.accepted[0].0), ..SnapshotMeta::default() };
+                self.run(|apply| apply.push(ApplyWork::Load(checkpoint)));
             }
             Work::RemoveOldStore => _ = self.opened.pop_front(),
         }
-        // Raft ignores a checkpoint that an installed one has overtaken.
-        for checkpoint in checkpoints.iter().map(|id| id.index.0 as u8) {
-            if checkpoint > *self.marks.back().unwrap_or(&self.mark) {
-                self.marks.push_back(checkpoint);
-            }
-        }
     }
 
-    fn flush(&mut self) {
+    /// Feeds the apply loop, and carries out its batch.
+    fn run(&mut self, feed: impl FnOnce(&mut ApplyLoop<OverlayEngine>)) {
+        let mut apply = ApplyLoop::clone(&self.apply);
+        feed(&mut apply);
+        assert_eq!(apply.run(self).expect("the entries are valid"), None, "the loop never waits");
+        self.apply = Arc::new(apply);
+    }
+
+    fn write_flush(&mut self) {
         let Flush { id, layer, position } = self.flushes[0];
         if let Some((_, store)) = self.opened.iter_mut().find(|(lineage, _)| *lineage == id.lineage) {
             store.was_live = true;
@@ -213,10 +227,11 @@ impl Member {
 
     /// Compares `get` of every key, and `scan` from every key, with the log.
     pub(super) fn check_reads(&self, log: &Log) -> Result<(), String> {
-        let rows = log.fold(self.applied);
+        let rows = log.fold(self.applied());
         for key in 0..KEYS {
-            let Ok(value) = self.overlay.get(|layer| layer[key], |base| Ok::<_, Infallible>(base[key]));
-            let scan = self.overlay.scan(|layer| ascending(layer, key), |base| ascending(base, key).map(Ok));
+            let Ok(value) = self.overlay().get(|layer| layer[key], |base| Ok::<_, Infallible>(base[key]));
+            let scan =
+                self.overlay().scan(|layer| ascending(layer, key), |base| ascending(base, key).map(Ok));
             let Ok(scanned): Result<Vec<_>, Infallible> = scan.collect();
             if value != rows[key] || !ascending(&rows, key).eq(scanned.iter().copied()) {
                 return Err(format!(
@@ -267,16 +282,55 @@ impl Member {
     /// Whether a frozen delete hides a row of the base while a newer layer is frozen too.
     pub(super) fn hides_row_under_two_layers(&self) -> bool {
         let hides = |layer: &Layer, base: &Rows| ascending(base, 0).any(|(key, _)| layer[key] == Some(None));
-        self.overlay.frozen().nth(1).zip(self.overlay.base()).is_some_and(|(layer, base)| hides(layer, base))
+        self.overlay()
+            .frozen()
+            .nth(1)
+            .zip(self.overlay().base())
+            .is_some_and(|(layer, base)| hides(layer, base))
     }
 
     /// Whether a message of an old store is under way while the new store has frozen changes.
     pub(super) fn has_late_message(&self) -> bool {
-        self.overlay.is_flushing() && self.messages.iter().any(|(_, id)| id.lineage != self.ordered.0.lineage)
+        self.overlay().is_flushing()
+            && self.messages.iter().any(|(_, id)| id.lineage != self.ordered.0.lineage)
     }
 
     pub(super) fn accepted_copies(&self) -> usize {
         self.accepted.len()
+    }
+}
+
+impl Executor<OverlayEngine> for Member {
+    type Error = ApplyError;
+
+    fn flush(&mut self, (layer, position): (Layer, u8)) -> Result<(), ApplyError> {
+        self.ordered.0.number += 1;
+        self.flushes.push_back(Flush { id: self.ordered.0, layer, position });
+        Ok(())
+    }
+
+    fn load(&mut self, _: &SnapshotMeta) -> Result<OverlayEngine, ApplyError> {
+        let (checkpoint, store) = self.accepted.pop_front().expect("the step is enabled");
+        let id = FlushId { lineage: self.ordered.0.lineage + 1, number: 0 };
+        self.opened.push_back((id.lineage, store));
+        self.ordered = (id, checkpoint);
+        Ok(OverlayEngine::over(store.rows, id, checkpoint))
+    }
+
+    fn report(&mut self, reports: impl Iterator<Item = Input>) -> Result<(), ApplyError> {
+        for report in reports {
+            let Input::Report(ReplicaInput::SnapshotWritten { last, .. }) = report else { continue };
+            // Raft ignores a checkpoint that an installed one has overtaken.
+            let checkpoint = last.index.0 as u8;
+            if checkpoint > *self.marks.back().unwrap_or(&self.mark) {
+                self.marks.push_back(checkpoint);
+            }
+        }
+        Ok(())
+    }
+
+    fn write_snapshot(&mut self, _: OverlayEngine, _: Configuration) -> Result<(), ApplyError> {
+        unreachable!("every snapshot of a member on disk is a checkpoint")
     }
 }
 

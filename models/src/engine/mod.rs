@@ -1,12 +1,13 @@
 //! A stateright model of the [disk engines](dkv::checkpoint): `cargo model engine`.
 //!
-//! It runs the production overlay, start and copy logic on maps of three keys. Raft, the host and the shell's threads
-//! and files are stand-ins. Every check compares with the fold of one committed log.
+//! It runs the production apply loop, overlay, start and copy logic on maps of three keys. Raft, the host and the
+//! shell's threads and files are stand-ins. Every check compares with the fold of one committed log.
 //!
 //! | file | content |
 //! |---|---|
 //! | `model`, `scenarios` | the actions and properties, and their bounds |
 //! | `member` | a member that applies, flushes, purges, switches stores and crashes |
+//! | `overlay` | the engine under the member's apply loop |
 //! | `transfer` | a leader, and the copy of its store |
 //! | `rows` | the maps and the log |
 //! | [`bugs`] | the injected bugs |
@@ -14,6 +15,7 @@
 pub mod bugs;
 mod member;
 mod model;
+mod overlay;
 mod rows;
 mod scenarios;
 mod transfer;

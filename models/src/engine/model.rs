@@ -125,7 +125,7 @@ impl State {
             state.perform(action);
         }
         let State { member, copier, leader, .. } = state;
-        if copier.goal.is_some() || leader.is_some_and(|leader| member.applied < leader.mark()) {
+        if copier.goal.is_some() || leader.is_some_and(|leader| member.applied() < leader.mark()) {
             return Err(format!("without writes and faults the copy stays at {copier:?}"));
         }
         Ok(())
@@ -270,7 +270,7 @@ impl Model for EngineModel {
                 state.member.hides_row_under_two_layers()
             }),
             Property::sometimes("replays_after_checkpoint", |_, State { member, .. }: &State| {
-                member.mark > 0 && member.applied < member.end
+                member.mark > 0 && member.applied() < member.end
             }),
             Property::sometimes("late_flush_message", |_, state: &State| state.member.has_late_message()),
             Property::sometimes("old_store_is_behind", |_, state: &State| state.has_store(Fitness::Behind)),

@@ -1,6 +1,8 @@
 //! The tiny maps of the model, and the committed log that they are compared with.
 
-use dkv::raft::{EntryId, Index, Term};
+use dkv::codec::to_bytes;
+use dkv::kv::{Command, Delete, KeyRange, Op, Put};
+use dkv::raft::{Bytes, Entry, EntryId, Index, Payload, Term};
 
 /// The keys are `a`, `b` and `c`.
 pub(super) const KEYS: usize = 3;
@@ -42,6 +44,17 @@ impl Log {
 
     pub(super) fn last(&self) -> u8 {
         self.0.len() as u8
+    }
+
+    /// An entry as the state machine takes it. Its key and its value are one byte each.
+    pub(super) fn encoded(&self, index: u8) -> Entry<Bytes> {
+        let (key, value) = self.0[usize::from(index - 1)];
+        let key = Bytes::from(vec![key as u8]);
+        let op = match value {
+            Some(value) => Op::Put(Put::new(key, vec![value])),
+            None => Op::Del(Delete::new(KeyRange::One(key))),
+        };
+        Entry { id: entry(index), payload: Payload::Command(to_bytes(&Command::new(op)).into()) }
     }
 
     /// Adds the changes of the entries `after + 1..=to` to a layer.

@@ -15,7 +15,7 @@
 //! Everything here exists once per group. What a process has once is in [`Process`].
 
 mod acknowledgements;
-pub(crate) mod apply;
+mod apply;
 mod backlog;
 mod clock;
 mod copier;
@@ -33,7 +33,7 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use self::apply::{Applier, ServerStore, StoreChannels};
+use self::apply::{Applier, StoreChannels};
 use self::driver::{Channels, Driver, SAMPLE_INTERVAL};
 use self::flusher::Flusher;
 use self::guard::Guard;
@@ -50,22 +50,24 @@ use super::storage::corruption::REPLACE;
 use super::storage::disk::Disk;
 use super::storage::disk::any::AnyDisk;
 use super::storage::engine::copy::Source;
-use super::storage::engine::{Monitor, StoredEngine, Stores, Writer, report_reads_on_this_thread, start};
+use super::storage::engine::{
+    Monitor, SharedEngine, StoredEngine, Stores, Writer, report_reads_on_this_thread, start,
+};
 use super::storage::preallocator;
 use super::storage::pulse::{Pulse, Pulsing};
 use super::storage::snapshots::Snapshots;
 use super::storage::wal::{OpenError, Wal};
 use super::transport::GroupQueues;
 use super::transport::peers::Peers;
+use crate::apply::{ApplyLoop, replay};
 use crate::codec::recording::format::Start;
 use crate::handoff::{Sender, Watch, queue, watch};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
 use crate::host::{self, Host, Input, Output, ReplicaEffects, Thread};
-use crate::kv::View;
-use crate::machine::{Machine, Response};
 use crate::raft::{Bytes, Configuration, Durable, Limits, Node, SnapshotMeta};
 use crate::replica::{Replica, Rules};
+use crate::state_machine::{Response, StateMachine};
 
 /// How many client requests may wait for the event loop. More are refused.
 const WAITING_REQUESTS_MAX: usize = 1 << 14;
@@ -83,7 +85,7 @@ pub(crate) struct Restored<D: Disk, R> {
     durable: Durable<Bytes>,
     hint: AppliedHint<D::File>,
     stores: Arc<Stores>,
-    store: ServerStore,
+    store: StateMachine<SharedEngine>,
     writer: Option<Writer>,
     running: Running,
     roster: Roster,
@@ -146,19 +148,22 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         let (running, quota_bytes) = (Running(Arc::clone(&stores.monitor)), settings.quota_bytes);
         let restore = move || {
             let StoredEngine { engine, mut writer, .. } = start::open(&stores, &durable, quota_bytes)?;
-            let mut store = Machine::open(engine);
+            let mut store = StateMachine::open(engine);
             // Only a conversion replays more than fitted into memory before.
-            let configuration = apply::replay(&mut store, &durable, applied, |engine| match &mut writer {
+            let roster = replay(&mut store, &durable, applied, |engine| match &mut writer {
                 Some(writer) if engine.unflushed_bytes() >= 4 * stores.options.unflushed_bytes_max() => {
-                    stores.monitor.check_running().and_then(|()| writer.flush(engine, true))
+                    stores
+                        .monitor
+                        .check_running()
+                        .and_then(|()| writer.flush(engine, true))
+                        .map_err(ServerError::from)
                 }
                 _ => Ok(()),
             })?;
-            Ok::<_, ServerError>((stores, durable, store, writer, configuration))
+            Ok::<_, ServerError>((stores, durable, store, writer, roster))
         };
-        let (stores, durable, store, writer, configuration) =
+        let (stores, durable, store, writer, roster) =
             tokio::task::spawn_blocking(restore).await.map_err(|_| ServerError::WorkerEnded)??;
-        let roster = Roster { configuration, members: store.engine().members().clone() };
         let (id, applied) = (settings.identity.member, store.applied().index);
         let replica = Replica::restore(id, Limits::default(), settings.snapshots, &durable, applied);
         Ok(Restored { directory, wal, durable, hint, stores, store, writer, running, roster, replica })
@@ -259,22 +264,24 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         let (rosters, latest_roster) = watch(applied, roster.clone());
         let (files, jobs) = (apply_files, snapshots.clone());
         let metrics = Arc::clone(&process.metrics);
+        let apply_loop = ApplyLoop::new(store, roster.clone(), stores.options.flush_bytes());
         let applier = Applier {
-            store,
             stores,
             channels,
             hint,
-            roster: roster.clone(),
             files,
             views,
             rosters,
             jobs,
             report,
+            pulse: Arc::clone(&apply_pulse),
             metrics,
+            lease_count: apply_loop.machine().engine().lease_count(),
+            begun: None,
         };
         process.spawn("apply", move || {
-            report_reads_on_this_thread(Arc::clone(&apply_pulse));
-            applier.run(work, &apply_pulse)
+            report_reads_on_this_thread(apply_pulse);
+            applier.run(apply_loop, work)
         })?;
 
         let (call, calls) = queue(WAITING_REQUESTS_MAX);

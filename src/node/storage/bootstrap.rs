@@ -20,9 +20,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
+use crate::apply::replay;
 use crate::kv::View;
-use crate::machine::{Machine, Meta, Shipped, write_snapshot};
-use crate::node::group::apply;
+use crate::machine::{Meta, Shipped, write_snapshot};
+use crate::node::error::ServerError;
 use crate::node::runtime::random;
 use crate::node::storage::applied_hint;
 use crate::node::storage::contents::{Contents, contents, magic, remove_member_files};
@@ -33,6 +34,7 @@ use crate::node::storage::member_file::{self, Identity, Record};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
 use crate::node::storage::wal::{SEGMENT_MAGIC, Wal, inspect};
 use crate::raft::{Configuration, Durable, EntryId, HardState, NodeId, Payload, SnapshotMeta};
+use crate::state_machine::StateMachine;
 
 /// The subdirectory in which a recovery archives the old files.
 pub const BEFORE: &str = "before-recovery";
@@ -257,14 +259,14 @@ pub fn remains<D: Disk>(disk: &D) -> io::Result<Survivor> {
     let known = applied_hint::Found::read(disk);
     let (summary, durable) = inspect(disk, |_| ()).map_err(io::Error::other)?;
     let known = known.in_log(summary.log);
-    let mut store = Machine::open(start::inspect(disk, summary.log, &durable)?);
-    let mut configuration = apply::replay(&mut store, &durable, known, |_| Ok(()))?;
+    let mut store = StateMachine::<_>::open(start::inspect(disk, summary.log, &durable)?);
+    let mut configuration = replay(&mut store, &durable, known, |_| Ok::<_, ServerError>(()))?.configuration;
     let committed = store.applied();
     for entry in durable.entries.iter().filter(|entry| entry.id.index > committed.index) {
         if let Payload::Configuration(later) = &entry.payload {
             configuration.clone_from(later);
         }
-        apply::apply_entry(&mut store, entry).map_err(io::Error::other)?;
+        store.apply(entry).map_err(io::Error::other)?;
     }
     Ok(Survivor {
         identity,

@@ -5,14 +5,17 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
+use core::mem;
 
+use crate::auth;
 use crate::codec::to_bytes;
 use crate::geo::{self, Batch, Change, Command, Peer, Pull, Reply, Rules, State, Version};
 use crate::kv::{self, Delete, Key, KeyRange, Members, Put, View};
-use crate::machine::{self, Level, Machine, Table, Tables, members_digest};
+use crate::machine::{self, Level, Table, Tables, members_digest};
 use crate::raft::{Bytes, Entry, EntryId, Payload, Term};
 use crate::sim::group::IN_MEMORY;
 use crate::sim::isolation::Anomaly;
+use crate::state_machine::{RuleSet, StateMachine};
 
 /// The replicated prefix.
 pub const PREFIX: &str = "/";
@@ -50,7 +53,7 @@ fn require(holds: bool, name: &'static str, witness: impl FnOnce() -> String) ->
 /// A cluster's state machine, and the versions that it has ever held.
 #[derive(Clone, Debug, Default)]
 pub struct Region {
-    machine: Machine,
+    machine: StateMachine,
     held: BTreeSet<Change>,
 }
 
@@ -83,13 +86,16 @@ impl Region {
     #[must_use]
     pub fn raised() -> Region {
         let mut region = Region::default();
-        region.machine.apply(region.next_id(), &raise()).expect(IN_MEMORY);
+        region
+            .machine
+            .apply(&Entry { id: region.next_id(), payload: Payload::Command(raise()) })
+            .expect(IN_MEMORY);
         region
     }
 
     /// The state machine.
     #[must_use]
-    pub fn machine(&self) -> &Machine {
+    pub fn machine(&self) -> &StateMachine {
         &self.machine
     }
 
@@ -157,7 +163,7 @@ impl Region {
     pub fn restart(&mut self) {
         let EntryId { term, index } = self.next_id();
         let id = EntryId::new(Term(term.0 + 1), index);
-        self.machine.apply_entry(&Entry { id, payload: Payload::Noop }).expect(IN_MEMORY);
+        self.machine.apply(&Entry { id, payload: Payload::Noop }).expect(IN_MEMORY);
     }
 
     fn next_id(&self) -> EntryId {
@@ -181,7 +187,12 @@ impl Region {
         writes: &mut Writes,
     ) -> Result<Option<Reply>, Anomaly> {
         let before = self.versions();
-        let response = geo::apply_entry::<R, _, _>(&mut self.machine, entry).expect("the entry is valid");
+        // The rules belong to this call, so the engine is lent to a state machine that has them.
+        let engine = self.machine.engine_mut();
+        let mut machine =
+            StateMachine::<_, RuleSet<machine::Shipped, auth::Shipped, R>>::open(mem::take(engine));
+        let response = machine.apply(entry).expect("the entry is valid");
+        mem::swap(engine, machine.engine_mut());
         let reply = response.as_ref().and_then(Reply::of);
         for change in self.versions().difference(&before) {
             if let Some(Reply::Merged(_)) = reply {

@@ -9,15 +9,16 @@ use core::time::Duration;
 
 use super::events::{Events, live_keys};
 use super::leases::Leases;
-use super::server::{content, level_2_command, meta};
+use super::server::{Store, content, level_2_command, meta};
 use super::{Call, Situation};
 use crate::codec::crc32c;
 use crate::host::metadata::advertised_level;
 use crate::host::{Outcome, Reply, Ticket};
 use crate::kv::{Members, Revision, View};
-use crate::machine::{Command, Level, Machine, ReferenceEngine, Response, Rules};
+use crate::machine::{Command, Level, ReferenceEngine, Rules};
 use crate::raft::{Bytes, Configuration, Entry, Index, NodeId, Payload};
 use crate::replica::Failure;
+use crate::state_machine::Response;
 
 /// Something that must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -177,9 +178,9 @@ enum Fate {
 
 /// Everything that was applied, and everything that clients asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Checker<M> {
+pub(super) struct Checker<M: Rules> {
     /// The reference store, which applies each entry when the first member does.
-    reference: Machine<ReferenceEngine, M>,
+    reference: Store<ReferenceEngine, M>,
     /// The entries since the last [`trim`](Checker::trim), with the reference responses.
     log: Vec<(Entry<Bytes>, Option<Response>)>,
     /// By command. Each write has a value of its own.
@@ -200,7 +201,7 @@ impl<M: Rules> Checker<M> {
         self.reference.applied().index
     }
 
-    pub(super) fn reference(&self) -> &Machine<ReferenceEngine, M> {
+    pub(super) fn reference(&self) -> &Store<ReferenceEngine, M> {
         &self.reference
     }
 
@@ -233,7 +234,7 @@ impl<M: Rules> Checker<M> {
     fn advance(&mut self, entry: &Entry<Bytes>, configuration: &Configuration) -> Checked {
         let (before, revision) = (meta(&self.reference), self.reference.engine().position().revision);
         let keys = (before.level > Level::FIRST).then(|| live_keys(self.reference.engine()));
-        let expected = self.reference.apply_entry(entry).expect("simulated commands are valid");
+        let expected = self.reference.apply(entry).expect("simulated commands are valid");
         self.log.push((entry.clone(), expected));
         let (command, view) = (level_2_command(entry), self.reference.engine());
         if let Some(keys) = keys {

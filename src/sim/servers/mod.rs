@@ -1,5 +1,6 @@
-//! Deterministic simulation of whole servers: each runs the shipped [`Host`](crate::host::Host) and
-//! [`Admission`](crate::host::admission::Admission) over a simulated disk, network and clock.
+//! Deterministic simulation of whole servers: each runs the shipped [`Host`](crate::host::Host),
+//! [`ApplyLoop`](crate::apply::ApplyLoop) and [`Admission`](crate::host::admission::Admission) over a simulated disk,
+//! network and clock.
 //!
 //! The rest of [`sim`](super) checks Raft's invariants on bare replicas. This module checks what clients and operators
 //! see of a server. A [`Cluster`] carries out [`Action`]s and checks each [`Property`]; it draws no random numbers.

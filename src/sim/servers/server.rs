@@ -7,22 +7,24 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::checker::{Checked, Checker, Property, Violation};
+use super::checker::{Checker, Property, Violation};
 use super::repairs::Observer;
 use super::snapshots::SnapshotFaults;
 use super::{Release, Situation};
+use crate::apply::{ApplyLoop, Executor, Flushable};
 use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::codec::from_bytes;
+use crate::codec::kv::ApplyError;
 use crate::codec::packet::{open_snapshot_file, snapshot_file};
 use crate::host::admission::{Admission, Incarnation, LogPosition, Record};
-use crate::host::metadata::Roster;
 use crate::host::{ApplyWork, Host, Input, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork};
 use crate::machine::watch::{Message, Watchers};
-use crate::machine::{self, Command, Level, Machine, Meta, Snapshot, TableEngine};
-use crate::raft::{Bytes, Entry, EntryId, Index, NodeId, Payload, Raft};
+use crate::machine::{self, Command, Level, Meta, Snapshot, TableEngine};
+use crate::raft::{Bytes, Configuration, Entry, EntryId, NodeId, Payload, Raft, SnapshotMeta};
+use crate::state_machine::{Response, RuleSet, StateMachine};
 
-/// How many changes one step of the sweep removes. It is small, so that members are often in the middle of one.
-const SWEEP_CHANGES: usize = 2;
+/// The state machine of a simulated server, with the rules `M`.
+pub(super) type Store<E, M> = StateMachine<E, RuleSet<M>>;
 
 /// A thread of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,18 +70,17 @@ pub(super) enum SnapshotJob {
 
 /// What a crash loses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Process<E, H, M> {
+pub(super) struct Process<E, H, M: machine::Rules> {
     pub(super) host: Host<Raft, H>,
     pub(super) admission: Admission<H>,
     pub(super) incarnation: Incarnation,
     /// The position of the log at the start.
     pub(super) position: LogPosition,
     pub(super) clock: Duration,
-    pub(super) store: Machine<E, M>,
-    pub(super) roster: Roster,
+    pub(super) apply: ApplyLoop<E, RuleSet<M>>,
     pub(super) watchers: Watchers<M>,
     pub(super) has_watch_work: bool,
-    pub(super) apply: VecDeque<ApplyWork>,
+    pub(super) apply_work: VecDeque<ApplyWork>,
     pub(super) snapshots: VecDeque<SnapshotJob>,
     pub(super) reservation: Option<u64>,
     pub(super) is_disk_full: bool,
@@ -94,7 +95,7 @@ pub(super) struct Process<E, H, M> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Server<E, H, M> {
+pub(super) struct Server<E, H, M: machine::Rules> {
     pub(super) directory: Directory,
     /// The release of the latest start.
     pub(super) release: Release,
@@ -115,24 +116,25 @@ pub(super) struct Worked {
     pub(super) is_fatal: bool,
 }
 
-/// Replaces a store's content by the snapshot that ends at `last`.
-pub(super) fn load<E: TableEngine, M: machine::Rules>(
-    store: &mut Machine<E, M>,
+/// A copy of an empty engine, filled with the snapshot that ends at `last`.
+pub(super) fn load<E: Flushable, M: machine::Rules>(
+    empty: &E,
     disk: &Disk<Bytes>,
     id: NodeId,
     last: EntryId,
-) -> Checked {
+) -> Result<E, Violation> {
     let Some(file) = disk.snapshot(last) else {
         return Err(Property::SnapshotFiles.violated(format!("{id} needs snapshot {last}, which is gone")));
     };
     let (_, _, state) = open_snapshot_file(file).expect("simulated files are intact");
+    let mut store = Store::<E, M>::open(empty.clone());
     store
         .restore(Snapshot::from_bytes(state).expect("simulated files are intact"))
         .expect("the engine is in memory");
-    Ok(())
+    Ok(store.engine().clone())
 }
 
-pub(super) fn meta<E: TableEngine, M: machine::Rules>(store: &Machine<E, M>) -> Meta {
+pub(super) fn meta<E: TableEngine, M: machine::Rules>(store: &Store<E, M>) -> Meta {
     Meta::of(store.engine()).expect("the engine is in memory")
 }
 
@@ -143,23 +145,24 @@ pub(super) fn level_2_command(entry: &Entry<Bytes>) -> Option<Command> {
 }
 
 /// Whether a store holds rows that its latest compaction has made obsolete.
-pub(super) fn awaits_sweep<E: TableEngine + Clone, M: machine::Rules>(store: &Machine<E, M>) -> bool {
+pub(super) fn awaits_sweep<E: TableEngine + Clone, M: machine::Rules>(store: &Store<E, M>) -> bool {
     meta(store).compacted.is_some_and(|compacted| {
-        let mut swept = Machine::<E, M>::open(store.engine().clone());
+        let mut swept = Store::<E, M>::open(store.engine().clone());
         swept.sweep(compacted, 1).expect("the engine is in memory");
         swept.engine().usage() != store.engine().usage()
     })
 }
 
 /// A store's content in canonical bytes.
-pub(super) fn content<E: TableEngine, M: machine::Rules>(store: &Machine<E, M>) -> Vec<u8> {
+pub(super) fn content<E: TableEngine, M: machine::Rules>(store: &Store<E, M>) -> Vec<u8> {
     store.snapshot().expect("the engine is in memory")
 }
 
-impl<E: TableEngine, H: Rules, M: machine::Rules> Server<E, H, M> {
+impl<E: Flushable, H: Rules, M: machine::Rules> Server<E, H, M> {
     /// Prepares for a handshake of `peer`. The checks forget the same peers as the admission.
     pub(super) fn make_room_for(&mut self, peer: NodeId) {
-        let Some(Process { admission, roster, .. }) = &mut self.process else { return };
+        let Some(Process { admission, apply, .. }) = &mut self.process else { return };
+        let roster = apply.roster();
         admission.make_room_for(peer, roster);
         self.met.retain(|id, _| admission.record().others.contains_key(id) || !roster.has_lost(*id));
     }
@@ -175,15 +178,20 @@ impl<E: TableEngine, H: Rules, M: machine::Rules> Server<E, H, M> {
     pub(super) fn has_work(&self, worker: Worker) -> bool {
         self.process.as_ref().is_some_and(|process| match worker {
             Worker::Log => self.directory.disk.pending() > 0,
-            Worker::Apply => !process.apply.is_empty(),
+            Worker::Apply => !process.apply_work.is_empty(),
             Worker::Snapshots => !process.snapshots.is_empty(),
             Worker::Admission => process.reservation.is_some(),
             Worker::Watch => process.has_watch_work,
         })
     }
 
-    /// Lets a worker do its next piece of work. It must [have one](Server::has_work).
-    pub(super) fn work(&mut self, worker: Worker, checker: &mut Checker<M>) -> Result<Worked, Violation> {
+    /// Lets a worker do its next piece of work. It must [have one](Server::has_work). `empty` is an empty engine.
+    pub(super) fn work(
+        &mut self,
+        worker: Worker,
+        empty: &E,
+        checker: &mut Checker<M>,
+    ) -> Result<Worked, Violation> {
         let Server { directory, release, process: Some(process), .. } = self else {
             unreachable!("it has work")
         };
@@ -192,13 +200,24 @@ impl<E: TableEngine, H: Rules, M: machine::Rules> Server<E, H, M> {
         let report = match worker {
             Worker::Log => Some(ReplicaInput::Persisted(disk.sync::<FaithfulDisk>(usize::MAX) as u32)),
             Worker::Apply => {
-                let Some(inputs) = process.apply(disk, *release, checker)? else {
-                    checker.seen.push(Situation::OldReleaseStopped);
-                    return Ok(Worked { is_fatal: true, ..worked });
-                };
-                worked.inputs = inputs;
+                process.apply.push(process.apply_work.pop_front().expect("it has work"));
+                let (id, snapshots) = (process.host.replica().node().id(), &mut process.snapshots);
+                let (release, reports) = (*release, &mut worked.inputs);
+                match process.apply.run(&mut Applier {
+                    id,
+                    release,
+                    empty,
+                    disk,
+                    checker,
+                    snapshots,
+                    reports,
+                }) {
+                    Ok(wait) => assert_eq!(wait, None, "an engine in memory does not flush"),
+                    Err(End::Violated(violation)) => return Err(violation),
+                    Err(End::Unreadable) => return Ok(Worked { is_fatal: true, ..worked }),
+                }
                 process.has_watch_work |= process.watchers.count() > 0;
-                directory.applied = process.store.applied();
+                directory.applied = process.apply.machine().applied();
                 None
             }
             Worker::Snapshots => {
@@ -213,7 +232,8 @@ impl<E: TableEngine, H: Rules, M: machine::Rules> Server<E, H, M> {
                 None
             }
             Worker::Watch => {
-                let has_more = process.watchers.advance(process.store.engine(), &mut worked.messages);
+                let has_more =
+                    process.watchers.advance(process.apply.machine().engine(), &mut worked.messages);
                 process.has_watch_work = has_more.expect("the engine is in memory");
                 None
             }
@@ -223,65 +243,81 @@ impl<E: TableEngine, H: Rules, M: machine::Rules> Server<E, H, M> {
     }
 }
 
-impl<E: TableEngine, H: Rules, M: machine::Rules> Process<E, H, M> {
-    /// Does the next piece of apply work. Returns its reports, or `None` if the release cannot read it.
-    fn apply(
-        &mut self,
-        disk: &Disk<Bytes>,
-        release: Release,
-        checker: &mut Checker<M>,
-    ) -> Result<Option<Vec<Input>>, Violation> {
-        let (id, before) = (self.host.replica().node().id(), self.store.applied().index);
-        let (mut responses, mut configuration, mut swept) = (Vec::new(), None, None);
-        match self.apply.pop_front().expect("it has work") {
-            ApplyWork::Load(snapshot) => {
-                load(&mut self.store, disk, id, snapshot.last)?;
-                if meta(&self.store).level > release.max_level() {
-                    checker.meet_level_2(id)?;
-                    if release == Release::Old {
-                        return Ok(None);
-                    }
-                }
-                configuration = Some(snapshot.configuration);
-            }
-            ApplyWork::Sweep(compacted) => {
-                let is_complete =
-                    self.store.sweep(compacted, SWEEP_CHANGES).expect("the engine is in memory");
-                checker.seen.extend(is_complete.then_some(Situation::Sweep));
-                swept = Some(Input::Swept { is_complete });
-            }
-            ApplyWork::Entries { entries, wants_responses, snapshot } => {
-                for entry in entries {
-                    if release != Release::Latest && level_2_command(&entry).is_some() {
-                        checker.meet_level_2(id)?;
-                        if release == Release::Old {
-                            return Ok(None);
-                        }
-                    }
-                    let response = self.store.apply_entry(&entry).expect("simulated commands are valid");
-                    let current = configuration.as_deref().unwrap_or(&self.roster.configuration);
-                    checker.apply(id, (&entry, current), response.as_ref())?;
-                    responses
-                        .extend(response.filter(|_| wants_responses).map(|response| (entry.id, response)));
-                    if let Payload::Configuration(next) = entry.payload {
-                        configuration = Some(next);
-                    }
-                }
-                if let Some(members) = snapshot {
-                    let (last, state) = (self.store.applied(), content(&self.store));
-                    if meta(&self.store).level > Level::FIRST {
-                        checker.compare_snapshot(id, last.index, &state)?;
-                    }
-                    let file = snapshot_file(last, &members, &state);
-                    self.snapshots.push_back(SnapshotJob::Write(last, Bytes::from(file)));
-                }
-            }
+/// The executor of a simulated server's apply loop.
+struct Applier<'a, E, M: machine::Rules> {
+    id: NodeId,
+    release: Release,
+    empty: &'a E,
+    disk: &'a Disk<Bytes>,
+    checker: &'a mut Checker<M>,
+    snapshots: &'a mut VecDeque<SnapshotJob>,
+    reports: &'a mut Vec<Input>,
+}
+
+/// Why an apply loop ends.
+enum End {
+    Violated(Violation),
+    /// The server's release cannot read the entry or the snapshot.
+    Unreadable,
+}
+
+impl From<ApplyError> for End {
+    fn from(error: ApplyError) -> End {
+        End::Violated(Property::StateMachineSafety.violated(format!("a state machine failed: {error}")))
+    }
+}
+
+impl<E, M: machine::Rules> Applier<'_, E, M> {
+    fn meet_level_2(&mut self) -> Result<(), End> {
+        self.checker.meet_level_2(self.id).map_err(End::Violated)?;
+        if self.release == Release::Old {
+            self.checker.seen.push(Situation::OldReleaseStopped);
+            return Err(End::Unreadable);
         }
-        let last: Index = self.store.applied().index;
-        let has_new_roster = self.roster.update(configuration.as_deref(), self.store.engine().members());
-        let roster = has_new_roster.then(|| Input::Roster(self.roster.clone()));
-        let machine = self.store.take_report().expect("the engine is in memory").map(Input::Machine);
-        let applied = (last > before).then_some(Input::Report(ReplicaInput::Applied { last, responses }));
-        Ok(Some([roster, machine, applied, swept].into_iter().flatten().collect()))
+        Ok(())
+    }
+}
+
+impl<E: Flushable, M: machine::Rules> Executor<E> for Applier<'_, E, M> {
+    type Error = End;
+
+    fn observe(
+        &mut self,
+        entry: &Entry<Bytes>,
+        response: Option<&Response>,
+        _: &E,
+        configuration: &Configuration,
+    ) -> Result<(), End> {
+        if self.release != Release::Latest && level_2_command(entry).is_some() {
+            self.meet_level_2()?;
+        }
+        self.checker.apply(self.id, (entry, configuration), response).map_err(End::Violated)
+    }
+
+    fn load(&mut self, snapshot: &SnapshotMeta) -> Result<E, End> {
+        let engine = load::<E, M>(self.empty, self.disk, self.id, snapshot.last).map_err(End::Violated)?;
+        if Meta::of(&engine).expect("the engine is in memory").level > self.release.max_level() {
+            self.meet_level_2()?;
+        }
+        Ok(engine)
+    }
+
+    fn report(&mut self, reports: impl Iterator<Item = Input>) -> Result<(), End> {
+        self.reports.extend(reports);
+        let has_swept =
+            self.reports.iter().any(|report| matches!(report, Input::Swept { is_complete: true }));
+        self.checker.seen.extend(has_swept.then_some(Situation::Sweep));
+        Ok(())
+    }
+
+    fn write_snapshot(&mut self, view: E, configuration: Configuration) -> Result<(), End> {
+        let store = Store::<E, M>::open(view);
+        let (last, state) = (store.applied(), content(&store));
+        if meta(&store).level > Level::FIRST {
+            self.checker.compare_snapshot(self.id, last.index, &state).map_err(End::Violated)?;
+        }
+        self.snapshots
+            .push_back(SnapshotJob::Write(last, snapshot_file(last, &configuration, &state).into()));
+        Ok(())
     }
 }

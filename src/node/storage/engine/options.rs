@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::apply::BACKLOG_FLUSHES;
+
 /// Where a member keeps its keys. The members of one cluster may differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -93,6 +95,6 @@ impl Options {
 
     /// The size of the changes at which entries wait for the flush that is under way.
     pub(crate) fn unflushed_bytes_max(&self) -> u64 {
-        4 * self.flush_bytes()
+        BACKLOG_FLUSHES * self.flush_bytes()
     }
 }

@@ -12,6 +12,7 @@ use super::head::{Head, Replicated};
 use super::layer::{Layer, Space, stored_key};
 use super::maps::Previous;
 use super::store::Base;
+use crate::apply::Flushable;
 use crate::checkpoint::{FlushId, Overlay};
 use crate::kv::{
     Batch, Change, Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Rules, Sessions, Shipped,
@@ -43,7 +44,7 @@ pub(crate) struct ChangedKeys {
 }
 
 /// The changes since the previous flush, and the head after them.
-pub(crate) struct Flush {
+pub struct Flush {
     pub(super) layer: Layer,
     pub(super) head: Head,
 }
@@ -84,27 +85,12 @@ impl SharedEngine {
 
     /// The memory of the changes that no flush has taken yet.
     pub(crate) fn unflushed_bytes(&self) -> u64 {
-        if self.is_on_disk() { self.layers.active().size_bytes } else { 0 }
-    }
-
-    pub(crate) fn is_flushing(&self) -> bool {
-        self.layers.is_flushing()
+        self.backlog_bytes().unwrap_or(0)
     }
 
     /// Makes the next changes cheaper, once the latest view has replaced the one before. Returns memory to free.
     pub(crate) fn switch_maps(&mut self) -> Option<Box<Previous>> {
         self.layers.active_mut().maps.switch()
-    }
-
-    /// Begins a flush. See [`Overlay::freeze`].
-    pub(crate) fn freeze(&mut self, is_checkpoint: bool, durable: &mut Vec<EntryId>) -> Flush {
-        let checkpoint = is_checkpoint.then_some(self.position().applied);
-        Flush { layer: self.layers.freeze(checkpoint, durable), head: self.head.clone() }
-    }
-
-    /// Ends a flush. See [`Overlay::flushed`].
-    pub(crate) fn flushed(&mut self, (base, id): (Base, FlushId), durable: &mut Vec<EntryId>) {
-        self.layers.flushed(base, id, durable);
     }
 
     /// The same store without member metadata, links to other clusters, and valid tokens.
@@ -385,6 +371,28 @@ impl TableEngine for SharedEngine {
             self.set(Space::Table(table), key, row)?;
         }
         self.commit(batch)
+    }
+}
+
+impl Flushable for SharedEngine {
+    type Flush = Flush;
+    type Base = (Base, FlushId);
+
+    fn backlog_bytes(&self) -> Option<u64> {
+        self.is_on_disk().then(|| self.layers.active().size_bytes)
+    }
+
+    fn is_flushing(&self) -> bool {
+        self.layers.is_flushing()
+    }
+
+    fn freeze(&mut self, is_checkpoint: bool, durable: &mut Vec<EntryId>) -> Flush {
+        let checkpoint = is_checkpoint.then_some(self.position().applied);
+        Flush { layer: self.layers.freeze(checkpoint, durable), head: self.head.clone() }
+    }
+
+    fn flushed(&mut self, (base, id): (Base, FlushId), durable: &mut Vec<EntryId>) {
+        self.layers.flushed(base, id, durable);
     }
 }
 

@@ -162,7 +162,7 @@ pub(crate) fn forbid_reads_on_this_thread() {
 
 /// An immutable view of a store. It keeps the store open.
 #[derive(Clone)]
-pub(crate) struct Base(Arc<(Box<dyn TreeView>, Arc<Store>)>);
+pub struct Base(Arc<(Box<dyn TreeView>, Arc<Store>)>);
 
 impl Base {
     fn view(&self) -> &dyn TreeView {

@@ -12,6 +12,7 @@ use super::head::{Head, Origin};
 use super::shared::{Flush, SharedEngine};
 use super::store::{Base, Store, Write, writes_before};
 use super::stores::Stores;
+use crate::apply::Flushable;
 use crate::checkpoint::FlushId;
 use crate::machine::Counts;
 use crate::node::runtime::random;

@@ -8,20 +8,22 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Cluster, Settings};
+use crate::apply::{ApplyLoop, Flushable, replay};
 use crate::cluster::disk::{Disk, FaithfulDisk};
+use crate::codec::kv::ApplyError;
 use crate::codec::to_bytes;
 use crate::host::admission::{Admission, Answer, Claim, Identity, Incarnation, LogPosition, Record, Refusal};
-use crate::host::metadata::{Metadata, Roster};
+use crate::host::metadata::Metadata;
 use crate::host::{Config, Host, Input, Output, Packet, Rules, SavedTimers};
 use crate::kv::{Command, Op};
 use crate::machine::watch::Watchers;
-use crate::machine::{self, Level, Machine, TableEngine};
+use crate::machine::{self, Level};
 use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, RequestId};
 use crate::replica::{Forward, Replica};
 use crate::sim::servers::action::region_name;
 use crate::sim::servers::checker::{Checker, Property, Violation};
 use crate::sim::servers::repairs::Observer;
-use crate::sim::servers::server::{Directory, Process, Server, level_2_command, load, meta};
+use crate::sim::servers::server::{Directory, Process, Server, Store, level_2_command, load, meta};
 use crate::sim::servers::snapshots::SnapshotFaults;
 use crate::sim::servers::{Action, Release, Situation};
 
@@ -42,7 +44,7 @@ fn new_directory(id: NodeId, number: u64, log: Durable<Bytes>) -> Directory {
     }
 }
 
-impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// Starts the initial members. `engine` is empty, and `seed` gives each member its random number.
     #[must_use]
     pub fn new(settings: Settings, engine: E, seed: u64) -> Self {
@@ -84,17 +86,17 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         });
         let (mut directory, previous) = (server.directory.clone(), server.release);
         let durable = directory.disk.synced();
-        let mut store = Machine::open(self.engine.clone());
-        if durable.snapshot.last != EntryId::ZERO {
-            load(&mut store, &directory.disk, id, durable.snapshot.last)?;
-        }
+        let mut store = Store::<E, M>::open(match durable.snapshot.last {
+            EntryId::ZERO => self.engine.clone(),
+            last => load::<E, M>(&self.engine, &directory.disk, id, last)?,
+        });
         let is_old = release == Release::Old;
-        for entry in durable.committed_up_to(directory.applied) {
-            if is_old && level_2_command(entry).is_some() {
-                return Ok(false);
-            }
-            store.apply_entry(entry).expect("simulated commands are valid");
+        if is_old && durable.committed_up_to(directory.applied).any(|entry| level_2_command(entry).is_some())
+        {
+            return Ok(false);
         }
+        let roster = replay(&mut store, durable, directory.applied, |_| Ok::<_, ApplyError>(()))
+            .expect("simulated commands are valid");
         if is_old && meta(&store).level > Level::FIRST {
             return Ok(false);
         }
@@ -108,8 +110,6 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         }
         admission.confirm();
         directory.record = admission.record().clone();
-        let configuration = durable.configuration_after(directory.applied).clone();
-        let roster = Roster { configuration, members: store.engine().members().clone() };
         let Settings { timeouts, limits, snapshots, ids_per_generation, retention, .. } = *self.settings;
         let replica = if is_initial && directory.runs == 0 {
             Replica::bootstrap(id, limits, snapshots, durable)
@@ -140,11 +140,10 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             incarnation,
             position,
             clock: Duration::ZERO,
-            store,
-            roster,
+            apply: ApplyLoop::new(store, roster, u64::MAX),
             watchers: Watchers::default(),
             has_watch_work: false,
-            apply: VecDeque::new(),
+            apply_work: VecDeque::new(),
             snapshots: VecDeque::new(),
             reservation: None,
             is_disk_full: false,
@@ -176,7 +175,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// The running peers that `id` can exchange a handshake with.
     fn reachable_peers(&self, id: NodeId) -> Vec<NodeId> {
         let is_linked = |peer| !self.cuts.contains(&(id, peer)) && !self.cuts.contains(&(peer, id));
-        let is_member = |peer| self.process(peer).is_some_and(|process| !process.roster.has_lost(id));
+        let is_member = |peer| self.process(peer).is_some_and(|process| !process.apply.roster().has_lost(id));
         self.members().filter(|peer| *peer != id && is_linked(*peer) && is_member(*peer)).collect()
     }
 
@@ -225,9 +224,10 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// Lets `id` exchange handshakes with a stranger in the place of each peer in turn. The strangers have met all
     /// members of their own cluster. Each is tried as this release and as 0.1.0, and with `id` removed there.
     pub(super) fn cross_addresses(&mut self, id: NodeId) -> Result<bool, Violation> {
-        let Some(Process { admission, incarnation, position, roster, .. }) = self.process(id) else {
+        let Some(Process { admission, incarnation, position, apply, .. }) = self.process(id) else {
             return Ok(false);
         };
+        let roster = apply.roster();
         let foreign = Incarnation { directory: 3, generation: 1, token: 1 };
         let (claim, voters) = (admission.claim(*incarnation, *position), &roster.configuration.voters);
         for peer in roster.configuration.members().filter(|peer| *peer != id) {
@@ -259,7 +259,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// Makes sure that this run of `from` has a connection to `to`. Returns whether it has one.
     pub(super) fn connect(&mut self, from: NodeId, run: u64, to: NodeId) -> Result<bool, Violation> {
         let receiver = self.process(to).expect("it runs");
-        if receiver.roster.has_lost(from) {
+        if receiver.apply.roster().has_lost(from) {
             self.retire(from);
             return Ok(false);
         }

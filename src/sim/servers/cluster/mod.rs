@@ -18,13 +18,14 @@ use self::watches::Watch;
 use super::checker::{Checked, Checker, Property, Violation};
 use super::server::{Process, Server, SnapshotJob, Worker, awaits_sweep, content, level_2_command, meta};
 use super::{Action, Call, Release, Situation, WatchClient};
+use crate::apply::Flushable;
 use crate::cluster::disk::FaithfulDisk;
 use crate::cluster::links::Link;
 use crate::host::admission::LogPosition;
 use crate::host::{Effect, Host, Input, Outcome, Packet, Request, Retention, Rules, Ticket, Timeouts};
 use crate::kv::LeaseId;
 use crate::machine::watch::StreamId;
-use crate::machine::{self, Command, Level, TableEngine};
+use crate::machine::{self, Command, Level};
 use crate::raft::{
     Bytes, Configuration, Index, Limits, MemberChange, NodeId, Payload, Raft, RequestId, Write,
 };
@@ -106,7 +107,7 @@ type Message = (u64, Body);
 
 /// Servers, their network, and the checks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Cluster<E, H, M = machine::Shipped> {
+pub struct Cluster<E, H, M: machine::Rules = machine::Shipped> {
     settings: Arc<Settings>,
     /// An empty engine, cloned at each start.
     engine: E,
@@ -131,7 +132,7 @@ pub struct Cluster<E, H, M = machine::Shipped> {
     violation: Option<Violation>,
 }
 
-impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// The first property that did not hold. After that no action does anything.
     #[must_use]
     pub fn violation(&self) -> Option<&Violation> {
@@ -367,14 +368,14 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         let Some(server) = self.servers.get_mut(&id).filter(|server| server.has_work(worker)) else {
             return Ok(false);
         };
-        let worked = Arc::make_mut(server).work(worker, &mut self.checker)?;
+        let worked = Arc::make_mut(server).work(worker, &self.engine, &mut self.checker)?;
         if worked.is_fatal {
             return Ok(self.crash(id, usize::MAX));
         }
         self.send_to_watches(id, worked.messages);
         worked.packet.into_iter().for_each(|packet| self.send_packet(packet));
         worked.inputs.into_iter().try_for_each(|input| self.step(id, input))?;
-        if self.process(id).is_some_and(|process| process.roster.has_lost(id)) {
+        if self.process(id).is_some_and(|process| process.apply.roster().has_lost(id)) {
             self.retire(id);
         }
         Ok(true)
@@ -429,7 +430,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
                     change.map_or(Ok(()), |(previous, next)| self.check_removals(id, &previous, &next))?;
                 }
                 Effect::Send(packet) => self.send_packet(packet),
-                Effect::Apply(work) => process.apply.push_back(work),
+                Effect::Apply(work) => process.apply_work.push_back(work),
                 Effect::Snapshot(work) => process.snapshots.push_back(SnapshotJob::Host(work)),
                 Effect::Stalled(..) => {}
                 Effect::MovingLeader(to) => self.check_leader_move(id, to)?,
@@ -457,7 +458,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
                     Some((to, run, request)) => self.send((id, to), Body::Changed(run, request, outcome)),
                     None if ticket & UNCHECKED != 0 => {}
                     None => {
-                        self.checker.reply(ticket, &outcome, process.store.applied().index)?;
+                        self.checker.reply(ticket, &outcome, process.apply.machine().applied().index)?;
                         self.replies.push((ticket, outcome));
                     }
                 },
@@ -476,7 +477,8 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         let is_upgraded =
             leader.configuration().members().all(|id| self.release_at(id) == Some(Release::Latest));
         self.configured().find_map(|id| {
-            let Process { host, store, .. } = self.process(id)?;
+            let Process { host, apply, .. } = self.process(id)?;
+            let store = apply.machine();
             let (node, applied) = (host.replica().node(), store.applied().index);
             if node.leader() != Some(leader.id()) || applied != leader.log().last().index {
                 return Some(format!("{id} is behind: {node}; the leader is {leader}"));
@@ -503,7 +505,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         let expected = content(self.checker.reference());
         let checked = self.configured().try_for_each(|id| {
             let (disk, store) =
-                (&self.servers[&id].directory.disk, &self.process(id).expect("it runs").store);
+                (&self.servers[&id].directory.disk, self.process(id).expect("it runs").apply.machine());
             Property::StateMachineSafety.require(content(store) == expected, || {
                 format!("the store of {id} differs from the reference store")
             })?;
@@ -541,7 +543,7 @@ fn appended_change<H: Rules>(
 }
 
 /// Checks the entries that a leader appends of its own accord.
-fn check_write<E, H: Rules, M>(
+fn check_write<E, H: Rules, M: machine::Rules>(
     process: &Process<E, H, M>,
     write: &Write<Bytes>,
     election: Duration,

@@ -5,14 +5,15 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::Cluster;
+use crate::apply::Flushable;
 use crate::host::Rules;
 use crate::host::admission::LogPosition;
-use crate::machine::{self, TableEngine};
+use crate::machine;
 use crate::raft::{Configuration, NodeId};
 use crate::sim::servers::checker::{Checked, Property};
 use crate::sim::servers::{Interval, Situation};
 
-impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// The number of a member's region, if the cluster has regions.
     pub(in crate::sim::servers) fn region(&self, id: NodeId) -> Option<u64> {
         id.0.checked_rem(self.settings.regions)
@@ -31,7 +32,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         let last = self.servers.get(&to).map(|server| LogPosition::by(server.directory.disk.synced()).last);
         let process = self.process_mut(leader).expect("it runs");
         let is_fit = process.observer.preference().is_some_and(|(region, committed)| {
-            process.roster.region(to).as_deref() == Some(region.as_str())
+            process.apply.roster().region(to).as_deref() == Some(region.as_str())
                 && last.is_none_or(|last| last >= committed)
         });
         Property::LeaderMoveTarget.require(is_fit, || {
@@ -51,7 +52,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         previous: &Configuration,
         next: &Configuration,
     ) -> Checked {
-        let roster = &self.process(leader).expect("it runs").roster;
+        let roster = self.process(leader).expect("it runs").apply.roster();
         next.voters.iter().filter_map(|id| roster.region(*id)).try_for_each(|lost| {
             let survives = |voters: &BTreeSet<NodeId>| {
                 voters.iter().filter(|id| roster.region(**id).as_ref() != Some(&lost)).count()

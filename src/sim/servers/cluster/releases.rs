@@ -3,21 +3,22 @@
 use alloc::vec::Vec;
 
 use super::{Cluster, UNCHECKED};
+use crate::apply::Flushable;
 use crate::codec::to_bytes;
 use crate::host::metadata::advertised_level;
 use crate::host::{Input, Request, Rules};
 use crate::kv::{Command, MemberNote, Op};
-use crate::machine::{self, Level, TableEngine};
+use crate::machine::{self, Level};
 use crate::raft::{Bytes, Index, NodeId};
 use crate::sim::servers::Release;
 use crate::sim::servers::checker::Checked;
 use crate::sim::servers::server::meta;
 
-impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// The level that a running member has applied.
     #[must_use]
     pub fn level_at(&self, id: NodeId) -> Option<Level> {
-        self.process(id).map(|process| meta(&process.store).level)
+        self.process(id).map(|process| meta(process.apply.machine()).level)
     }
 
     /// The release that a member runs.
@@ -32,7 +33,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
 
     /// Rewrites the metadata of the initial members without their levels, as release 0.1.0 does at each start.
     pub(super) fn drop_advertisements(&mut self, id: NodeId) -> Checked {
-        let roster = &self.process(id).expect("it runs").roster;
+        let roster = self.process(id).expect("it runs").apply.roster();
         let edits = self.initial_members().filter_map(|member| {
             let (known, note) = (roster.members.get(member)?.clone(), roster.note(member)?.to_bytes());
             let edit = (known != note).then_some(MemberNote { member, known: Some(known), note })?;
@@ -47,8 +48,12 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     pub(super) fn note_raise(&mut self, leader: NodeId, index: Index) {
         let process = self.process(leader).expect("it runs");
         let is_unready = |id: &NodeId| {
-            let has_advertised =
-                process.roster.members.get(*id).is_some_and(|note| advertised_level(note) >= Level::HISTORY);
+            let has_advertised = process
+                .apply
+                .roster()
+                .members
+                .get(*id)
+                .is_some_and(|note| advertised_level(note) >= Level::HISTORY);
             let is_connected_at_level_1 =
                 self.release_at(*id).is_some_and(|release| release != Release::Latest)
                     && process.connections.contains(&(*id, self.servers[id].directory.runs));

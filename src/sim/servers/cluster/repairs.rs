@@ -4,9 +4,10 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 
 use super::Cluster;
+use crate::apply::Flushable;
 use crate::host::admission::LogPosition;
 use crate::host::{Input, Rules};
-use crate::machine::{self, TableEngine};
+use crate::machine;
 use crate::raft::{Configuration, NodeId};
 use crate::sim::servers::Situation;
 use crate::sim::servers::checker::{Checked, Property, Violation};
@@ -16,7 +17,7 @@ fn toggled(mut set: BTreeSet<NodeId>, id: NodeId, is_in: bool) -> Option<BTreeSe
     if is_in { set.insert(id) } else { set.remove(&id) }.then_some(set)
 }
 
-impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// The members that gossip reports as dead to a member.
     #[must_use]
     pub fn hints(&self, at: NodeId) -> BTreeSet<NodeId> {
@@ -25,7 +26,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
 
     /// Whether a running member has applied that it is a spare.
     pub(in crate::sim::servers) fn is_spare(&self, id: NodeId) -> bool {
-        self.process(id).is_some_and(|process| process.roster.is_spare(id))
+        self.process(id).is_some_and(|process| process.apply.roster().is_spare(id))
     }
 
     pub(super) fn hint(&mut self, at: NodeId, id: NodeId, is_dead: bool) -> Result<bool, Violation> {

@@ -4,10 +4,11 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::Cluster;
+use crate::apply::Flushable;
 use crate::host::Rules;
 use crate::kv::{KeyRange, Revision, View};
 use crate::machine::watch::{Body, Create, Message, StreamId};
-use crate::machine::{self, Event, Level, TableEngine};
+use crate::machine::{self, Event, Level};
 use crate::raft::NodeId;
 use crate::sim::servers::checker::{Checked, Checker, Property, Violation};
 use crate::sim::servers::server::meta;
@@ -79,7 +80,7 @@ impl Watch {
     }
 }
 
-impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// The member that a client has a stream to.
     pub(in crate::sim::servers) fn watched_member(&self, client: WatchClient) -> Option<NodeId> {
         self.watches.get(&client)?.stream.map(|(at, _)| at)
@@ -109,7 +110,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         (watch.stream, watch.unread) = (Some((at, stream)), Vec::new());
         let process = self.process_mut(at).expect("it has a level");
         process.watchers.open(stream, CREDIT_BYTES);
-        let view = (process.store.engine(), Revision::FIRST);
+        let view = (process.apply.machine().engine(), Revision::FIRST);
         process.watchers.create(stream, create, view, &mut watch.unread).expect("the engine is in memory");
         process.has_watch_work = true;
         self.watches.insert(client, watch);
@@ -157,7 +158,7 @@ impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             return false;
         };
         let (process, mut messages) = (self.process_mut(at).expect("a crash ends the streams"), Vec::new());
-        process.watchers.request_progress(stream, process.store.engine());
+        process.watchers.request_progress(stream, process.apply.machine().engine());
         process.watchers.notify_progress(&mut messages);
         process.has_watch_work = true;
         self.send_to_watches(at, messages);

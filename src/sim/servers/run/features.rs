@@ -5,9 +5,10 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{OPEN_REQUESTS_MAX, Run, TIMEOUTS};
+use crate::apply::Flushable;
 use crate::host::{Keep, Retention, Rules};
 use crate::kv::LeaseId;
-use crate::machine::{self, Level, TICK, TableEngine};
+use crate::machine::{self, Level, TICK};
 use crate::raft::NodeId;
 use crate::random::Random;
 use crate::sim::servers::{Action, Call, Property, Release, Settings, Situation, WatchClient};
@@ -71,7 +72,7 @@ pub(super) fn draw_settings(random: &mut Random, settings: &mut Settings) {
     };
 }
 
-impl<E: TableEngine + Clone, H: Rules, M: machine::Rules> Run<E, H, M> {
+impl<E: Flushable, H: Rules, M: machine::Rules> Run<E, H, M> {
     pub(super) fn use_feature(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let Some(id) = self.pick(&members) else { return };

@@ -1,0 +1,89 @@
+//! What the [apply loop](super) needs of its executor and of its engine.
+
+use alloc::vec::Vec;
+use core::convert::Infallible;
+
+use crate::codec::kv::ApplyError;
+use crate::host::Input;
+use crate::host::metadata::Roster;
+use crate::kv::EngineError;
+use crate::machine::{ReferenceEngine, TableEngine};
+use crate::raft::{Bytes, Configuration, Entry, EntryId, SnapshotMeta};
+use crate::state_machine::Response;
+
+/// Carries out the effects of an apply loop over engine `E`, in the order of the calls. The default bodies suit a
+/// simulated member in memory.
+pub trait Executor<E: Flushable> {
+    /// Why the member stops.
+    type Error: From<ApplyError>;
+
+    /// Sees each entry right after it was applied under this configuration, for metrics and checks.
+    fn observe(
+        &mut self,
+        _: &Entry<Bytes>,
+        _: Option<&Response>,
+        _: &E,
+        _: &Configuration,
+    ) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
+    /// Calls `sweep` with a number of changes to remove, for as long as entries may wait. Returns the last result. The
+    /// default removes so few that members are often in the middle of a sweep.
+    fn pace_sweep(
+        &mut self,
+        mut sweep: impl FnMut(usize) -> Result<bool, EngineError>,
+    ) -> Result<bool, EngineError> {
+        sweep(2)
+    }
+
+    /// Begins to write changes to the store. Once they are durable, the new base goes to
+    /// [`ApplyLoop::flushed`](super::ApplyLoop::flushed).
+    fn flush(&mut self, _: E::Flush) -> Result<(), Self::Error> {
+        unreachable!("an engine in memory does not flush")
+    }
+
+    /// Opens an engine with the content of a snapshot file, or of the copy at a checkpoint. Later flushes go to its store.
+    fn load(&mut self, snapshot: &SnapshotMeta) -> Result<E, Self::Error>;
+
+    /// Shows readers the roster if it has changed, and then a view of the engine.
+    fn publish(&mut self, _: Option<&Roster>, _: &E) {}
+
+    /// Passes the reports of one batch to the host.
+    fn report(&mut self, reports: impl Iterator<Item = Input>) -> Result<(), Self::Error>;
+
+    /// Begins to write a snapshot file. Its writer reports to the host.
+    fn write_snapshot(&mut self, view: E, configuration: Configuration) -> Result<(), Self::Error>;
+}
+
+/// An engine that may be an [`Overlay`](crate::checkpoint::Overlay) over a store on disk. A clone is a view. The default
+/// bodies suit an engine that is always in memory.
+pub trait Flushable: TableEngine + Clone {
+    /// The changes that one flush writes.
+    type Flush;
+    /// The store after a flush.
+    type Base;
+
+    /// The memory of the changes that no flush has taken yet, or `None` if the engine is in memory.
+    fn backlog_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether a flush is under way.
+    fn is_flushing(&self) -> bool {
+        false
+    }
+
+    /// Begins a flush. See [`Overlay::freeze`](crate::checkpoint::Overlay::freeze).
+    fn freeze(&mut self, _is_checkpoint: bool, _durable: &mut Vec<EntryId>) -> Self::Flush {
+        unreachable!("an engine in memory does not flush")
+    }
+
+    /// Ends a flush. See [`Overlay::flushed`](crate::checkpoint::Overlay::flushed).
+    fn flushed(&mut self, _: Self::Base, _durable: &mut Vec<EntryId>) {}
+}
+
+impl Flushable for ReferenceEngine {
+    type Flush = Infallible;
+    type Base = Infallible;
+}

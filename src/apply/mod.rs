@@ -1,0 +1,305 @@
+//! The apply loop, which carries out a [host](crate::host)'s [`ApplyWork`] on the [`StateMachine`].
+//!
+//! An [`ApplyLoop`] applies entries, installs snapshots and sweeps compacted history. It decides when an engine on disk
+//! flushes, whether a snapshot is a file or a [checkpoint](crate::checkpoint), and in which order the results become
+//! known. It has no clock, thread or file. Its effects go to an [`Executor`], which is a server's `apply` thread, a
+//! simulated server or a model.
+//!
+//! ```text
+//! push(work), flushed(base) ──► run ──► flushes and loads, as they fall due
+//!                                 └───► at the end of the batch: roster, view, reports, snapshot files
+//! ```
+//!
+//! All queued work forms one *batch*, which costs one view and one wake-up of the host. If the batch must wait for a
+//! flush, [`run`](ApplyLoop::run) returns, and the next call resumes it.
+//!
+//! # Invariants
+//!
+//! * The roster and the view are published before their entries are reported. A client that is told of an applied entry
+//!   therefore finds it in both.
+//! * The host learns of the roster and of the state machine's report before it learns of the work that changed them.
+//! * The host learns that entries are applied before it learns of a snapshot or checkpoint that holds them.
+//! * A batch that fails publishes and reports nothing.
+//! * No entry is applied while the changes behind a running flush exceed [`BACKLOG_FLUSHES`] times the size of a flush.
+//! * A snapshot never takes the state back, and never replaces an engine that is still flushing.
+
+mod executor;
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::mem;
+
+pub use self::executor::{Executor, Flushable};
+use crate::codec::kv::ApplyError;
+use crate::host::metadata::Roster;
+use crate::host::{ApplyWork, Input, ReplicaInput};
+use crate::kv::Revision;
+use crate::machine::{Level, Meta};
+use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, Index, Payload, SnapshotMeta};
+use crate::state_machine::{Response, Rules, Shipped, StateMachine};
+
+/// While a flush is under way, changes may collect up to this multiple of the size at which a flush begins.
+pub const BACKLOG_FLUSHES: u64 = 4;
+
+/// The host learns of the store's size whenever that crosses a multiple of this.
+const SIZE_STEP_BYTES: u64 = 1 << 20;
+
+/// Why a batch cannot go on until the flushes that are under way have ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Wait {
+    /// Too many changes have collected in memory.
+    Backlog,
+    /// A snapshot is about to replace the engine.
+    Load,
+}
+
+/// A state machine with its queue of work. It must not be used after an error.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ApplyLoop<E, R: Rules = Shipped> {
+    machine: StateMachine<E, R>,
+    roster: Roster,
+    flush_bytes: u64,
+    /// The size of the store after the previous batch, in multiples of [`SIZE_STEP_BYTES`].
+    size_steps: u64,
+    queue: VecDeque<ApplyWork>,
+    /// How many entries of the first item in the queue are applied, and their responses.
+    applied_count: usize,
+    responses: Vec<(EntryId, Response)>,
+    /// The remaining fields hold the results of the batch until its view is published.
+    has_new_configuration: bool,
+    finished: Vec<Finished>,
+    checkpoints: Vec<EntryId>,
+    snapshots: Vec<(E, Configuration)>,
+}
+
+/// An item of work that is done and not reported yet.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Finished {
+    Applied { last: Index, responses: Vec<(EntryId, Response)> },
+    Swept { is_complete: bool },
+}
+
+/// Applies the entries up to `committed` that a restored state machine lacks, and returns its roster.
+///
+/// # Errors
+/// An entry cannot be applied, or `after_each` failed.
+pub fn replay<E: Flushable, R: Rules, Error: From<ApplyError>>(
+    machine: &mut StateMachine<E, R>,
+    log: &Durable<Bytes>,
+    committed: EntryId,
+    mut after_each: impl FnMut(&mut E) -> Result<(), Error>,
+) -> Result<Roster, Error> {
+    let stored = machine.applied();
+    for entry in log.committed_up_to(committed).filter(|entry| entry.id.index > stored.index) {
+        machine.apply(entry)?;
+        after_each(machine.engine_mut())?;
+    }
+    let configuration = log.configuration_after(machine.applied()).clone();
+    Ok(Roster { configuration, members: machine.engine().members().clone() })
+}
+
+impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
+    /// A loop without work. An engine on disk begins a flush when its changes reach `flush_bytes`.
+    #[must_use]
+    pub fn new(machine: StateMachine<E, R>, roster: Roster, flush_bytes: u64) -> Self {
+        ApplyLoop {
+            size_steps: machine.engine().usage().total_bytes() / SIZE_STEP_BYTES,
+            machine,
+            roster,
+            flush_bytes,
+            queue: VecDeque::new(),
+            applied_count: 0,
+            responses: Vec::new(),
+            has_new_configuration: false,
+            finished: Vec::new(),
+            checkpoints: Vec::new(),
+            snapshots: Vec::new(),
+        }
+    }
+
+    /// The state machine. While a batch waits, it is ahead of the published view.
+    #[must_use]
+    pub fn machine(&self) -> &StateMachine<E, R> {
+        &self.machine
+    }
+
+    /// The engine, for work that changes none of its content.
+    pub fn engine_mut(&mut self) -> &mut E {
+        self.machine.engine_mut()
+    }
+
+    /// The members, as far as their changes are applied.
+    #[must_use]
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    /// Adds work to the batch.
+    pub fn push(&mut self, work: ApplyWork) {
+        self.queue.push_back(work);
+    }
+
+    /// Takes the store after a durable flush. The batch reports the checkpoints that this completes.
+    pub fn flushed(&mut self, base: E::Base) {
+        self.machine.engine_mut().flushed(base, &mut self.checkpoints);
+    }
+
+    /// Does all queued work, and then publishes and reports it. After a [`Wait`], the executor must pass in a
+    /// [flush](Self::flushed) and call this again.
+    ///
+    /// # Errors
+    /// An entry or a snapshot cannot be applied, or the executor failed. The member must stop, since it may skip neither.
+    pub fn run<X: Executor<E>>(&mut self, executor: &mut X) -> Result<Option<Wait>, X::Error> {
+        while self.make_room(executor)? {
+            let Some(work) = self.queue.pop_front() else {
+                return self.finish_batch(executor).map(|()| None);
+            };
+            let wait = match &work {
+                ApplyWork::Entries { entries, wants_responses, snapshot } => {
+                    self.apply(entries, *wants_responses, snapshot.as_ref(), executor)?
+                }
+                ApplyWork::Load(snapshot) => self.load(snapshot, executor)?,
+                ApplyWork::Sweep(compacted) => self.sweep(*compacted, executor).map(|()| None)?,
+            };
+            if wait.is_some() {
+                self.queue.push_front(work);
+                return Ok(wait);
+            }
+        }
+        Ok(Some(Wait::Backlog))
+    }
+
+    fn apply<X: Executor<E>>(
+        &mut self,
+        entries: &[Entry<Bytes>],
+        wants_responses: bool,
+        snapshot: Option<&Configuration>,
+        executor: &mut X,
+    ) -> Result<Option<Wait>, X::Error> {
+        for entry in &entries[self.applied_count..] {
+            let response = self.machine.apply(entry)?;
+            executor.observe(entry, response.as_ref(), self.machine.engine(), &self.roster.configuration)?;
+            self.applied_count += 1;
+            self.responses.extend(response.filter(|_| wants_responses).map(|response| (entry.id, response)));
+            if let Payload::Configuration(next) = &entry.payload {
+                self.set_configuration(next);
+            }
+            if !self.make_room(executor)? {
+                return Ok(Some(Wait::Backlog));
+            }
+        }
+        self.applied_count = 0;
+        if let Some(last) = entries.last() {
+            assert_eq!(last.id, self.machine.applied(), "only applied entries are reported");
+            let responses = mem::take(&mut self.responses);
+            self.finished.push(Finished::Applied { last: last.id.index, responses });
+        }
+        if let Some(configuration) = snapshot {
+            self.take_snapshot(configuration, executor)?;
+        }
+        Ok(None)
+    }
+
+    /// Replaces the state machine by a snapshot that the durable log names.
+    fn load<X: Executor<E>>(
+        &mut self,
+        snapshot: &SnapshotMeta,
+        executor: &mut X,
+    ) -> Result<Option<Wait>, X::Error> {
+        let (last, applied) = (snapshot.last, self.machine.applied());
+        assert!(
+            last.index >= applied.index,
+            "cannot load a snapshot at {last}: {applied} is already applied"
+        );
+        if self.machine.engine().is_flushing() {
+            return Ok(Some(Wait::Load));
+        }
+        self.machine = StateMachine::open(executor.load(snapshot)?);
+        self.set_configuration(&snapshot.configuration);
+        self.finished.push(Finished::Applied { last: last.index, responses: Vec::new() });
+        Ok(None)
+    }
+
+    fn set_configuration(&mut self, configuration: &Configuration) {
+        self.roster.configuration.clone_from(configuration);
+        self.has_new_configuration = true;
+    }
+
+    fn sweep<X: Executor<E>>(&mut self, compacted: Revision, executor: &mut X) -> Result<(), X::Error> {
+        let swept = executor.pace_sweep(|changes| self.machine.sweep(compacted, changes));
+        let is_complete = swept.map_err(ApplyError::Engine)?;
+        self.finished.push(Finished::Swept { is_complete });
+        // A defragment rewrites only what is flushed, and the last checkpoint may predate the sweep.
+        if is_complete && self.machine.engine().backlog_bytes().is_some_and(|bytes| bytes > 0) {
+            self.flush(false, executor)?;
+        }
+        Ok(())
+    }
+
+    /// Begins a checkpoint or a snapshot file. At level 1 the peers need a file, and so does a rollback.
+    fn take_snapshot<X: Executor<E>>(
+        &mut self,
+        configuration: &Configuration,
+        executor: &mut X,
+    ) -> Result<(), X::Error> {
+        let engine = self.machine.engine();
+        let is_on_disk = engine.backlog_bytes().is_some();
+        let is_checkpoint =
+            is_on_disk && Meta::of(engine).map_err(ApplyError::Engine)?.level >= Level::HISTORY;
+        if !is_checkpoint {
+            self.snapshots.push((engine.clone(), configuration.clone()));
+        }
+        if is_on_disk { self.flush(is_checkpoint, executor) } else { Ok(()) }
+    }
+
+    fn flush<X: Executor<E>>(&mut self, is_checkpoint: bool, executor: &mut X) -> Result<(), X::Error> {
+        executor.flush(self.machine.engine_mut().freeze(is_checkpoint, &mut self.checkpoints))
+    }
+
+    /// Begins a flush if enough has changed and none is under way. Returns whether further changes may collect.
+    fn make_room<X: Executor<E>>(&mut self, executor: &mut X) -> Result<bool, X::Error> {
+        let engine = self.machine.engine();
+        match engine.backlog_bytes() {
+            Some(bytes) if engine.is_flushing() => Ok(bytes / BACKLOG_FLUSHES < self.flush_bytes),
+            Some(bytes) if bytes >= self.flush_bytes => self.flush(false, executor).map(|()| true),
+            _ => Ok(true),
+        }
+    }
+
+    /// Makes the results of the batch known, in the order that the invariants demand.
+    fn finish_batch<X: Executor<E>>(&mut self, executor: &mut X) -> Result<(), X::Error> {
+        assert!(
+            self.applied_count == 0 && self.responses.is_empty(),
+            "a batch ends between two items of work"
+        );
+        let report = self.machine.take_report().map_err(ApplyError::Engine)?;
+        let engine = self.machine.engine();
+        let size_bytes = report.as_ref().map_or_else(|| engine.usage(), |report| report.usage).total_bytes();
+        let size_steps = size_bytes / SIZE_STEP_BYTES;
+        let has_new_size = mem::replace(&mut self.size_steps, size_steps) != size_steps;
+        let has_new_roster =
+            mem::take(&mut self.has_new_configuration) || self.roster.members != *engine.members();
+        self.roster.members.clone_from(engine.members());
+
+        executor.publish(has_new_roster.then_some(&self.roster), engine);
+
+        let state = [
+            has_new_size.then_some(Input::StoreSize(size_bytes)),
+            has_new_roster.then(|| Input::Roster(self.roster.clone())),
+            report.map(Input::Machine),
+        ];
+        let work = self.finished.drain(..).map(|finished| match finished {
+            Finished::Applied { last, responses } => Input::Report(ReplicaInput::Applied { last, responses }),
+            Finished::Swept { is_complete } => Input::Swept { is_complete },
+        });
+        let written =
+            |last| Input::Report(ReplicaInput::SnapshotWritten { last, size_bytes: 0, checksum: 0 });
+        let checkpoints = self.checkpoints.drain(..).map(written);
+        executor.report(state.into_iter().flatten().chain(work).chain(checkpoints))?;
+
+        self.snapshots
+            .drain(..)
+            .try_for_each(|(view, configuration)| executor.write_snapshot(view, configuration))
+    }
+}
