@@ -4,8 +4,8 @@
 //! adds client requests and a snapshot policy to a Raft node, and [`cluster`] runs several replicas in one
 //! process, deterministically. None of these modules performs I/O.
 //!
-//! Without the `std` feature the crate is `no_std` and has no dependencies. With it, `node` runs a durable
-//! member and `tls` encrypts its connections.
+//! Without the `std` feature the crate is `no_std` and has no dependencies. With it, `embed` runs a whole
+//! server with etcd's API, `node` runs a durable member without that API, and `tls` encrypts connections.
 //!
 //! Modules marked `#[doc(hidden)]` are public only for the binary, the tests and the models.
 //! `docs/reference/library.md` lists the supported modules and states the compatibility promise.
@@ -45,7 +45,7 @@ mod client;
 pub mod cluster;
 pub mod codec;
 #[cfg(feature = "std")]
-mod embed;
+pub mod embed;
 #[doc(hidden)]
 pub mod geo;
 #[cfg(feature = "std")]

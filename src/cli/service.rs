@@ -15,21 +15,13 @@ use tokio::sync::watch;
 
 use super::FAILED;
 use super::log::Logger;
+use crate::embed::Stop;
 
 /// How long a server may take to stop, in addition to the time for a leadership transfer and open requests.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the last log line may take when the process is ended by force.
 const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// How the server is asked to stop.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stop {
-    /// SIGTERM: transfer leadership and answer open requests first.
-    Graceful,
-    /// SIGINT, or the end of standard input.
-    Immediate,
-}
 
 /// The server's end of the signal thread. Dropping it ends the thread.
 pub(super) struct Signals {

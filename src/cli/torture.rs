@@ -179,7 +179,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         faults: arguments.faults.clone(),
         engines,
         snapshot_count: arguments.snapshot_count,
-        kept_entries: super::serve::KEEP_ENTRIES,
+        kept_entries: crate::embed::KEEP_ENTRIES,
         record: arguments.record,
         out,
         server: arguments.server.clone(),

@@ -18,7 +18,7 @@ fn marker(cluster: Option<u64>) -> String {
     cluster.map_or_else(|| format!("{MARKER_PREFIX}none"), |id| format!("{MARKER_PREFIX}{id:016x}"))
 }
 
-pub(crate) fn apply(is_set: bool, disk: &Directory, path: &Path, name: &str) -> Result<(), RecoverError> {
+pub(super) fn apply(is_set: bool, disk: &Directory, path: &Path, name: &str) -> Result<(), RecoverError> {
     let found = disk.names()?.into_iter().find(|name| name.starts_with(MARKER_PREFIX));
     if !is_set {
         return Ok(found.map_or(Ok(()), |marker| disk.remove(&marker).and_then(|()| disk.sync_names()))?);

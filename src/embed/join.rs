@@ -19,7 +19,7 @@ use crate::node::transport::rpc::Introduction;
 use crate::raft::NodeId;
 
 #[derive(clap::Args, Debug, Clone)]
-pub(crate) struct JoinFlags {
+pub(super) struct JoinFlags {
     /// Peer addresses of members; a new process asks them to add it, and needs no --initial-cluster
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', conflicts_with = "initial_cluster")]
     join: Vec<String>,
@@ -31,7 +31,7 @@ pub(crate) struct JoinFlags {
     learner: bool,
     /// Stay a learner until the leader needs a replacement for a dead voter
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL")]
-    pub(crate) spare: bool,
+    pub(super) spare: bool,
 }
 
 /// Why the flags for joining are invalid.
@@ -58,27 +58,37 @@ pub(crate) enum JoinFlagsError {
 }
 
 /// How a process finds its cluster.
-pub(crate) struct Joining {
-    pub(crate) seeds: Vec<String>,
-    pub(crate) bootstraps: bool,
+pub(super) struct Joining {
+    pub(super) seeds: Vec<String>,
+    pub(super) bootstraps: bool,
     is_learner: bool,
     /// Whether the member is named after its id.
     is_unnamed: bool,
     /// The peer URL that it advertises.
-    pub(crate) own: Url,
+    pub(super) own: Url,
     /// The client address, if it has chosen one.
-    pub(crate) clients: Option<String>,
+    pub(super) clients: Option<String>,
+}
+
+/// The other settings that matter for joining.
+pub(super) struct Applicant<'a> {
+    pub(super) name: Option<&'a str>,
+    pub(super) directory: &'a Path,
+    pub(super) advertise: Option<&'a str>,
+    pub(super) listen: Option<&'a Url>,
+    /// Whether the settings give a client address.
+    pub(super) has_clients: bool,
+    pub(super) uses_tls: bool,
 }
 
 impl JoinFlags {
     /// Validates the flags. Returns nothing without `--join`.
-    pub(crate) fn plan(
+    pub(super) fn plan(
         &self,
-        (name, directory): (Option<&str>, &Path),
-        (advertise, listen, has_clients): (Option<&str>, Option<&Url>, bool),
-        uses_tls: bool,
+        applicant: Applicant<'_>,
         ports: &mut Ports,
     ) -> Result<Option<Joining>, JoinFlagsError> {
+        let Applicant { name, directory, advertise, listen, has_clients, uses_tls } = applicant;
         let mut seeds: Vec<Url> = Vec::new();
         for seed in self.join.iter().map(|seed| seed.trim()).filter(|seed| !seed.is_empty()) {
             match Url::parse(seed, uses_tls)? {
@@ -105,7 +115,7 @@ impl JoinFlags {
         let clients = (!has_clients).then(|| ports.for_clients(last_clients));
         let own = match advertise {
             Some(url) => Url::parse(url, uses_tls)?,
-            None => match ports.for_peers((&seeds, bootstraps), listen, last_peer) {
+            None => match ports.for_peers(&seeds, bootstraps, listen, last_peer) {
                 Ok(address) => Url { address, uses_tls },
                 Err(error) => return Err(JoinFlagsError::NoOwnAddress(seeds.swap_remove(0), error)),
             },
@@ -152,7 +162,7 @@ impl Joining {
     }
 
     /// Completes the settings of a directory that has a member already.
-    pub(crate) async fn resume(
+    pub(super) async fn resume(
         &self,
         settings: &mut Settings,
         links: &Links,
@@ -185,10 +195,11 @@ impl Joining {
     }
 
     /// Bootstraps a cluster or joins one, and completes the settings. Returns whether that cluster is sharded.
-    pub(crate) async fn enter(
+    pub(super) async fn enter(
         &self,
         settings: &mut Settings,
-        port: (&Links, &tokio::net::TcpListener),
+        links: &Links,
+        listener: &tokio::net::TcpListener,
         disk: &Directory,
         shards: Option<u16>,
     ) -> Result<bool, JoinError> {
@@ -198,7 +209,7 @@ impl Joining {
         let ballot = self.remember(disk)?;
         let is_sharded = if self.bootstraps
             && let Some((number, list)) =
-                discovery::bootstrap(port, (disk, ballot), application.clone(), terms).await?
+                discovery::bootstrap((links, listener), (disk, ballot), application.clone(), terms).await?
         {
             found(settings, number, list);
             shards.is_some()
@@ -207,7 +218,7 @@ impl Joining {
             if others.is_empty() {
                 return Err(JoinError::OnlyItself);
             }
-            let joined = discovery::join(port.0, &others, application, 2 * settings.pace.patience).await?;
+            let joined = discovery::join(links, &others, application, 2 * settings.pace.patience).await?;
             let (Introduction { identity, members }, is_sharded) = joined;
             (settings.identity, settings.members) = (identity, members);
             is_sharded

@@ -1,4 +1,4 @@
-//! Opens the listening sockets of `dkv serve`.
+//! Opens the listening sockets of a member.
 //!
 //! A host name stands for all its addresses on this machine. As in etcd, `0.0.0.0` and `[::]` each stand for both
 //! IPv4 and IPv6.
@@ -18,7 +18,7 @@ const BACKLOG: u32 = 4096;
 /// Listens on `address`, a host and a port. Returns at least one listener, those for IPv4 first.
 ///
 /// `configured` lists the IP addresses that the member's settings name. A name or a wildcard leaves them free.
-pub(crate) async fn listen(address: &str, configured: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
+pub(super) async fn listen(address: &str, configured: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     match address.parse::<SocketAddr>() {
         Ok(address) => Ok(vec![bind_literal(address, configured)?]),
         Err(_) => bind_resolved(lookup_host(address).await?.collect(), configured),
@@ -26,7 +26,7 @@ pub(crate) async fn listen(address: &str, configured: &[SocketAddr]) -> io::Resu
 }
 
 /// The file of a Unix socket. Dropping this removes it.
-pub(crate) struct SocketFile(PathBuf);
+pub(super) struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
@@ -36,7 +36,7 @@ impl Drop for SocketFile {
 }
 
 /// Listens on a Unix socket. Replaces a socket on which no process listens, and no other file.
-pub(crate) async fn listen_unix(path: &str) -> io::Result<(UnixListener, SocketFile)> {
+pub(super) async fn listen_unix(path: &str) -> io::Result<(UnixListener, SocketFile)> {
     if fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket())
         && UnixStream::connect(path)
             .await

@@ -1,10 +1,60 @@
-//! Starts a member.
+//! Runs a whole dkv server inside a program, as etcd's `embed` package does.
+//!
+//! A [`Builder`] starts a [`Member`]. It is the server of `dkv serve`, with watches, leases, users, TLS and shards, and
+//! any etcd client can connect to it.
+//!
+//! ```no_run
+//! # async fn run() -> Result<(), dkv::embed::Error> {
+//! let member = dkv::embed::Builder::new("data").start().await?;
+//! member.ready().await?;
+//! println!("etcd clients can connect to {}", member.client_url());
+//! member.stop().await
+//! # }
+//! ```
+//!
+//! A member runs on its own threads, so the caller may use any runtime, and one process may run several members. It
+//! installs no signal handler, prints nothing and never exits the process. It logs through `tracing`, and raises the
+//! soft limit on open files to the hard limit.
+//!
+//! # How a member starts
+//!
+//! | step | modules | what happens |
+//! |---|---|---|
+//! | parse | `config` | Each setting is checked by itself. |
+//! | plan | `plan`, `addresses`, `ports` | The settings are checked together, certificates are loaded, and free ports are chosen. |
+//! | listen | `sockets`, `listen` | All sockets are bound. |
+//! | identify | `directory`, `join`, `force` | The data directory is locked. The member resumes, bootstraps a cluster or joins one. |
+//! | serve | `server` | The Raft groups and the API start, and run until they stop together. |
+//!
+//! `dkv serve` takes these steps on its main thread, and a [`Member`] takes them on a thread of its own.
+//!
+//! # Invariants
+//!
+//! * A member joins a cluster only after it has bound all its sockets. A busy port therefore adds no dead member.
+//! * An identity in the data directory overrides the settings. A restart never bootstraps or joins a second time.
+//! * The thread that serves the peers reads no store after the start, so a slow disk delays no heartbeat.
 
+mod addresses;
+mod builder;
 pub(crate) mod config;
-pub(crate) mod force;
+mod directory;
+mod error;
+mod force;
 pub(crate) mod initial_cluster;
-pub(crate) mod join;
-pub(crate) mod listen;
-pub(crate) mod ports;
+mod join;
+mod listen;
+mod member;
+mod plan;
+mod ports;
 pub(crate) mod recover;
-pub(crate) mod urls;
+mod server;
+mod sockets;
+mod urls;
+
+pub use self::builder::Builder;
+pub(crate) use self::config::Config;
+pub(crate) use self::error::ServeError;
+pub use self::error::{Error, ErrorKind};
+pub use self::member::Member;
+pub(crate) use self::plan::{KEEP_ENTRIES, Plan};
+pub(crate) use self::server::{Server, Stop};

@@ -1,19 +1,23 @@
-//! Chooses the addresses that a process with `--join` was not given. It prefers those of its last run, and holds each
-//! port from the moment it chooses it, because other processes on the machine may be choosing too.
+//! Chooses the ports that the settings leave open: port 0, and the addresses that a member with `--join` was not given.
+//!
+//! Such a member prefers the addresses of its last run. Each port is held from the moment it is chosen, because other
+//! processes on the machine may be choosing too.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 
+use nix::sys::socket::{Backlog, listen};
+
 use super::initial_cluster::Url;
 
-pub(crate) const CLIENT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
+pub(super) const CLIENT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
 
 const PEER_PORT: u16 = 2380;
 
 /// The listeners on the chosen addresses.
 #[derive(Default)]
-pub(crate) struct Ports {
+pub(super) struct Ports {
     held: BTreeMap<String, TcpListener>,
     /// All addresses that the member listens on, each with its purpose.
     planned: Vec<(String, &'static str)>,
@@ -38,14 +42,30 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one == other || one.port() == other.port() && (one.ip().is_unspecified() || other.ip().is_unspecified())
 }
 
+/// Replaces port 0 in `address` with the port of `bound`.
+pub(super) fn fill_port(address: &mut String, bound: &str) {
+    if let Some((host, (_, port))) = address.strip_suffix(":0").zip(bound.rsplit_once(':')) {
+        *address = format!("{host}:{port}");
+    }
+}
+
 impl Ports {
+    /// Replaces port 0 with a free port. If there is none, the attempt to listen on `address` reports why.
+    pub(super) fn choose(&mut self, address: &mut String) {
+        if address.ends_with(":0")
+            && let Some(held) = self.hold_first([address.clone()])
+        {
+            *address = held;
+        }
+    }
+
     /// Records that the member will listen on `address`.
-    pub(crate) fn plan(&mut self, address: &str, purpose: &'static str) {
+    pub(super) fn plan(&mut self, address: &str, purpose: &'static str) {
         self.planned.push((address.to_owned(), purpose));
     }
 
     /// Adds the cause to the error of a listener, if the member's own addresses clash.
-    pub(crate) fn explain(&self, address: &str, error: io::Error) -> io::Error {
+    pub(super) fn explain(&self, address: &str, error: io::Error) -> io::Error {
         if error.kind() != io::ErrorKind::AddrInUse {
             return error;
         }
@@ -63,31 +83,34 @@ impl Ports {
     }
 
     /// The listener on an address, if this has chosen it.
-    pub(crate) fn take(&mut self, address: &str) -> Option<io::Result<tokio::net::TcpListener>> {
+    pub(super) fn take(&mut self, address: &str) -> Option<io::Result<tokio::net::TcpListener>> {
         let listener = self.held.remove(address)?;
         Some(listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener)))
     }
 
     /// Listens on the first of these addresses that is free. Port 0 stands for any.
     fn hold_first(&mut self, addresses: impl IntoIterator<Item = String>) -> Option<String> {
-        addresses.into_iter().find_map(|address| {
+        addresses.into_iter().find_map(|mut address| {
             let wanted = resolve(&address).ok()?;
             let listener = TcpListener::bind(wanted).ok()?;
-            let address = if wanted.port() == 0 { listener.local_addr().ok()?.to_string() } else { address };
+            // The standard library's backlog is too short for a burst of clients.
+            listen(&listener, Backlog::MAXCONN).ok()?;
+            fill_port(&mut address, &listener.local_addr().ok()?.to_string());
             self.held.insert(address.clone(), listener);
             Some(address)
         })
     }
 
-    pub(crate) fn for_clients(&mut self, last: Option<String>) -> String {
+    pub(super) fn for_clients(&mut self, last: Option<String>) -> String {
         let defaults = [CLIENT_ADDRESS, (CLIENT_ADDRESS.ip(), 0).into()].map(|address| address.to_string());
         self.hold_first(last.into_iter().chain(defaults)).unwrap_or_else(|| CLIENT_ADDRESS.to_string())
     }
 
     /// The address at which peers can reach a process that listens on `listen`, or wherever it likes.
-    pub(crate) fn for_peers(
+    pub(super) fn for_peers(
         &mut self,
-        (seeds, is_a_seed): (&[Url], bool),
+        seeds: &[Url],
+        is_a_seed: bool,
         listen: Option<&Url>,
         last: Option<String>,
     ) -> io::Result<String> {

@@ -9,18 +9,18 @@ use crate::tls::Credentials;
 
 /// An address for clients.
 #[derive(Clone)]
-pub(crate) struct ClientUrl {
+pub(super) struct ClientUrl {
     /// A host and a port, or the path of a socket.
-    pub(crate) address: String,
-    pub(crate) is_unix: bool,
-    pub(crate) uses_tls: bool,
+    pub(super) address: String,
+    pub(super) is_unix: bool,
+    pub(super) uses_tls: bool,
     /// Whether the address is listed both with and without TLS.
     is_mixed: bool,
 }
 
 impl ClientUrl {
     /// `uses_tls` applies to the addresses without a scheme.
-    pub(crate) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<ClientUrl>, InitialClusterError> {
+    pub(super) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<ClientUrl>, InitialClusterError> {
         let parse = |text: &String| match text.split_once("://") {
             Some((scheme @ ("unix" | "unixs"), path)) if !path.is_empty() => Ok(ClientUrl {
                 address: path.to_owned(),
@@ -39,7 +39,7 @@ impl ClientUrl {
     }
 
     /// Keeps one URL for each address. As in etcd, an address that is listed with both schemes serves both.
-    pub(crate) fn merge(urls: Vec<ClientUrl>) -> Vec<ClientUrl> {
+    pub(super) fn merge(urls: Vec<ClientUrl>) -> Vec<ClientUrl> {
         let mut merged: Vec<ClientUrl> = Vec::new();
         for url in urls {
             match merged.iter_mut().find(|first| first.address == url.address && first.is_unix == url.is_unix)
@@ -52,18 +52,18 @@ impl ClientUrl {
     }
 
     /// The credentials for a listener on this address, if it serves TLS.
-    pub(crate) fn credentials(&self, member: Option<&Credentials>) -> Option<Arc<Credentials>> {
+    pub(super) fn credentials(&self, member: Option<&Credentials>) -> Option<Arc<Credentials>> {
         member
             .filter(|_| self.uses_tls || self.is_mixed)
             .map(|member| Arc::new(member.for_port(self.is_mixed)))
     }
 
-    pub(crate) fn is_wildcard(&self) -> bool {
+    pub(super) fn is_wildcard(&self) -> bool {
         !self.is_unix && crate::node::Address::of(&self.address).is_wildcard()
     }
 
     /// The URL without a leading `http://`.
-    pub(crate) fn short(&self) -> String {
+    pub(super) fn short(&self) -> String {
         if self.uses_tls || self.is_unix { self.to_string() } else { self.address.clone() }
     }
 }
@@ -79,7 +79,7 @@ impl fmt::Display for ClientUrl {
 /// other URL.
 ///
 /// As in etcd, a member with several entries must advertise them all. Otherwise two members may have the same name.
-pub(crate) fn keep_first_peer_urls(
+pub(super) fn keep_first_peer_urls(
     name: &str,
     cluster: &mut Vec<String>,
     advertised: &mut Vec<String>,

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -97,11 +97,13 @@ pub(crate) fn earliest() -> BTreeMap<(PathBuf, Kind), i64> {
 }
 
 /// Starts a thread that logs each warning when it arises, and then daily. Load all credentials first.
+/// Dropping the result ends the thread.
 ///
 /// The thread also tracks `link_files`. Links read them for each connection, so no credentials hold them.
-pub(crate) fn watch(link_files: Vec<(PathBuf, Kind)>) -> io::Result<()> {
+pub(crate) fn watch(link_files: Vec<(PathBuf, Kind)>) -> io::Result<mpsc::Sender<()>> {
+    let (stop, stopped) = mpsc::channel();
     if link_files.is_empty() && in_use().is_empty() {
-        return Ok(());
+        return Ok(stop);
     }
     let read = |(file, kind): &(PathBuf, Kind)| {
         let found = certificates(file).inspect_err(|error| tracing::warn!("{error}; links cannot connect"));
@@ -121,8 +123,10 @@ pub(crate) fn watch(link_files: Vec<(PathBuf, Kind)>) -> io::Result<()> {
             let warnings = BTreeSet::from_iter(in_use().iter().filter_map(|it| it.warning(ASN1Time::now())));
             warnings.difference(&logged).for_each(|warning| tracing::warn!("{warning}"));
             logged = warnings;
-            thread::sleep(CHECK_INTERVAL);
+            if stopped.recv_timeout(CHECK_INTERVAL) != Err(mpsc::RecvTimeoutError::Timeout) {
+                return;
+            }
         }
     };
-    thread::Builder::new().name("expiry".to_owned()).spawn(check).map(drop)
+    thread::Builder::new().name("expiry".to_owned()).spawn(check).map(|_| stop)
 }

@@ -14,6 +14,7 @@ mod corruption;
 mod demo;
 mod directory;
 mod doctor;
+mod embed;
 mod engine_tools;
 mod engines;
 mod etcd;

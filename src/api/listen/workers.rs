@@ -4,6 +4,7 @@
 
 use std::num::NonZeroU16;
 use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::{io, thread};
 
 use super::descriptors::raise_descriptor_limit;
@@ -22,6 +23,8 @@ pub(crate) type Job = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub(crate) struct Workers {
     pool: Pool<Job>,
     count: u16,
+    /// Has a strong reference for each thread that has not yet dropped its tasks.
+    pub(crate) running: Weak<()>,
 }
 
 impl Workers {
@@ -41,14 +44,17 @@ impl Workers {
             )));
         }
         let (pool, inboxes) = pool(count.into());
+        let running = Arc::new(());
         for (number, inbox) in inboxes.into_iter().enumerate() {
-            let runtime = runtime::new()?;
-            thread::Builder::new()
-                .name(format!("worker-{number}"))
-                .stack_size(STACK_BYTES)
-                .spawn(move || runtime::run(runtime, work(inbox)))?;
+            let (runtime, running) = (runtime::new()?, Arc::clone(&running));
+            thread::Builder::new().name(format!("worker-{number}")).stack_size(STACK_BYTES).spawn(
+                move || {
+                    runtime::run(runtime, work(inbox));
+                    drop(running);
+                },
+            )?;
         }
-        Ok(Workers { pool, count })
+        Ok(Workers { pool, count, running: Arc::downgrade(&running) })
     }
 
     pub(crate) fn descriptors(&self) -> u64 {

@@ -20,6 +20,7 @@ use clap::{Arg, Command};
 
 use self::etcd::Treatment;
 use self::origins::Origins;
+use crate::embed::config::headline;
 
 /// The setting that names the file.
 const FILE: &str = "config-file";
@@ -58,17 +59,6 @@ pub(super) enum SettingsError {
     Invalid { place: String, reason: String },
     #[error("{}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
-}
-
-/// A clap error without its prefix and its usage text.
-fn headline(error: &clap::Error) -> String {
-    let text = error.to_string();
-    text.split("\n\n")
-        .next()
-        .unwrap_or_default()
-        .trim_start_matches("error: ")
-        .trim_end()
-        .replace("\n  ", " ")
 }
 
 /// Where a value comes from. A later source overrides an earlier one.

@@ -1,4 +1,4 @@
-//! The flags of `dkv serve` for requests: their threads, limits, tokens and the JSON gateway.
+//! The flags for requests: their threads, limits, tokens and the JSON gateway.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;

@@ -16,7 +16,7 @@ const DIRECTORY: &str = ".auto-tls";
 const RENEWAL_DAYS: i64 = 30;
 
 /// Returns the certificate and the key called `name`. Issues them unless they are valid for loopback and all `urls`.
-pub(crate) fn ensure(data: &Path, name: &str, urls: &[String], years: u32) -> io::Result<(PathBuf, PathBuf)> {
+pub(super) fn ensure(data: &Path, name: &str, urls: &[String], years: u32) -> io::Result<(PathBuf, PathBuf)> {
     let directory = data.join(DIRECTORY);
     let [certificate, key] = ["crt", "key"].map(|kind| directory.join(format!("{name}.{kind}")));
     let addresses = urls.iter().filter_map(|url| url.rsplit("://").next());

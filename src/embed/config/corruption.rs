@@ -1,4 +1,4 @@
-//! The flags of `dkv serve` for the corruption checks. Before etcd 3.6, their names began with `experimental-`.
+//! The flags for the corruption checks. Before etcd 3.6, their names began with `experimental-`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The flags of `dkv serve` for the feature level, automatic compaction and watches.
+//! The flags for the feature level, automatic compaction and watches.
 
 use std::time::Duration;
 

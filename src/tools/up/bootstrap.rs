@@ -12,6 +12,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Error, Notice};
+use crate::embed::config::DEFAULT_TOKEN;
 use crate::node::disk::{Directory, Disk, DiskFile};
 use crate::node::storage::contents::{Contents, contents};
 use crate::raft::NodeId;
@@ -19,9 +20,6 @@ use crate::shard::Map;
 use crate::tools::json;
 
 const FILE: &str = "cluster.json";
-
-/// The default of `--initial-cluster-token`. Clusters from before `cluster.json` existed have it.
-pub(crate) const DEFAULT_TOKEN: &str = "dkv";
 
 /// The default size of a new cluster.
 const DEFAULT_NODES: u16 = 3;

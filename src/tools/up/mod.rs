@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::bootstrap::{ClusterFile, NAMES_MAX};
-pub(crate) use self::bootstrap::{DEFAULT_TOKEN, NODES_MAX, kept_in};
+pub(crate) use self::bootstrap::{NODES_MAX, kept_in};
 use self::demo::Demo;
 use self::spares::{Keeper, Slot, Stage};
 use super::supervisor::ports::{self, MemberPorts};

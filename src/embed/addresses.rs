@@ -1,0 +1,169 @@
+//! Works out where a member listens, what it advertises, and which peers it starts with.
+
+use std::collections::BTreeMap;
+
+use super::config::Config;
+use super::error::ConfigError;
+use super::initial_cluster::{Url, alone, id, identity, members};
+use super::join::{Applicant, Joining};
+use super::ports::{CLIENT_ADDRESS, Ports, fill_port};
+use super::urls::{ClientUrl, keep_first_peer_urls};
+use crate::node::member::Identity;
+use crate::shard::Map;
+
+/// The peer addresses of a member, and how it finds its cluster.
+pub(super) struct Peers {
+    /// At least one address.
+    pub(super) listen: Vec<String>,
+    /// The members that the settings name, including this one.
+    pub(super) members: BTreeMap<String, Url>,
+    /// The identity that follows from `members`. The data directory, or a cluster that is joined, overrides it.
+    pub(super) identity: Identity,
+    /// Whether `members` bootstrap a cluster.
+    pub(super) bootstraps: bool,
+    /// Whether the settings name no other member.
+    pub(super) is_alone: bool,
+    pub(super) joining: Option<Joining>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Peers {
+    pub(super) fn new(config: &Config, uses_tls: bool, ports: &mut Ports) -> Result<Peers, ConfigError> {
+        let name = config.name();
+        let listen = config.listen_peer_urls.iter().map(|url| Url::parse_peer_listener(url, uses_tls));
+        let mut listen: Vec<Url> = listen.collect::<Result<_, _>>()?;
+        listen.iter_mut().for_each(|url| ports.choose(&mut url.address));
+        let mut list = config.initial_cluster.clone();
+        let mut advertised = config.initial_advertise_peer_urls.clone();
+        let warnings = keep_first_peer_urls(name, &mut list, &mut advertised, uses_tls)?;
+        let mut advertised = advertised.pop();
+        if let Some(url) = advertised.as_mut().filter(|_| list.is_empty()) {
+            *url = with_port(Url::parse(url, uses_tls)?, listen.first(), ports).to_string();
+        }
+
+        let applicant = Applicant {
+            name: config.name.as_deref(),
+            directory: &config.directory(),
+            advertise: advertised.as_deref(),
+            listen: listen.first(),
+            has_clients: !config.listen_client_urls.is_empty(),
+            uses_tls,
+        };
+        let joining = config.join.plan(applicant, ports)?;
+        let bootstraps = config.initial_cluster_state == "new" && joining.is_none();
+        let is_alone = list.is_empty() && joining.is_none();
+        let list = match &joining {
+            Some(joining) => alone(name, Some(&joining.own.to_string())),
+            None if is_alone && !bootstraps => return Err(ConfigError::NothingToJoin),
+            None if bootstraps && config.join.spare => return Err(ConfigError::InitialSpare),
+            None if is_alone => alone(name, advertised.as_deref()),
+            None => list,
+        };
+        let members = members(&list, uses_tls, bootstraps)?;
+        let identity = identity(name, &members, &token(config))?;
+
+        let own = &members[name];
+        if let Some(advertised) = advertised
+            && Url::parse(&advertised, uses_tls)? != *own
+        {
+            return Err(ConfigError::PeerUrlMismatch {
+                name: name.to_owned(),
+                advertised,
+                listed: own.clone(),
+            });
+        }
+        let listen = if listen.is_empty() { vec![own.clone()] } else { listen };
+        let listen = Vec::from_iter(listen.into_iter().map(|url| url.address));
+        listen.iter().for_each(|address| ports.plan(address, "peers"));
+        Ok(Peers { listen, members, identity, bootstraps, is_alone, joining, warnings })
+    }
+
+    /// Checks that the initial members of a new cluster can hold this many data groups.
+    pub(super) fn check_shards(&self, groups: u16) -> Result<(), ConfigError> {
+        let count = match &self.joining {
+            Some(joining) if joining.bootstraps => joining.seeds.len(),
+            None if self.bootstraps => self.members.len(),
+            _ => return Ok(()),
+        };
+        Map::new(groups, &Vec::from_iter((0..count).map(id)))?;
+        Ok(())
+    }
+}
+
+/// Replaces port 0 in an advertised URL with the port of the listener, or with a free port if there is no listener.
+fn with_port(mut url: Url, listen: Option<&Url>, ports: &mut Ports) -> Url {
+    match listen {
+        Some(listen) => fill_port(&mut url.address, &listen.address),
+        None => ports.choose(&mut url.address),
+    }
+    url
+}
+
+/// The token includes the number of groups, so that initial members that disagree on it do not accept each other.
+fn token(config: &Config) -> String {
+    let token = &config.initial_cluster_token;
+    config.shards.map_or_else(|| token.clone(), |groups| format!("{token}\0{groups} shards"))
+}
+
+/// The addresses at which a member serves clients and probes.
+pub(super) struct Clients {
+    /// At least one address.
+    pub(super) listen: Vec<ClientUrl>,
+    pub(super) http: Vec<ClientUrl>,
+    pub(super) metrics: Vec<ClientUrl>,
+    pub(super) advertised: Vec<ClientUrl>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Clients {
+    pub(super) fn new(
+        config: &Config,
+        peers: &Peers,
+        has_certificate: bool,
+        ports: &mut Ports,
+    ) -> Result<Clients, ConfigError> {
+        let chosen = peers.joining.as_ref().and_then(|joining| joining.clients.clone());
+        let default = vec![chosen.unwrap_or_else(|| CLIENT_ADDRESS.to_string())];
+        let listen = if config.listen_client_urls.is_empty() { &default } else { &config.listen_client_urls };
+        let mut listen = ClientUrl::parse_all(listen, has_certificate)?;
+        let mut http = ClientUrl::parse_all(&config.listen_client_http_urls, has_certificate)?;
+        let mut metrics = ClientUrl::parse_all(&config.listen_metrics_urls, false)?;
+        for url in listen.iter_mut().chain(&mut http).chain(&mut metrics) {
+            if url.uses_tls && !has_certificate {
+                return Err(ConfigError::MissingCertificate(url.to_string()));
+            } else if !url.is_unix {
+                ports.choose(&mut url.address);
+            }
+        }
+        let mut advertised = match &config.advertise_client_urls[..] {
+            [] => listen.clone(),
+            urls => ClientUrl::parse_all(urls, has_certificate)?,
+        };
+        for url in advertised.iter_mut().filter(|url| !url.is_unix) {
+            fill_port(&mut url.address, &listen[0].address);
+        }
+        let warnings = client_warnings(config, &[&listen[..], &http].concat(), &advertised);
+        let [listen, http, metrics] = [listen, http, metrics].map(ClientUrl::merge);
+        for (urls, purpose) in [(&listen, "clients"), (&http, "HTTP clients"), (&metrics, "metrics")] {
+            urls.iter().for_each(|url| ports.plan(&url.address, purpose));
+        }
+        Ok(Clients { listen, http, metrics, advertised, warnings })
+    }
+}
+
+fn client_warnings(config: &Config, listen: &[ClientUrl], advertised: &[ClientUrl]) -> Vec<String> {
+    let name = config.name();
+    let wildcards = advertised.iter().filter(|url| url.is_wildcard()).map(|url| {
+        format!(
+            "{name} advertises the wildcard address {url}, which clients on other machines cannot use: set \
+             --advertise-client-urls"
+        )
+    });
+    let open = listen.iter().filter(|url| !url.uses_tls && config.credentials.authenticates_clients());
+    let open = open.map(|url| {
+        format!(
+            "{url} serves clients in plain text and without client certificates: use https:// to require them"
+        )
+    });
+    wildcards.chain(open).collect()
+}

@@ -1,0 +1,120 @@
+//! Takes a member's data directory, and decides which member of which cluster runs in it.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::Path;
+
+use tokio::net::TcpListener;
+
+use super::error::ServeError;
+use super::force;
+use super::plan::Plan;
+use crate::kv::{Revision, View};
+use crate::node::client::Client;
+use crate::node::disk::{Directory, Disk};
+use crate::node::member::Record;
+use crate::node::server::Settings;
+use crate::node::storage::bootstrap;
+use crate::node::storage::layout::{GROUPS, LOCK};
+use crate::node::transport::rpc::{Introduction, introduce};
+use crate::shard::read_map;
+
+/// Locks the directory, and completes the plan with the member's identity and with whether its cluster is sharded.
+pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<Directory, ServeError> {
+    let path = plan.settings.directory.clone();
+    let failed = |source| ServeError::Open { directory: path.clone(), source };
+    while let Ok(there) = Directory::look_at(&path)
+        && let Some(file) = bootstrap::stranger(&there).map_err(failed)?
+    {
+        // An interrupted first start may have left this directory, empty.
+        if file != GROUPS || fs::remove_dir(path.join(GROUPS)).is_err() {
+            return Err(ServeError::ForeignDirectory { directory: path, file });
+        }
+    }
+    let disk = Directory::take(&path).map_err(failed)?;
+    bootstrap::finish(&disk).map_err(failed)?;
+    force::apply(plan.config.force_new_cluster, &disk, &path, plan.name())
+        .map_err(|source| ServeError::Force { directory: path.clone(), source })?;
+    plan.extras.is_sharded = match Record::read(&disk).map_err(failed)? {
+        Some(record) => resume(plan, &disk, record).await?,
+        None if plan.settings.is_founder => plan.config.shards.is_some(),
+        None => join(plan, &disk, listener).await?,
+    };
+    if plan.config.shards.is_some() && !plan.extras.is_sharded {
+        return Err(ServeError::NotSharded(path));
+    }
+    mark_sharded(&disk, &plan.settings, plan.extras.is_sharded).map_err(failed)?;
+    Ok(disk)
+}
+
+/// Adopts the identity that the directory has recorded. Returns whether the cluster is sharded.
+async fn resume(plan: &mut Plan, disk: &Directory, record: Record) -> Result<bool, ServeError> {
+    let Plan { settings, peers, links, .. } = plan;
+    let directory = settings.directory.clone();
+    // Without --initial-cluster, this member would advertise the default peer address.
+    let has_others = record.others.keys().any(|other| *other != record.identity.member);
+    if peers.is_alone && has_others && record.identity != settings.identity {
+        return Err(ServeError::MissingInitialCluster(directory));
+    }
+    // The settings may now list other members than those with which the cluster began.
+    settings.is_founder &= record.identity == settings.identity;
+    settings.identity = record.identity;
+    if let Some(joining) = &peers.joining {
+        joining
+            .resume(settings, links, disk)
+            .await
+            .map_err(|source| ServeError::Open { directory, source })?;
+    }
+    Ok(settings.directory.join(GROUPS).is_dir())
+}
+
+/// Gets an identity from the other members. Returns whether the cluster is sharded.
+async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Result<bool, ServeError> {
+    let Plan { settings, peers, links, config, .. } = plan;
+    let directory = settings.directory.clone();
+    if let Some(joining) = &peers.joining {
+        let entered = joining.enter(settings, links, listener, disk, config.shards).await;
+        return entered.map_err(|source| ServeError::Enter { directory, source });
+    }
+    let (name, own) = (&settings.note.name, &settings.note.told);
+    let others = settings.addresses.iter().filter(|(other, _)| *other != name);
+    let others: Vec<_> = others.map(|(_, address)| address.clone()).collect();
+    let (Introduction { identity, members }, is_sharded) =
+        introduce(links, None, own, &others, 2 * settings.pace.patience)
+            .await
+            .map_err(|reasons| ServeError::Join { directory, name: name.clone(), reasons })?;
+    settings.identity = identity;
+    settings.members = members;
+    Ok(is_sharded)
+}
+
+/// Marks a directory as sharded or not, before its member is created. A restart then needs no flag.
+fn mark_sharded(disk: &Directory, settings: &Settings, is_sharded: bool) -> io::Result<()> {
+    match (is_sharded, settings.directory.join(GROUPS)) {
+        (true, groups) if !groups.is_dir() => disk.make_directory(GROUPS),
+        (false, groups) if groups.is_dir() => fs::remove_dir(groups).and_then(|()| disk.sync_names()),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that the restored store agrees with that mark.
+pub(super) fn check_mark(plan: &Plan, client: &Client) -> Result<(), ServeError> {
+    let groups = plan.settings.directory.join(GROUPS);
+    match plan.extras.is_sharded {
+        false if read_map(&client.view()) != Ok(None) => Err(ServeError::MissingGroups(groups)),
+        true if client.view().position().revision > Revision::FIRST => Err(ServeError::StrayGroups(groups)),
+        _ => Ok(()),
+    }
+}
+
+/// Whether a lock is held in this directory or below it. Data groups and fjall stores have their own lock files.
+pub(super) fn is_locked(path: &Path) -> bool {
+    let is_held = |lock: File| match lock.try_lock() {
+        // Closing would not release the lock while a forked child still has the descriptor.
+        Ok(()) => lock.unlock().is_err(),
+        Err(error) => matches!(error, TryLockError::WouldBlock),
+    };
+    let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
+    File::open(path.join(LOCK)).is_ok_and(is_held)
+        || entries.any(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()) && is_locked(&entry.path()))
+}

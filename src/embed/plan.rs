@@ -1,0 +1,155 @@
+//! Checks how a member's settings combine, and derives what its parts need. This contacts no other member.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::addresses::{Clients, Peers};
+use super::config::Config;
+use super::error::ConfigError;
+use super::initial_cluster::id;
+use super::ports::Ports;
+use crate::api::geo::{LinkAccess, UserFile};
+use crate::machine::Level;
+use crate::node::links::Links;
+use crate::node::notes::Metadata;
+use crate::node::server::{Extras, Settings};
+use crate::node::storage::wal::SEGMENT_BYTES;
+use crate::node::{Timeouts, quota, recorder};
+use crate::replica::SnapshotPolicy;
+use crate::tls::Credentials;
+
+/// How many entries behind a snapshot stay in the log, for members that lag a little; as many as etcd keeps.
+pub(crate) const KEEP_ENTRIES: u64 = 5_000;
+
+/// The log is in memory, so this many bytes of entries cause a snapshot, and no more stay behind one.
+const LOG_BYTES: u64 = 64 << 20;
+
+/// The same for an engine on disk, whose checkpoints are cheap.
+const LOG_BYTES_ON_DISK: u64 = 32 << 20;
+
+/// How many election timeouts a stopping leader spends on transferring leadership.
+pub(super) const TRANSFER_ELECTIONS: u32 = 3;
+
+/// The validated configuration of a member.
+pub(crate) struct Plan {
+    pub(super) config: Config,
+    pub(super) settings: Settings,
+    pub(super) extras: Extras,
+    pub(super) peers: Peers,
+    pub(super) clients: Clients,
+    pub(super) ports: Ports,
+    /// How the member connects to its peers.
+    pub(super) links: Links,
+    /// The TLS credentials of the client ports.
+    pub(super) credentials: Option<Arc<Credentials>>,
+    /// How the member logs in to linked clusters.
+    pub(super) link_access: LinkAccess,
+    /// What the caller should log before the start.
+    pub(crate) warnings: BTreeSet<String>,
+}
+
+impl Plan {
+    pub(crate) fn new(mut config: Config) -> Result<Plan, ConfigError> {
+        let client_urls = [&config.listen_client_urls[..], &config.advertise_client_urls].concat();
+        let tls_warnings =
+            config.credentials.prepare(&config.directory(), &client_urls, config.uses_quic())?;
+        let peer_credentials = config.credentials.for_members()?;
+        if config.uses_quic() && peer_credentials.is_none() {
+            return Err(ConfigError::QuicNeedsCertificates);
+        }
+        let mut ports = Ports::default();
+        let mut peers = Peers::new(&config, peer_credentials.is_some(), &mut ports)?;
+        config.shards.map_or(Ok(()), |groups| peers.check_shards(groups))?;
+        let timeouts = timeouts(&config)?;
+        let credentials = config.credentials.for_clients()?.map(Arc::new);
+        let mut clients = Clients::new(&config, &peers, credentials.is_some(), &mut ports)?;
+        let extras = extras(&config)?;
+
+        let mut warnings = BTreeSet::from_iter(tls_warnings);
+        warnings.extend(peers.warnings.drain(..).chain(clients.warnings.drain(..)));
+        warnings.extend(config.api.warning());
+        warnings.extend(config.engine.warning(&extras));
+        Ok(Plan {
+            settings: settings(&config, &peers, &clients, timeouts, extras.engine.is_on_disk()),
+            links: Links::new(peer_credentials),
+            link_access: LinkAccess {
+                user: config.geo_user_file.clone().map(UserFile::open).transpose()?,
+                tls: config.credentials.for_links()?,
+            },
+            config,
+            extras,
+            peers,
+            clients,
+            ports,
+            credentials,
+            warnings,
+        })
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.settings.note.name
+    }
+
+    /// How long a graceful stop may wait for the transfer of leadership and for open requests.
+    pub(crate) fn stop_time(&self) -> Duration {
+        (TRANSFER_ELECTIONS + 1) * self.settings.pace.election
+    }
+}
+
+fn timeouts(config: &Config) -> Result<Timeouts, ConfigError> {
+    let Config { heartbeat_interval, election_timeout, .. } = *config;
+    if election_timeout < 5 * heartbeat_interval {
+        return Err(ConfigError::ElectionTimeoutTooShort(election_timeout, heartbeat_interval));
+    }
+    Ok(Timeouts::new(Duration::from_millis(heartbeat_interval), Duration::from_millis(election_timeout)))
+}
+
+fn extras(config: &Config) -> Result<Extras, ConfigError> {
+    let extras = config.engine.apply(config.history.extras()?, &config.directory())?;
+    if config.shards.is_some() && extras.max_level < Level::HISTORY {
+        return Err(ConfigError::ShardsNeedHistory);
+    }
+    Ok(extras.spare(config.join.spare).region(config.region.clone()))
+}
+
+fn settings(
+    config: &Config,
+    peers: &Peers,
+    clients: &Clients,
+    timeouts: Timeouts,
+    is_on_disk: bool,
+) -> Settings {
+    let metadata = |name: &str| {
+        let url = peers.members[name].to_string();
+        Metadata { name: name.to_owned(), peer_urls: vec![url.clone()], told: url, ..Metadata::default() }
+    };
+    let initial_members = peers.members.keys().enumerate().filter(|_| peers.bootstraps);
+    let client_urls = clients.advertised.iter().map(ToString::to_string).collect();
+    Settings {
+        identity: peers.identity,
+        members: initial_members.map(|(position, name)| (id(position), metadata(name))).collect(),
+        is_founder: peers.bootstraps,
+        note: Metadata { client_urls, ..metadata(config.name()) },
+        addresses: peers.members.iter().map(|(name, url)| (name.clone(), url.address.clone())).collect(),
+        directory: config.directory(),
+        pace: timeouts,
+        snapshots: SnapshotPolicy {
+            every_entries: config.snapshot_count,
+            // A member that misses the log copies the whole store, which costs much more on disk.
+            keep_entries: if is_on_disk { config.snapshot_count.max(KEEP_ENTRIES) } else { KEEP_ENTRIES },
+            by_size: true,
+            log_bytes: if is_on_disk { LOG_BYTES_ON_DISK } else { LOG_BYTES },
+        },
+        segment_bytes: SEGMENT_BYTES,
+        quota_bytes: match config.quota_backend_bytes {
+            0 if !is_on_disk => quota::default_bytes(),
+            // As in etcd, a negative quota is none. The API reports sizes as signed numbers.
+            bytes => i64::try_from(bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(i64::MAX).unsigned_abs(),
+        },
+        recording: config.record.clone().map(|path| recorder::Settings {
+            file: if path.is_dir() { path.join(format!("{}.rec", config.name())) } else { path },
+            bytes_max: config.record_bytes,
+        }),
+    }
+}
