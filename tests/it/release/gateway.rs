@@ -10,10 +10,10 @@ use super::program::{Member, eventually, http};
 use super::{assert_includes, items, json, text};
 
 /// The `Authorization` header of each user of the fixtures. The empty name has none.
-struct Logins(BTreeMap<&'static str, String>);
+pub(super) struct Logins(pub(super) BTreeMap<&'static str, String>);
 
 /// Sends a call until the cluster is available, and returns the answer or the error.
-fn call(member: &Member, header: &str, path: &str, request: &Value) -> Value {
+pub(super) fn call(member: &Member, header: &str, path: &str, request: &Value) -> Value {
     eventually(path, || {
         let response = http(member.port, &format!("POST /v3/{path}"), header, &request.to_string());
         let is_available = !["503", "504"].contains(&response.status.as_str());
@@ -22,7 +22,7 @@ fn call(member: &Member, header: &str, path: &str, request: &Value) -> Value {
 }
 
 impl Logins {
-    fn new(member: &Member) -> Logins {
+    pub(super) fn new(member: &Member) -> Logins {
         let mut headers = BTreeMap::from([("", String::new())]);
         for user in ["root", "app"] {
             let request = json!({"name": user, "password": format!("{user}-password")});

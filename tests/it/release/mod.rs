@@ -7,6 +7,7 @@ mod endpoints;
 mod fixtures;
 mod gateway;
 mod links;
+mod mixed;
 mod outputs;
 mod peers;
 pub(crate) mod program;

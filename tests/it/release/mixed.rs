@@ -1,0 +1,134 @@
+//! Members of two releases serve one cluster with users, and end with equal hashes.
+//!
+//! `DKV_OLD_RELEASE` names the program of every second member, and `.ci/nightly upgrade` sets it. Without it, all
+//! members run this build.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::path::Path;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
+
+use super::gateway::{Logins, call};
+use super::program::{Member, Program, eventually, http, initial_cluster};
+use super::{get_json, items, json};
+use crate::server::free_port;
+
+/// A data group has three replicas, so one of four members reaches it only through the others.
+const NAMES: [&str; 4] = ["old1", "new1", "old2", "new2"];
+
+const PERMISSION_DENIED: u64 = 7;
+
+struct Mixed {
+    members: [Member; 4],
+    logins: Logins,
+    programs: [Program; 2],
+}
+
+fn bytes(text: &str) -> String {
+    BASE64_STANDARD.encode(text)
+}
+
+fn succeed(member: &Member, headers: &str, path: &str, request: &Value) -> Value {
+    let response = call(member, headers, path, request);
+    assert!(response["code"].is_null(), "{path} {request}: {response}");
+    response
+}
+
+impl Mixed {
+    /// Starts a cluster in which the user `app` may use the prefix `app/`.
+    fn start(name: &str, flags: &str) -> Mixed {
+        let old = env::var("DKV_OLD_RELEASE").unwrap_or(env!("CARGO_BIN_EXE_dkv").to_owned());
+        let programs = [Program::at(Path::new(&old), &format!("{name}-old")), Program::current(name)];
+        let flags = format!("{} {flags}", initial_cluster(&NAMES.map(|name| (name, free_port()))));
+        let members = std::array::from_fn(|at| programs[at % 2].serve(NAMES[at], &flags, &[]));
+        programs[1].retry(&members[1], "config set open-join off");
+        let permission = json!({"permType": "READWRITE", "key": bytes("app/"), "range_end": bytes("app0")});
+        let mut changes = Vec::new();
+        for name in ["root", "app"] {
+            changes.push(("role/add", json!({"name": name})));
+            changes.push(("user/add", json!({"name": name, "password": format!("{name}-password")})));
+            changes.push(("user/grant", json!({"user": name, "role": name})));
+        }
+        changes.extend([("role/grant", json!({"name": "app", "perm": permission})), ("enable", json!({}))]);
+        for ((path, request), member) in changes.iter().zip(members.iter().cycle()) {
+            // A repeated call may find its change done. The logins and the writes show that all took effect.
+            call(member, "", &format!("auth/{path}"), request);
+        }
+        Mixed { logins: Logins::new(&members[0]), members, programs }
+    }
+
+    /// Writes through each member, and sees the write in a watch at every member.
+    fn write_everywhere(&self, round: usize) {
+        let app = &self.logins.0["app"];
+        for (name, member) in NAMES.iter().zip(&self.members) {
+            let key = |number: u32| bytes(&format!("app/{round}/{name}/{number}"));
+            let put = |number: u32| json!({"key": key(number), "value": bytes(name), "prev_kv": true});
+            let puts = Vec::from_iter((0..8).map(|number| json!({"request_put": put(number)})));
+            succeed(member, app, "kv/txn", &json!({"success": puts}));
+            let written = succeed(member, app, "kv/put", &put(0));
+            assert_eq!(written["prev_kv"]["value"], bytes(name));
+            succeed(member, app, "kv/deleterange", &json!({"key": key(1), "range_end": key(4)}));
+            let left = succeed(member, app, "kv/range", &json!({"key": key(0), "range_end": key(9)}));
+            assert_eq!(left["count"], "5");
+            assert_eq!(
+                call(member, app, "kv/put", &json!({"key": bytes("other")}))["code"],
+                PERMISSION_DENIED
+            );
+
+            let revision = &written["header"]["revision"];
+            let watch = json!({"create_request": {"key": key(0), "start_revision": revision}}).to_string();
+            for watcher in &self.members {
+                let event = eventually("the event of the put", || {
+                    let mut lines = http(watcher.port, "POST /v3/watch", app, &watch).body;
+                    lines.find_map(|line| json(line.as_bytes())["result"]["events"].get(0).cloned())
+                });
+                assert_eq!(&event["kv"]["mod_revision"], revision);
+            }
+        }
+    }
+
+    /// Waits until `replicas` members return a hash, and all return the same.
+    fn assert_equal_hashes(&self, metadata: &str, replicas: usize) {
+        let headers = format!("{}{metadata}", self.logins.0["root"]);
+        eventually(&format!("equal hashes {metadata}"), || {
+            let answers =
+                self.members.iter().map(|member| call(member, &headers, "maintenance/hashkv", &json!({})));
+            let hashes = Vec::from_iter(answers.filter_map(|answer| answer["hash"].as_u64()));
+            (hashes.len() == replicas && BTreeSet::from_iter(hashes).len() == 1).then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_cluster_with_users_has_one_hash_whichever_release_leads() {
+    let cluster = Mixed::start("mixed-users", "");
+    let root = &cluster.logins.0["root"];
+    for (round, leader) in cluster.members[..2].iter().enumerate() {
+        eventually("the transfer of leadership", || {
+            let status = succeed(leader, root, "maintenance/status", &json!({}));
+            let id = &status["header"]["member_id"];
+            for member in &cluster.members {
+                call(member, root, "maintenance/transfer-leadership", &json!({"targetID": id}));
+            }
+            (status["leader"] == *id).then_some(())
+        });
+        cluster.write_everywhere(round);
+        cluster.assert_equal_hashes("", NAMES.len());
+    }
+}
+
+#[test]
+fn each_group_of_a_sharded_cluster_has_one_hash_after_a_move() {
+    let cluster = Mixed::start("mixed-shards", "--shards 3");
+    let member = &cluster.members[1];
+    cluster.write_everywhere(0);
+    cluster.programs[1].retry(member, "shard add --user root:root-password");
+    cluster.write_everywhere(1);
+    let report = get_json(member, "/shards");
+    assert!(items(&report["groups"]).len() >= 4, "{report}");
+    for group in items(&report["groups"]) {
+        cluster.assert_equal_hashes(&format!("Grpc-Metadata-dkv-shard: {}\r\n", group["group"]), 3);
+    }
+}
