@@ -2,6 +2,7 @@
 
 mod answers;
 mod applications;
+mod apply_loop;
 mod authentication;
 mod bench;
 mod browser;
