@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use super::accounts::{Access, Accounts, Permission, Secret, Summary, User};
 use super::change::Change;
-use super::machine::Command;
+use super::evaluate::Command;
 use super::rights::Caller;
 use crate::codec::kv::{wire_fields, wire_variants};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes};

@@ -22,7 +22,7 @@
 mod accounts;
 mod change;
 mod codec;
-mod machine;
+mod evaluate;
 mod permits;
 mod rights;
 mod rules;
@@ -32,8 +32,8 @@ pub use self::accounts::{
     ACCOUNTS_BYTES_MAX, Access, Accounts, NAME_BYTES_MAX, Permission, ROOT, Secret, Summary, User, end_tokens,
 };
 pub use self::change::Change;
-pub(crate) use self::machine::apply_with;
-pub use self::machine::{Command, apply_entry, is_command};
+pub(crate) use self::evaluate::apply_with;
+pub use self::evaluate::{Command, apply_entry, is_command};
 pub use self::permits::{Need, permits};
 pub use self::rights::Caller;
 pub use self::rules::{Rules, Shipped};

@@ -27,6 +27,7 @@
 //! have their own formats and do not use this module.
 
 use alloc::collections::BTreeSet;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -386,6 +387,18 @@ impl Wire for Bytes {
     #[inline]
     fn decode(reader: &mut Reader<'_>) -> Result<Bytes, DecodeError> {
         reader.bytes().map(Bytes::from)
+    }
+}
+
+impl Wire for String {
+    const MIN_BYTES: usize = 4;
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_bytes(self.as_bytes());
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<String, DecodeError> {
+        String::from_utf8(reader.bytes()?.to_vec()).map_err(|_| reader.error("the text is not UTF-8"))
     }
 }
 

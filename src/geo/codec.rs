@@ -2,7 +2,6 @@
 //!
 //! A command begins with the version 4, which tells it from those of the [state machine](crate::machine) and of shards.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::message::{Batch, Change, Command, Conflict, Cursor, Pull, Refusal, Reply};
@@ -25,18 +24,6 @@ impl Command {
     /// Decodes the bytes of a log entry.
     pub fn of_entry(bytes: &[u8]) -> Result<Command, DecodeError> {
         from_bytes(bytes.strip_prefix(&[VERSION]).ok_or(DecodeError::new(0, "not a command of a link"))?)
-    }
-}
-
-impl Wire for String {
-    const MIN_BYTES: usize = 4;
-
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.put_bytes(self.as_bytes());
-    }
-
-    fn decode(reader: &mut Reader<'_>) -> Result<String, DecodeError> {
-        String::from_utf8(reader.bytes()?.to_vec()).map_err(|_| reader.error("the text is not UTF-8"))
     }
 }
 

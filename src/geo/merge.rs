@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::machine::Stop;
+use super::evaluate::Stop;
 use super::message::{Batch, Change, Conflict, Cursor, Refusal, Reply};
 use super::rows::{NO_SENDER, Stamped, Update, stamps};
 use super::rules::Rules;

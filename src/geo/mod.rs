@@ -39,7 +39,7 @@
 //! bring a concurrent write with a lower stamp, and that write survives.
 
 mod codec;
-mod machine;
+mod evaluate;
 mod merge;
 mod message;
 mod revisit;
@@ -50,7 +50,7 @@ mod stamp;
 mod state;
 mod tidy;
 
-pub use self::machine::{apply_entry, detach, is_command, unwrap};
+pub use self::evaluate::{apply_entry, detach, is_command, unwrap};
 pub use self::message::{Batch, Change, Command, Conflict, Cursor, Pull, Refusal, Reply};
 pub(crate) use self::revisit::revisit;
 pub use self::rows::versions;

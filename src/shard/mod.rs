@@ -40,8 +40,8 @@
 mod balance;
 mod codec;
 mod coordinator;
+mod evaluate;
 mod locks;
-mod machine;
 mod map;
 mod message;
 mod mover;
@@ -60,8 +60,8 @@ mod tests;
 mod transfer;
 
 pub use self::coordinator::{Answer, Coordinator, TxnError};
+pub use self::evaluate::{apply, apply_entry, is_command};
 pub use self::locks::{Footprint, LOCKS_MAX};
-pub use self::machine::{apply, apply_entry, is_command};
 pub use self::map::{
     Change, ChangeError, GROUPS_MAX, GROUPS_PER_MEMBER_MAX, GroupId, Map, Move, Placement, REPLICAS,
 };

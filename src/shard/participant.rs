@@ -2,8 +2,8 @@
 
 use alloc::vec::Vec;
 
+use super::evaluate::Applied;
 use super::locks::{Footprint, LOCKS_MAX, Lock, is_locked};
-use super::machine::Applied;
 use super::message::{Part, Reply, Scope, TxnId, Verdict, Vote};
 use super::rules::Rules;
 use super::scope::{Scoped, Stop};

@@ -6,7 +6,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::machine::Applied;
+use super::evaluate::Applied;
 use super::message::{Cursor, Page, Reply};
 use super::rules::Rules;
 use super::scope::Stop;
