@@ -13,9 +13,20 @@ use super::rights::Caller;
 use crate::codec::kv::{wire_fields, wire_variants};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes};
 
-pub(super) const VERSION: u8 = 5;
+const VERSION: u8 = 5;
 
 const AS: u8 = 0;
+
+/// Whether the bytes of an entry are a [`Command`].
+#[must_use]
+pub fn is_command(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&VERSION)
+}
+
+/// Whether the bytes of an entry begin as a [`Command::As`].
+pub(crate) fn has_caller(bytes: &[u8]) -> bool {
+    bytes.starts_with(&[VERSION, AS])
+}
 
 impl Command {
     /// The bytes of the command's log entry.

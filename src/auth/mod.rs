@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `accounts`, `change` | users and roles, their rows, and their changes |
 //! | `permits`, `rights` | what a request needs, and what a caller has |
-//! | `machine`, `codec` | log entries, and how every entry of a server is applied |
+//! | `evaluate`, `codec` | the commands, their evaluation and their encoding |
 //! | `watch` | ends the watchers that have lost their permission |
 //! | `rules` | the decisions that a checker overrides one at a time |
 //!
@@ -32,8 +32,10 @@ pub use self::accounts::{
     ACCOUNTS_BYTES_MAX, Access, Accounts, NAME_BYTES_MAX, Permission, ROOT, Secret, Summary, User, end_tokens,
 };
 pub use self::change::Change;
-pub(crate) use self::evaluate::apply_with;
-pub use self::evaluate::{Command, apply_entry, is_command};
+pub(crate) use self::codec::has_caller;
+pub use self::codec::is_command;
+pub use self::evaluate::Command;
+pub(crate) use self::evaluate::evaluate;
 pub use self::permits::{Need, permits};
 pub use self::rights::Caller;
 pub use self::rules::{Rules, Shipped};

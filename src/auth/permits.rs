@@ -6,11 +6,8 @@ use super::AuthError;
 use super::accounts::{Access, User};
 use super::rights::{Caller, Rights};
 use super::rules::Rules;
-use crate::codec::from_bytes;
-use crate::kv::{self, Compare, Delete, KeyRange, LeaseId, Put, SimpleOp, TxnOp};
-use crate::machine::{Command, Halt, Lease, Op, Refusal, Tables, Txn};
-use crate::shard::{Part, Query};
-use crate::{geo, shard};
+use crate::kv::{self, Blob, Compare, Delete, KeyRange, LeaseId, Put, SimpleOp, TxnOp};
+use crate::machine::{Halt, Lease, Op, Refusal, Tables, Txn};
 
 /// What a request needs.
 #[derive(Clone, Copy, Debug)]
@@ -32,10 +29,20 @@ pub enum Need<'a> {
     AllLeases,
     /// To run a transaction, whichever branches it takes.
     Txn(&'a Txn),
-    /// To ask a data group.
-    Query(&'a Query),
-    /// To have this encoded command applied.
-    Entry(&'a [u8]),
+    /// To run a transaction of level 1, whichever branches it takes.
+    TxnOfLevel1(&'a kv::Txn),
+    /// To evaluate these compares, and to run any of these operations.
+    Ops(&'a [Compare], &'a [Op]),
+    /// To set a key and attach it to a lease, and with `prev_kv` to read it.
+    Put { key: &'a [u8], lease: LeaseId, prev_kv: bool },
+    /// To run a delete.
+    Delete(&'a Delete),
+}
+
+impl Need<'_> {
+    pub(crate) fn of_put(put: &Put<impl Blob>) -> Need<'_> {
+        Need::Put { key: put.key.as_slice(), lease: put.lease, prev_kv: put.prev_kv }
+    }
 }
 
 impl From<AuthError> for Halt {
@@ -53,36 +60,14 @@ pub fn permits<R: Rules>(view: &impl Tables, caller: &Caller, need: Need<'_>) ->
         Need::User => Ok(()),
         Need::ToBe(user) => require(user == name),
         Need::ToHave(role) => require(User::get(view, name)?.is_some_and(|user| user.roles.contains(role))),
-        Need::Read(keys) | Need::Query(Query::Changes { keys, .. }) => check.read(keys),
+        Need::Read(keys) => check.read(keys),
         Need::Lease(access, id) => check.lease(access, id),
         Need::AllLeases => Lease::all(view).try_for_each(|lease| check.lease(Access::Read, lease?.id)),
-        Need::Txn(txn) | Need::Query(Query::Run { txn, .. }) => check.txn(txn, Check::op),
-        Need::Query(Query::Probe(part) | Query::Confirm { part, .. }) => check.part(part),
-        Need::Query(Query::Export { .. } | Query::Describe) => require(false),
-        Need::Entry(bytes) => check.entry(bytes),
-    }
-}
-
-/// Whether members propose such an entry by themselves, so that it needs no caller. A member checks root's calls that
-/// lead to one, and the keep-alives that it batches.
-pub(super) fn is_internal(bytes: &[u8]) -> bool {
-    use shard::Command::{Prepare, Run};
-    if shard::is_command(bytes) {
-        !matches!(shard::Command::of_entry(bytes), Ok(Run { .. } | Prepare { .. }))
-    } else if geo::is_command(bytes) {
-        !matches!(geo::Command::of_entry(bytes), Ok(geo::Command::Write { .. }))
-    } else {
-        match from_bytes(bytes) {
-            Ok(Command::Store(command)) => matches!(command.op, kv::Op::NoOp | kv::Op::Note(_)),
-            Ok(
-                Command::Put(_)
-                | Command::Txn(_)
-                | Command::Grant { .. }
-                | Command::Revoke(_)
-                | Command::Configure(_),
-            ) => false,
-            _ => true,
-        }
+        Need::Txn(txn) => check.txn(txn, Check::op),
+        Need::TxnOfLevel1(txn) => check.txn(txn, Check::op_of_level_1),
+        Need::Ops(compares, ops) => check.ops(compares, ops),
+        Need::Put { key, lease, prev_kv } => check.put(key, lease, prev_kv),
+        Need::Delete(delete) => check.delete(delete),
     }
 }
 
@@ -100,43 +85,15 @@ struct Check<'a, V, R> {
 }
 
 impl<V: Tables, R: Rules> Check<'_, V, R> {
-    /// Any command that is not listed needs root.
-    fn entry(&self, bytes: &[u8]) -> Checked {
-        if shard::is_command(bytes) {
-            return match shard::Command::of_entry(bytes) {
-                Ok(shard::Command::Run { txn, .. }) => self.txn(&txn, Self::op),
-                Ok(shard::Command::Prepare { part, .. }) => self.part(&part),
-                _ => require(false),
-            };
-        }
-        let command = match geo::Command::of_entry(bytes) {
-            Ok(geo::Command::Write { command, .. }) => from_bytes(&command),
-            _ => from_bytes(bytes),
-        };
-        match command {
-            Ok(Command::Put(put) | Command::Store(kv::Command { op: kv::Op::Put(put), .. })) => {
-                self.put(&put)
-            }
-            Ok(Command::Store(kv::Command { op: kv::Op::Del(delete), .. })) => self.delete(&delete),
-            Ok(Command::Store(kv::Command { op: kv::Op::Txn(txn), .. })) => {
-                self.txn(&txn, Self::op_of_level_1)
-            }
-            Ok(Command::Txn(txn)) => self.txn(&txn, Self::op),
-            Ok(Command::Grant { .. }) => Ok(()),
-            Ok(Command::Revoke(id)) => self.lease(Access::Write, id),
-            _ => require(false),
-        }
-    }
-
     fn txn<O>(&self, txn: &kv::Txn<O>, check: fn(&Self, &O) -> Checked) -> Checked {
         self.compares(&txn.compares)?;
         let otherwise = txn.otherwise.iter().filter(|_| R::checks_both_branches());
         txn.then.iter().chain(otherwise).try_for_each(|op| check(self, op))
     }
 
-    fn part(&self, part: &Part) -> Checked {
-        self.compares(&part.compares)?;
-        part.ops.iter().try_for_each(|op| self.op(op))
+    fn ops(&self, compares: &[Compare], ops: &[Op]) -> Checked {
+        self.compares(compares)?;
+        ops.iter().try_for_each(|op| self.op(op))
     }
 
     fn compares(&self, compares: &[Compare]) -> Checked {
@@ -146,7 +103,7 @@ impl<V: Tables, R: Rules> Check<'_, V, R> {
     fn op(&self, op: &Op) -> Checked {
         match op {
             Op::Range(range, _) => self.read(&range.keys),
-            Op::Put(put) => self.put(put),
+            Op::Put(put) => self.put(&put.key, put.lease, put.prev_kv),
             Op::Delete(delete) => self.delete(delete),
             Op::Txn(nested) if R::checks_nested() => self.txn(nested, Self::op),
             Op::Txn(_) => Ok(()),
@@ -163,7 +120,7 @@ impl<V: Tables, R: Rules> Check<'_, V, R> {
     fn simple_op(&self, op: &SimpleOp) -> Checked {
         match op {
             SimpleOp::Range(range) => self.read(&range.keys),
-            SimpleOp::Put(put) => self.put(put),
+            SimpleOp::Put(put) => self.put(&put.key, put.lease, put.prev_kv),
             SimpleOp::Delete(delete) => self.delete(delete),
         }
     }
@@ -172,10 +129,10 @@ impl<V: Tables, R: Rules> Check<'_, V, R> {
         require(self.rights.covers::<R>(Access::Read, keys))
     }
 
-    fn put(&self, put: &Put) -> Checked {
-        require(self.rights.covers_key(Access::Write, &put.key))?;
-        require(!(put.prev_kv && R::checks_prev_kv()) || self.rights.covers_key(Access::Read, &put.key))?;
-        self.lease(Access::Write, put.lease)
+    fn put(&self, key: &[u8], lease: LeaseId, prev_kv: bool) -> Checked {
+        require(self.rights.covers_key(Access::Write, key))?;
+        require(!(prev_kv && R::checks_prev_kv()) || self.rights.covers_key(Access::Read, key))?;
+        self.lease(Access::Write, lease)
     }
 
     fn delete(&self, delete: &Delete) -> Checked {

@@ -1,11 +1,12 @@
 //! Describes log entries in a few words, for `dkv wal dump` and `dkv replay`. Values are left out.
 
 use super::request::HexLease;
-use crate::codec::{DecodeError, from_bytes};
-use crate::kv::{KeyRange, LeaseId, Op, Put, Txn};
-use crate::machine::{self, Command};
+use crate::codec::DecodeError;
+use crate::kv::{Blob, KeyRange, LeaseId, Op, Put, Txn};
+use crate::machine::{self, Command, Decoded};
 use crate::raft::{Bytes, Payload};
 use crate::shard::{self, Change};
+use crate::state_machine::{self, Envelope};
 use crate::{auth, geo};
 
 /// The most leases that are named for one entry.
@@ -16,43 +17,43 @@ pub(super) fn describe(payload: &Payload<Bytes>) -> String {
         Payload::Noop => "no-op".to_owned(),
         Payload::Configuration(members) => format!("members {members}"),
         Payload::Command(bytes) => {
-            let described = if auth::is_command(bytes) {
-                auth::Command::of_entry(bytes).and_then(|decoded| auth_command(&decoded))
-            } else {
-                without_caller(bytes)
-            };
-            described.unwrap_or_else(|error| format!("invalid command of {} bytes: {error}", bytes.len()))
+            entry(bytes).unwrap_or_else(|error| format!("invalid command of {} bytes: {error}", bytes.len()))
         }
     }
 }
 
-fn without_caller(bytes: &[u8]) -> Result<String, DecodeError> {
-    if shard::is_command(bytes) {
-        shard::Command::of_entry(bytes).map(|decoded| shard_command(&decoded))
-    } else if geo::is_command(bytes) {
-        geo::Command::of_entry(bytes).and_then(|decoded| geo_command(&decoded))
-    } else {
-        from_bytes(bytes).map(|decoded| command(&decoded))
-    }
+fn entry(bytes: &Bytes) -> Result<String, DecodeError> {
+    let envelope = Envelope::open(bytes);
+    let mut text = match envelope.command()? {
+        state_machine::Command::Machine(Decoded::Put { put: plain, .. }) => put(&plain),
+        state_machine::Command::Machine(Decoded::Other(decoded)) => command(&decoded),
+        state_machine::Command::Auth(decoded) => auth_command(&decoded),
+        state_machine::Command::Geo(decoded) => geo_command(&decoded),
+        state_machine::Command::Shard(decoded) => shard_command(&decoded),
+    };
+    text.extend(envelope.clock.map(|clock| format!(", clock {clock}")));
+    text.extend(envelope.caller.as_ref().map(by));
+    Ok(text)
 }
 
-fn auth_command(decoded: &auth::Command) -> Result<String, DecodeError> {
+fn by(caller: &auth::Caller) -> String {
+    caller.user().map(|user| format!(", by {user:?}")).unwrap_or_default()
+}
+
+fn auth_command(decoded: &auth::Command) -> String {
     use auth::Command;
-    let by = |caller: &auth::Caller| caller.user().map(|user| format!(", by {user:?}")).unwrap_or_default();
-    Ok(match decoded {
-        Command::As(caller, inner) => without_caller(inner)? + &by(caller),
+    match decoded {
+        Command::As(..) => unreachable!("the envelope holds the caller"),
         Command::Change(caller, change) => format!("change the accounts: {change:?}{}", by(caller)),
         Command::TokenKey(_) => "choose the key that signs tokens".to_owned(),
         Command::Copy(accounts) => format!("copy version {} of the accounts", accounts.summary.version),
-    })
+    }
 }
 
-fn geo_command(decoded: &geo::Command) -> Result<String, DecodeError> {
+fn geo_command(decoded: &geo::Command) -> String {
     use geo::Command;
-    Ok(match decoded {
-        Command::Write { clock, command: inner } => {
-            format!("{}, clock {clock}", command(&from_bytes(inner)?))
-        }
+    match decoded {
+        Command::Write { .. } => unreachable!("the envelope holds the clock"),
         Command::Identify(_) => "choose the cluster's id for links".to_owned(),
         Command::Link { peer, prefixes } => {
             format!("link {prefixes:?} to {:?}, cluster {:016x}", peer.name, peer.id)
@@ -65,7 +66,7 @@ fn geo_command(decoded: &geo::Command) -> Result<String, DecodeError> {
             format!("merge {} {kind} of {:?} from cluster {:016x}", changes.len(), pull.prefix, pull.source)
         }
         Command::Tidy(_) => "tidy the stamps and tombstones".to_owned(),
-    })
+    }
 }
 
 fn shard_command(command: &shard::Command) -> String {
@@ -157,8 +158,8 @@ fn store_op(op: &Op) -> String {
     }
 }
 
-fn put(put: &Put) -> String {
-    format!("put {:?}, {} bytes", put.key, put.value.len())
+fn put(put: &Put<impl Blob>) -> String {
+    format!("put {:?}, {} bytes", put.key.to_value(), put.value.as_slice().len())
 }
 
 fn delete(keys: &KeyRange) -> String {

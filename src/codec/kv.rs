@@ -49,7 +49,6 @@ const SNAPSHOT_VERSION: u8 = 1;
 const SNAPSHOT_WITH_NOTES_VERSION: u8 = 2;
 
 const OP_PUT: u8 = 1;
-const OP_TXN: u8 = 3;
 const OP_NOTE: u8 = 6;
 
 /// A failure to apply a committed command. The node must stop.
@@ -101,11 +100,11 @@ pub fn note(bytes: &[u8]) -> Option<MemberNote> {
     }
 }
 
-/// Decodes the transaction of a command. Returns `None` for any other command, without decoding it.
-pub(crate) fn txn(bytes: &[u8]) -> Option<Txn> {
+/// Decodes a valid put and its session, without copying the key or the value. Returns `None` for anything else.
+pub(crate) fn borrowed_put(bytes: &Bytes) -> Option<(Option<SessionTag>, Put<Part<'_>>)> {
     let mut reader = Reader::new(bytes);
-    command_head(&mut reader).ok()?;
-    (reader.u8() == Ok(OP_TXN)).then(|| Txn::decode(&mut reader).ok()).flatten()
+    let session = command_head(&mut reader).ok().filter(|_| bytes.get(reader.offset()) == Some(&OP_PUT))?;
+    Some((session, command_put(bytes, reader).ok()?))
 }
 
 /// What stands before the operation of a command.
@@ -239,7 +238,7 @@ wire_variants! {
         0 => NoOp {};
         OP_PUT => Put { 0: put };
         2 => Del { 0: delete };
-        OP_TXN => Txn { 0: txn };
+        3 => Txn { 0: txn };
         4 => OpenSession {};
         5 => CloseSession { client: client };
         OP_NOTE => Note { 0: note };

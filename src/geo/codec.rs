@@ -10,7 +10,20 @@ use super::state::{Link, Peer, Phase, Space, State};
 use crate::codec::kv::{wire_fields, wire_variants};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes};
 
-pub(super) const VERSION: u8 = 4;
+const VERSION: u8 = 4;
+
+const WRITE: u8 = 0;
+
+/// Whether the bytes of an entry are a [`Command`].
+#[must_use]
+pub fn is_command(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&VERSION)
+}
+
+/// Whether the bytes of an entry begin as a [`Command::Write`].
+pub(crate) fn is_write(bytes: &[u8]) -> bool {
+    bytes.starts_with(&[VERSION, WRITE])
+}
 
 impl Command {
     /// The bytes of the command's log entry.
@@ -53,7 +66,7 @@ wire_variants! {
         2 => Forgetting {};
     }
     Command, 5, {
-        0 => Write { clock: clock, command: command };
+        WRITE => Write { clock: clock, command: command };
         1 => Identify { 0: random };
         2 => Link { peer: peer, prefixes: prefixes };
         3 => Unlink { name: name, prefix: prefix };

@@ -147,7 +147,7 @@ pub enum Reply {
     More,
     /// The cluster's id.
     Id(u64),
-    /// A `Write` has changed a replicated key. See [`unwrap`](super::unwrap).
+    /// A `Write` has changed a replicated key. These are its highest stamp and the response to its inner command.
     Written(Stamp, Response),
     /// A batch was merged. These are its first few conflicts.
     Merged(Vec<Conflict>),

@@ -9,7 +9,7 @@
 //! | `stamp` | stamps, frontiers, and which of two versions wins |
 //! | `state`, `rows` | the links and prefixes; the tables of stamps and the feed |
 //! | `message`, `codec` | commands, replies, batches and their encodings |
-//! | `machine` | applies entries, and stamps local writes |
+//! | `evaluate` | evaluates commands, and stamps local writes |
 //! | `source`, `merge` | reads a batch, and merges one |
 //! | `tidy` | stamps existing keys, collects tombstones, and forgets a prefix |
 //! | `revisit` | returns to the tombstones that a collection had to keep |
@@ -17,7 +17,7 @@
 //!
 //! # What an executor does
 //!
-//! * While [`State::is_replicating`], it wraps writes in [`Command::Write`], and passes their responses to [`unwrap`].
+//! * While [`State::is_replicating`], it wraps writes in [`Command::Write`].
 //!   It refuses a command for which [`State::leased_prefix`] finds a prefix.
 //! * To link, it proposes [`Command::Identify`] on both clusters, and then [`Command::Link`] with the other's id.
 //! * The leader sends [`State::pull`] to each linked cluster. The source answers with [`read_batch`], and may go on from
@@ -39,6 +39,7 @@
 //! bring a concurrent write with a lower stamp, and that write survives.
 
 mod codec;
+mod compat;
 mod evaluate;
 mod merge;
 mod message;
@@ -50,7 +51,11 @@ mod stamp;
 mod state;
 mod tidy;
 
-pub use self::evaluate::{apply_entry, detach, is_command, unwrap};
+pub use self::codec::is_command;
+pub(crate) use self::codec::is_write;
+pub use self::compat::unwrap;
+pub use self::evaluate::detach;
+pub(crate) use self::evaluate::{evaluate, stamp_changes};
 pub use self::message::{Batch, Change, Command, Conflict, Cursor, Pull, Refusal, Reply};
 pub(crate) use self::revisit::revisit;
 pub use self::rows::versions;

@@ -9,13 +9,14 @@ use super::metadata::Roster;
 use super::recorded::{self, RecordedStep, recorded_effects};
 use super::{CopyWork, MembershipError, Packet, Repair, ReplicaEffects, ReplicaInput, SnapshotFault, Thread};
 use crate::kv::{LeaseId, Revision};
-use crate::machine::{Level, Report, Response};
+use crate::machine::{Level, Report};
 use crate::raft::ready::Stage;
 use crate::raft::{
     Bytes, Configuration, Entry, EntryId, Envelope, Index, MemberChange, NodeId, RequestId, SnapshotMeta,
     Write,
 };
 use crate::replica::{self, Failure};
+use crate::state_machine::Response;
 
 /// Names a request between its caller and the host. The caller chooses it, and never uses it twice.
 pub type Ticket = u64;

@@ -113,10 +113,11 @@ use self::transfers::Transfers;
 pub use self::watchdog::Thread;
 use self::watchdog::Watchdog;
 use crate::checkpoint::is_checkpoint;
-use crate::machine::{Level, Region, Report, Response};
+use crate::machine::{Level, Region, Report};
 use crate::raft::{Bytes, EntryId, Index, Message, Node, NodeId, Raft, Term, Timer};
 use crate::random::Random;
 use crate::replica::{self, Forward, Replica};
+use crate::state_machine::Response;
 
 /// What members send each other.
 pub type Packet = replica::Packet<Bytes, Response>;

@@ -5,9 +5,9 @@
 
 use super::{ReplicaEffects, ReplicaInput};
 use crate::kv;
-use crate::machine::Response;
 use crate::raft::Bytes;
 use crate::replica::{Answer, Effects, Forward, Input, Packet, Reply};
+use crate::state_machine::Response;
 
 /// An input of the replica, and its effects unless the step panicked.
 pub type RecordedStep = (Input<Bytes, kv::Response>, Option<Effects<Bytes, kv::Response>>);

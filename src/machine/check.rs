@@ -1,6 +1,6 @@
 //! Validates a transaction without reading the store, by etcd's rules and in etcd's order.
 
-use super::command::{Op, Txn};
+use super::command::{KeyUse, Op, Txn};
 use crate::kv::check::{Written, check_put};
 use crate::kv::{Refusal, TXN_OPS_MAX};
 
@@ -23,7 +23,7 @@ fn check_ops(txn: &Txn, budget: usize) -> Result<(), Refusal> {
     txn.then.iter().chain(&txn.otherwise).try_for_each(|op| match op {
         Op::Put(put) => check_put(put),
         Op::Txn(nested) => check_ops(nested, left),
-        Op::Range(..) | Op::Delete(_) => Ok(()),
+        _ => Ok(()),
     })
 }
 
@@ -32,8 +32,8 @@ fn check_ops(txn: &Txn, budget: usize) -> Result<(), Refusal> {
 fn writes(ops: &[Op]) -> Result<Written<'_>, Refusal> {
     let mut written = Written::default();
     for op in ops {
-        if let Op::Delete(delete) = op {
-            written.delete_range(&delete.keys);
+        if let KeyUse::Deletes(keys) = op.key_use() {
+            written.delete_range(keys);
         }
     }
     for op in ops {
@@ -42,8 +42,8 @@ fn writes(ops: &[Op]) -> Result<Written<'_>, Refusal> {
         }
     }
     for op in ops {
-        if let Op::Put(put) = op {
-            written.put(&put.key)?;
+        if let KeyUse::Sets(key) = op.key_use() {
+            written.put(key)?;
         }
     }
     Ok(written)

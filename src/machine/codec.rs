@@ -19,16 +19,30 @@ use alloc::vec::Vec;
 
 use super::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome};
 use super::meta::Level;
-use crate::codec::kv::{RESPONSE_VERSION, wire_variants};
+use crate::codec::kv::{RESPONSE_VERSION, borrowed_put, wire_variants};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes};
-use crate::kv::{self, LeaseId, TXN_OPS_MAX};
-use crate::raft::Index;
+use crate::kv::{self, LeaseId, Part, Put, SessionTag, TXN_OPS_MAX};
+use crate::raft::{Bytes, Index};
 
 const VERSION: u8 = 2;
 
-/// Whether these bytes are a command or response of level 1, or at least none of a later level.
-pub(super) fn is_level_1(bytes: &[u8]) -> bool {
-    bytes.first() != Some(&VERSION)
+/// A [`Command`] as it is read from a log entry.
+pub(crate) enum Decoded<'a> {
+    /// A put in the encoding of level 1. Most entries are such puts, so its key and value stay in the entry's bytes.
+    Put {
+        session: Option<SessionTag>,
+        put: Put<Part<'a>>,
+    },
+    Other(Command),
+}
+
+impl Decoded<'_> {
+    pub(crate) fn of_entry(bytes: &Bytes) -> Result<Decoded<'_>, DecodeError> {
+        match borrowed_put(bytes) {
+            Some((session, put)) => Ok(Decoded::Put { session, put }),
+            None => from_bytes(bytes).map(Decoded::Other),
+        }
+    }
 }
 
 /// Decodes a read lease or its release. Any other command costs only a look at its tag.

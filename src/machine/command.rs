@@ -6,7 +6,7 @@ use super::auth_error::AuthError;
 use super::meta::Level;
 use super::settings::Setting;
 use crate::kv::{
-    self, Delete, DeleteOutcome, KeyValue, LeaseId, Put, PutOutcome, Range, RangeOutcome, Revision,
+    self, Delete, DeleteOutcome, KeyRange, KeyValue, LeaseId, Put, PutOutcome, Range, RangeOutcome, Revision,
 };
 use crate::raft::{Bytes, Index, Term};
 
@@ -69,11 +69,7 @@ impl Command {
         match self {
             Command::Store(command) => command.op.may_put(),
             Command::Put(_) | Command::Grant { .. } => true,
-            Command::Txn(txn) => {
-                let mut puts = false;
-                for_each_op(txn, &mut |op| puts |= matches!(op, Op::Put(_)));
-                puts
-            }
+            Command::Txn(txn) => txn.may_grow(),
             _ => false,
         }
     }
@@ -100,6 +96,41 @@ pub enum Op {
     Delete(Delete),
     /// A nested transaction.
     Txn(Txn),
+}
+
+/// What an [`Op`] does to which keys. Validation, the quota, and the routing and locking of shards follow from it.
+pub(crate) enum KeyUse<'a> {
+    Reads(&'a KeyRange),
+    Sets(&'a Bytes),
+    Deletes(&'a KeyRange),
+    Nested(&'a Txn),
+}
+
+impl Op {
+    pub(crate) fn key_use(&self) -> KeyUse<'_> {
+        match self {
+            Op::Range(range, _) => KeyUse::Reads(&range.keys),
+            Op::Put(put) => KeyUse::Sets(&put.key),
+            Op::Delete(delete) => KeyUse::Deletes(&delete.keys),
+            Op::Txn(nested) => KeyUse::Nested(nested),
+        }
+    }
+
+    /// Whether the operation may add live data.
+    pub(crate) fn may_grow(&self) -> bool {
+        match self.key_use() {
+            KeyUse::Sets(_) => true,
+            KeyUse::Reads(_) | KeyUse::Deletes(_) => false,
+            KeyUse::Nested(txn) => txn.may_grow(),
+        }
+    }
+}
+
+impl Txn {
+    /// Whether any branch may add live data.
+    pub(crate) fn may_grow(&self) -> bool {
+        self.then.iter().chain(&self.otherwise).any(Op::may_grow)
+    }
 }
 
 /// Visits the operations of all branches, including nested transactions and their operations.
@@ -132,9 +163,9 @@ pub enum Outcome {
     Txn(TxnOutcome),
     /// The time to live of each renewed lease in seconds, or 0 if the lease does not exist.
     Renewed(Vec<u64>),
-    /// The encoded [reply](crate::shard::Reply) to a command of a sharded cluster.
+    /// The reply to a command of a sharded cluster, as it travels between members.
     Shard(Bytes),
-    /// The encoded reply to a command of the replication between clusters.
+    /// The reply to a command of a link, as it travels between members.
     Geo(Bytes),
     /// The command was not executed.
     Refused(Refusal),
@@ -207,8 +238,13 @@ impl Response {
 
 /// The total size of the keys and values in the outcome of a transaction.
 pub(crate) fn txn_bytes(txn: &TxnOutcome) -> u64 {
+    outcomes_bytes(&txn.outcomes)
+}
+
+/// The total size of the keys and values in the outcomes of operations.
+pub(crate) fn outcomes_bytes(outcomes: &[OpOutcome]) -> u64 {
     let of = |kvs: &[KeyValue]| kvs.iter().map(|kv| (kv.key.len() + kv.record.value.len()) as u64).sum();
-    let sizes = txn.outcomes.iter().map(|outcome| match outcome {
+    let sizes = outcomes.iter().map(|outcome| match outcome {
         OpOutcome::Range(range) => of(&range.kvs),
         OpOutcome::Put(put) => of(put.prev_kv.as_slice()),
         OpOutcome::Deleted(delete) => of(&delete.prev_kvs),

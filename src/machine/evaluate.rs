@@ -1,7 +1,7 @@
-//! Evaluates a command of level 2 without writing to the engine. The result is committed as one batch, or dropped if the
-//! command is refused.
+//! Evaluates commands from level 2 on, without writing to the engine. The result is committed as one batch, or dropped if
+//! the command is refused. The transactions of shards and the merges of links run their operations here too.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 
@@ -15,10 +15,10 @@ use super::tables::{RowChange, Tables};
 use crate::kv::check::{TXN_OPS_CEILING, check_put};
 use crate::kv::txn::{self, Changes, Overlay};
 use crate::kv::{
-    self, Delete, DeleteOutcome, EngineError, KeyValue, LeaseId, Put, PutOutcome, Range, RangeOutcome,
-    Revision, View,
+    self, Blob, Change, Delete, DeleteOutcome, EngineError, Key, KeyValue, LeaseId, Put, PutOutcome, Range,
+    RangeOutcome, Record, Revision, SessionChange, View,
 };
-use crate::raft::EntryId;
+use crate::raft::{Bytes, EntryId, NodeId};
 
 /// Why an evaluation ends early.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,11 +54,18 @@ pub fn evaluate_txn(view: &impl Tables, txn: &Txn) -> Result<TxnOutcome, Halt> {
     Evaluation::<_, Shipped>::new(view, Meta::of(view)?).txn(txn)
 }
 
-/// What a command changes.
+/// All that one entry changes. Every part of the state machine returns this, and writes nothing itself.
 pub(crate) struct Effects {
+    /// A put whose key precedes those in `changes`. Most entries have no other change, and so allocate no map.
+    pub(super) first_put: Option<KeyValue>,
     pub(crate) changes: Changes,
     pub(crate) rows: Vec<RowChange>,
     pub(super) leases: Vec<LeaseChange>,
+    /// The changes of sessions. `None` means that unused sessions expire, and nothing else.
+    pub(super) sessions: Option<Vec<SessionChange>>,
+    /// New metadata for one member.
+    pub(super) note: Option<(NodeId, Bytes)>,
+    /// The store's revision after the entry.
     pub(crate) revision: Revision,
 }
 
@@ -66,13 +73,36 @@ impl Effects {
     /// Changes these rows of `view` and no key.
     pub(crate) fn of_rows(view: &impl View, rows: impl IntoIterator<Item = RowChange>) -> Effects {
         let (changes, revision) = (Changes(BTreeMap::new()), view.position().revision);
-        Effects { changes, rows: Vec::from_iter(rows), leases: Vec::new(), revision }
+        let rows = Vec::from_iter(rows);
+        Effects { first_put: None, changes, rows, leases: Vec::new(), sessions: None, note: None, revision }
+    }
+
+    /// Adds the change of a key that follows all keys so far.
+    pub(super) fn push(&mut self, change: Change) {
+        match change {
+            Change::Put(kv) if self.keys().next().is_none() => self.first_put = Some(kv),
+            Change::Put(kv) => drop(self.changes.0.insert(kv.key, Some(kv.record))),
+            Change::Delete(key) => drop(self.changes.0.insert(key, None)),
+        }
+    }
+
+    /// The changed keys in ascending order, each with its new record unless it is deleted.
+    pub(super) fn keys(&self) -> impl Iterator<Item = (&Key, Option<&Record>)> {
+        let first = self.first_put.iter().map(|kv| (&kv.key, Some(&kv.record)));
+        first.chain(self.changes.0.iter().map(|(key, record)| (key, record.as_ref())))
+    }
+
+    /// As [`keys`](Self::keys), for those that get an event. One that a transaction of level 1 creates and deletes gets none.
+    pub(crate) fn keys_with_events(&self) -> impl Iterator<Item = (&Key, Option<&Record>)> {
+        let logged: BTreeSet<&[u8]> = history::logged_keys(&self.rows).collect();
+        self.keys().filter(move |(key, _)| logged.contains(&key[..]))
     }
 }
 
 /// A command in the middle of its evaluation.
 pub(crate) struct Evaluation<'a, V, R> {
     overlay: Overlay<'a, V>,
+    first_put: Option<KeyValue>,
     meta: Meta,
     journal: Journal,
     leases: Vec<LeaseChange>,
@@ -83,14 +113,15 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     pub(crate) fn new(base: &'a V, meta: Meta) -> Self {
         let (overlay, journal) =
             (Overlay { base, changes: BTreeMap::new() }, Journal::new(base.position().revision.next()));
-        Evaluation { overlay, meta, journal, leases: Vec::new(), rules: PhantomData }
+        Evaluation { overlay, first_put: None, meta, journal, leases: Vec::new(), rules: PhantomData }
     }
 
     pub(crate) fn finish(mut self) -> Effects {
         self.end_revision();
-        let Evaluation { overlay, journal: Journal { mut rows, next }, leases, .. } = self;
+        let Evaluation { overlay, first_put, journal: Journal { mut rows, next }, leases, .. } = self;
         rows.extend(leases.iter().map(|change| change.to_change()));
-        Effects { changes: Changes(overlay.changes), rows, leases, revision: Revision(next.revision.0 - 1) }
+        let (changes, revision) = (Changes(overlay.changes), Revision(next.revision.0 - 1));
+        Effects { first_put, changes, rows, leases, sessions: None, note: None, revision }
     }
 
     /// Evaluates the command of entry `id`.
@@ -101,7 +132,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
             LeaseChange::Renewed(Lease { id: id_of_lease, ttl_seconds, renewed: id.index, tick: meta.ticks })
         };
         match command {
-            Command::Store(_) => unreachable!("the store applies the commands of level 1"),
+            Command::Store(_) => unreachable!("`Machine::evaluate` routes the commands of level 1"),
             &Command::Raise { level, digest } => {
                 if level > meta.level && R::raise_is_current(digest, members_digest(base.members())) {
                     // A store that never changed has lost no history.
@@ -111,11 +142,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
                 }
             }
             _ if meta.level < Level::HISTORY => return Err(Refusal::LevelTooLow.into()),
-            Command::Put(put) => {
-                check_put(put)?;
-                self.check_lease(put)?;
-                return Ok(Outcome::Store(kv::Outcome::Put(self.put(put)?)));
-            }
+            Command::Put(put) => return self.only_put(put, put.lease).map(Outcome::Store),
             Command::Txn(txn) => return self.txn(txn).map(Outcome::Txn),
             &Command::Compact(revision) => {
                 meta.check_read(revision, latest)?;
@@ -206,7 +233,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
                 if (put.ignore_value || put.ignore_lease) && self.overlay.base.get(&put.key)?.is_none() {
                     return Err(kv::Refusal::KeyNotFound.into());
                 }
-                self.check_lease(put)?;
+                self.check_lease(put.lease)?;
             }
         }
         for op in &taken {
@@ -257,14 +284,14 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
                 revision.map_or(Ok(()), |revision| self.check_read(revision))?;
                 OpOutcome::Range(self.read(range, *revision)?)
             }
-            Op::Put(put) => OpOutcome::Put(self.put(put)?),
+            Op::Put(put) => OpOutcome::Put(self.put_in_txn(put)?),
             Op::Delete(delete) => OpOutcome::Deleted(self.delete(delete)?),
             Op::Txn(nested) => OpOutcome::Txn(self.txn(nested)?),
         })
     }
 
-    fn check_lease(&self, put: &Put) -> Result<(), Halt> {
-        if put.lease != LeaseId::NONE && Lease::get(self.overlay.base, put.lease)?.is_none() {
+    fn check_lease(&self, lease: LeaseId) -> Result<(), Halt> {
+        if lease != LeaseId::NONE && Lease::get(self.overlay.base, lease)?.is_none() {
             return Err(Refusal::LeaseNotFound.into());
         }
         Ok(())
@@ -288,19 +315,45 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         }
     }
 
-    fn put(&mut self, put: &Put) -> Result<PutOutcome, Halt> {
-        let (KeyValue { key, record }, old) =
-            txn::put_over(self.overlay.get(&put.key)?, put, self.journal.next.revision)?;
-        let prev_kv = old.as_ref().filter(|_| put.prev_kv).cloned();
-        self.journal.record::<R>(&key, old.map(|old| old.record), Some(&record));
-        if put.lease != LeaseId::NONE {
-            self.journal.rows.push(attachment(put.lease, &key, true));
+    /// Evaluates a command that is a put in the encoding of level 1. Its lease is only a number, and its refusal is an
+    /// outcome of level 1.
+    pub(super) fn put_of_level_1(&mut self, put: &Put<impl Blob>) -> Result<kv::Outcome, Halt> {
+        match self.only_put(put, LeaseId::NONE) {
+            Err(Halt::Refused(Refusal::Store(refusal))) => Ok(kv::Outcome::Refused(refusal)),
+            outcome => outcome,
         }
-        self.overlay.changes.insert(key, Some(record));
-        Ok(PutOutcome { prev_kv })
     }
 
-    fn delete(&mut self, delete: &Delete) -> Result<DeleteOutcome, EngineError> {
+    /// Evaluates a put that is the whole command. No later operation reads its key, so it bypasses the overlay.
+    fn only_put(&mut self, put: &Put<impl Blob>, lease: LeaseId) -> Result<kv::Outcome, Halt> {
+        assert!(self.first_put.is_none() && self.overlay.changes.is_empty(), "the put is not alone");
+        check_put(put)?;
+        self.check_lease(lease)?;
+        let (kv, outcome) = self.put(put, lease)?;
+        self.first_put = Some(kv);
+        Ok(kv::Outcome::Put(outcome))
+    }
+
+    /// Returns the key's new record, adds the change to the history, and attaches the key to `lease`.
+    fn put(&mut self, put: &Put<impl Blob>, lease: LeaseId) -> Result<(KeyValue, PutOutcome), Halt> {
+        let found = self.overlay.get(put.key.as_slice())?;
+        let (kv, old) = txn::put_over(found, put, self.journal.next.revision)?;
+        let prev_kv = old.as_ref().filter(|_| put.prev_kv).cloned();
+        self.journal.record::<R>(&kv.key, old.map(|old| old.record), Some(&kv.record));
+        if lease != LeaseId::NONE {
+            self.journal.rows.push(attachment(lease, &kv.key, true));
+        }
+        Ok((kv, PutOutcome { prev_kv }))
+    }
+
+    /// Evaluates a put among other operations, which see its change.
+    fn put_in_txn(&mut self, put: &Put) -> Result<PutOutcome, Halt> {
+        let (KeyValue { key, record }, outcome) = self.put(put, put.lease)?;
+        self.overlay.changes.insert(key, Some(record));
+        Ok(outcome)
+    }
+
+    pub(super) fn delete(&mut self, delete: &Delete) -> Result<DeleteOutcome, EngineError> {
         let found = self.overlay.range(&delete.keys).collect::<Result<Vec<KeyValue>, EngineError>>()?;
         let (deleted, prev_kvs) =
             (found.len() as u64, if delete.prev_kv { found.clone() } else { Vec::new() });

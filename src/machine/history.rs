@@ -116,6 +116,12 @@ pub(super) fn log(rows: &mut Vec<RowChange>, id: ChangeId, key: &[u8], old: Opti
     }));
 }
 
+/// The keys of the changes that [`log`] has added to `rows`.
+pub(super) fn logged_keys(rows: &[RowChange]) -> impl Iterator<Item = &[u8]> {
+    let events = rows.iter().filter(|change| change.table == Table::Events);
+    events.filter_map(|change| Some(change.row.as_ref()?.bytes.as_slice()))
+}
+
 /// The changes from `from` on, in order, as far as they have not been swept.
 pub(crate) fn changes(
     view: &impl Tables,

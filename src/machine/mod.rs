@@ -1,7 +1,7 @@
-//! The state machine that servers run: the [store](crate::kv) with history, watches, leases and feature levels.
+//! The [store](crate::kv) with history, watches, leases and feature levels.
 //!
-//! Like the store it is deterministic and performs no I/O. The server, the [simulation](crate::sim::servers) and the
-//! stateright models run this code.
+//! Like the store it is deterministic and performs no I/O. It is the base of the [state machine](crate::state_machine),
+//! whose other parts keep their state in its tables.
 //!
 //! At [level](Level) 1 a [`Machine`] is exactly the store of release 0.1.0: it has no rows, and writes the same
 //! snapshots. The entry that raises the level starts the history, on every member alike.
@@ -11,6 +11,7 @@
 //! | `command`, `codec`, `snapshot` | commands, responses and their encodings |
 //! | `tables`, `reference`, `counts` | the storage interface, its plainest engine, and fast counts of ranges |
 //! | `check`, `evaluate`, `journal` | validate a command, evaluate it, and derive the rows of its changes |
+//! | `level_1` | the commands that the store evaluates |
 //! | `meta`, `settings`, `region`, `history`, `leases` | the content of the tables |
 //! | `replay` | builds a store from the revisions of an etcd snapshot |
 //! | [`watch`] | delivers events to watchers; it reads views and is not replicated |
@@ -27,11 +28,13 @@ mod auth_error;
 mod check;
 mod codec;
 mod command;
+mod compat;
 mod counts;
 mod evaluate;
 mod history;
 mod journal;
 mod leases;
+mod level_1;
 mod meta;
 mod reference;
 mod region;
@@ -48,10 +51,11 @@ use core::marker::PhantomData;
 
 pub use self::auth_error::AuthError;
 pub use self::check::check_txn;
-pub(crate) use self::codec::read_lease_command;
+pub(crate) use self::codec::{Decoded, read_lease_command};
 #[cfg(feature = "std")]
 pub(crate) use self::command::txn_bytes;
 pub use self::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome, for_each_op};
+pub(crate) use self::command::{KeyUse, outcomes_bytes};
 pub use self::counts::Counts;
 pub(crate) use self::evaluate::{Effects, Evaluation};
 pub use self::evaluate::{Halt, evaluate_txn};
@@ -59,8 +63,8 @@ pub(crate) use self::history::{ChangeId, changes};
 pub use self::history::{Event, count_at, range_at, read_at};
 #[cfg(feature = "std")]
 pub(crate) use self::history::{Visit, visits_at};
-use self::journal::{Journaled, writes_in_order};
 pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
+use self::level_1::DryRun;
 pub use self::meta::{Level, Meta, members_digest};
 pub use self::reference::ReferenceEngine;
 pub use self::region::{InvalidRegion, Region};
@@ -77,12 +81,11 @@ pub(crate) use self::snapshot::{
 pub use self::snapshot::{Snapshot, write_snapshot};
 pub use self::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
 pub(crate) use self::tables::{after_prefix, commit_rows};
-use crate::codec::from_bytes;
 use crate::codec::kv::ApplyError;
-use crate::kv::{Batch, EngineError, KeyRange, Position, Revision, Store};
-use crate::raft::{Bytes, Entry, EntryId, Payload};
+use crate::kv::{self, Batch, Change, EngineError, Position, Revision};
+use crate::raft::{Bytes, EntryId};
 
-/// The replicated state machine on top of an engine. It must not be used after an error.
+/// The keys, their history and the leases, on top of an engine. It must not be used after an error.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Machine<E = ReferenceEngine, R = Shipped> {
     engine: E,
@@ -136,63 +139,57 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         self.engine.position().applied
     }
 
-    /// Applies the entry after [`applied`](Machine::applied), and panics for any other. An entry of Raft's own has no
-    /// response.
+    /// Applies an encoded [`Command`] as entry `id`, without permissions or stamps. This builds stores that have no log.
     ///
     /// # Errors
     /// This build cannot decode the command, or the engine failed.
-    pub fn apply_entry(&mut self, entry: &Entry<Bytes>) -> Result<Option<Response>, ApplyError> {
-        match &entry.payload {
-            Payload::Command(command) => self.apply(entry.id, command).map(Some),
-            Payload::Noop | Payload::Configuration(_) => {
-                self.store(false, Vec::new()).advance(entry.id).map(|()| None).map_err(ApplyError::Engine)
-            }
-        }
-    }
-
-    /// Applies an encoded [`Command`] as entry `id`.
-    ///
-    /// # Errors
-    /// As for [`apply_entry`](Machine::apply_entry).
     pub fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Response, ApplyError> {
-        let meta = Meta::of(&self.engine).map_err(ApplyError::Engine)?;
-        if codec::is_level_1(command) {
-            let keeps_history = meta.level >= Level::HISTORY || R::keeps_history_at_level_1();
-            // A member that lags behind the raise, such as one that has just joined, still proposes these.
-            let txn = keeps_history.then(|| crate::codec::kv::txn(command)).flatten();
-            let writes = txn.map_or(Ok(Vec::new()), |txn| writes_in_order(&txn, &self.engine));
-            let mut store = self.store(keeps_history, writes.map_err(ApplyError::Engine)?);
-            return crate::codec::kv::apply(&mut store, id, command).map(Response::from);
-        }
-        let command = from_bytes(command).map_err(ApplyError::Undecodable)?;
-        self.execute(id, meta, &command).map_err(ApplyError::Engine)
+        let command = Decoded::of_entry(command).map_err(ApplyError::Undecodable)?;
+        let (response, effects) = self.evaluate(id, &command).map_err(ApplyError::Engine)?;
+        self.commit(id, effects).map(|()| response).map_err(ApplyError::Engine)
     }
 
-    fn store(&mut self, keeps_history: bool, writes: Vec<KeyRange>) -> Store<Journaled<'_, E, R>> {
-        Store::open(Journaled { engine: &mut self.engine, keeps_history, writes, rules: PhantomData })
-    }
-
-    fn execute(&mut self, id: EntryId, meta: Meta, command: &Command) -> Result<Response, EngineError> {
+    /// Returns the response to the command of entry `id`, and what the command changes.
+    pub(crate) fn evaluate(
+        &self,
+        id: EntryId,
+        command: &Decoded<'_>,
+    ) -> Result<(Response, Effects), EngineError> {
+        let meta = Meta::of(&self.engine)?;
+        let has_history = meta.level >= Level::HISTORY;
+        let store = || DryRun::<E, R>::new(&self.engine, meta.level);
         let mut evaluation = Evaluation::<E, R>::new(&self.engine, meta);
-        let outcome = match evaluation.command(id, command) {
-            Ok(outcome) => outcome,
-            Err(Halt::Refused(refusal)) => {
-                evaluation = Evaluation::new(&self.engine, meta);
-                Outcome::Refused(refusal)
+        let evaluated = match command {
+            Decoded::Put { session: None, put } if has_history => {
+                evaluation.put_of_level_1(put).map(Outcome::Store)
             }
+            Decoded::Put { session, put } => return store().put(id, *session, put),
+            Decoded::Other(Command::Store(command)) => match &command.op {
+                kv::Op::Del(delete) if has_history && command.session.is_none() => {
+                    Ok(Outcome::Store(kv::Outcome::Deleted(evaluation.delete(delete)?)))
+                }
+                _ => return store().command(id, command),
+            },
+            Decoded::Other(command) => evaluation.command(id, command),
+        };
+        let (outcome, effects) = match evaluated {
+            Ok(outcome) => (outcome, evaluation.finish()),
+            Err(Halt::Refused(refusal)) => (Outcome::Refused(refusal), Effects::of_rows(&self.engine, [])),
             Err(Halt::Engine(error)) => return Err(error),
         };
-        let effects = evaluation.finish();
-        let revision = effects.revision;
-        self.commit(id, effects).map(|()| Response { revision, outcome })
+        Ok((Response { revision: effects.revision, outcome }, effects))
     }
 
-    /// Makes `effects` the result of entry `id`.
+    /// Makes `effects` the result of entry `id`, in one batch. Panics unless that entry follows the last applied one.
     pub(crate) fn commit(&mut self, id: EntryId, effects: Effects) -> Result<(), EngineError> {
-        let sessions = self.store(false, Vec::new()).expirations(id);
-        let Effects { changes, rows, leases, revision } = effects;
+        let Effects { first_put, changes, rows, leases, sessions, note, revision } = effects;
+        assert!(revision >= self.engine.position().revision, "entry {id} lowers the revision");
+        let expirations = || DryRun::<E, R>::new(&self.engine, Level::FIRST).store().expirations(id);
+        let sessions = sessions.unwrap_or_else(expirations);
+        let changes = first_put.map(Change::Put).into_iter().chain(changes);
         let position = Position { applied: id, revision };
-        self.engine.commit_all(Batch { changes, sessions, note: None, position }, rows)?;
+        self.engine.commit_all(Batch { changes, sessions, note, position }, rows)?;
+        assert_eq!(self.engine.position(), position, "engine is not at the batch's position");
         if let Some(unreported) = &mut self.lease_changes {
             unreported.extend(leases);
         }

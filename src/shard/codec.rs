@@ -12,7 +12,13 @@ use crate::codec::kv::{wire_fields, wire_variants};
 use crate::codec::{DecodeError, Reader, Wire, Writer};
 use crate::machine::Event;
 
-pub(super) const VERSION: u8 = 3;
+const VERSION: u8 = 3;
+
+/// Whether the bytes of an entry are a [`Command`].
+#[must_use]
+pub fn is_command(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&VERSION)
+}
 
 impl Command {
     /// The bytes of the command's log entry.

@@ -19,7 +19,7 @@ use super::recovery::has_finished;
 use super::rules::{Rules, Shipped};
 use crate::kv::check::TXN_OPS_CEILING;
 use crate::kv::{self, LeaseId, Revision};
-use crate::machine::{Op, Refusal, Txn, TxnOutcome, for_each_op};
+use crate::machine::{KeyUse, Op, Refusal, Txn, TxnOutcome, for_each_op};
 use crate::raft::{self, Index};
 use crate::replica::Failure;
 
@@ -106,7 +106,9 @@ impl<R: Rules> Coordinator<R> {
     #[must_use]
     pub fn new(txn: Txn, nonce: u64) -> Coordinator<R> {
         let mut is_read_only = true;
-        for_each_op(&txn, &mut |op| is_read_only &= matches!(op, Op::Range(..) | Op::Txn(_)));
+        for_each_op(&txn, &mut |op| {
+            is_read_only &= matches!(op.key_use(), KeyUse::Reads(_) | KeyUse::Nested(_))
+        });
         Coordinator {
             txn,
             is_read_only,

@@ -1,6 +1,5 @@
-//! Applies the entries of any group: those of sharding here, and all others in the [state machine](crate::machine).
+//! Evaluates the commands of the meta group and of the data groups.
 
-use super::codec::VERSION;
 use super::map::{Change, Map};
 use super::message::{Command, Reply};
 use super::rules::Rules;
@@ -8,53 +7,23 @@ use super::scope::Stop;
 use super::slots::Slots;
 use super::state::{self, MAP, Ownership, read_map};
 use super::{participant, transfer};
-use crate::codec::kv::ApplyError;
-use crate::codec::to_bytes;
 use crate::kv::{EngineError, Revision};
-use crate::machine::{
-    self, Effects, Evaluation, Level, Machine, Meta, Outcome, Response, RowChange, Shipped, TableEngine,
-    Tables,
-};
-use crate::raft::{Bytes, Entry, EntryId, Payload};
+use crate::machine::{self, Effects, Evaluation, Level, Meta, RowChange, Shipped, Tables};
+use crate::raft::EntryId;
 
 /// The reply to a command, and what it changes.
 pub(super) type Applied = Result<(Reply, Effects), Stop>;
 
-/// Whether the bytes of an entry are a [`Command`].
-#[must_use]
-pub fn is_command(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&VERSION)
-}
-
-/// As [`Machine::apply_entry`]. The response to a [`Command`] holds an encoded [`Reply`].
-pub fn apply_entry<R: Rules, E: TableEngine, M: machine::Rules>(
-    machine: &mut Machine<E, M>,
-    entry: &Entry<Bytes>,
-) -> Result<Option<Response>, ApplyError> {
-    match &entry.payload {
-        Payload::Command(bytes) if is_command(bytes) => {
-            let command = Command::of_entry(bytes).map_err(ApplyError::Undecodable)?;
-            let reply = apply::<R, E, M>(machine, entry.id, &command).map_err(ApplyError::Engine)?;
-            let revision = machine.engine().position().revision;
-            Ok(Some(Response { revision, outcome: Outcome::Shard(to_bytes(&reply).into()) }))
-        }
-        _ => machine.apply_entry(entry),
-    }
-}
-
-/// Applies a command as entry `id`.
-pub fn apply<R: Rules, E: TableEngine, M: machine::Rules>(
-    machine: &mut Machine<E, M>,
+/// Returns the reply to the command of entry `id`, and what the command changes.
+pub(crate) fn evaluate<R: Rules>(
+    view: &impl Tables,
     id: EntryId,
     command: &Command,
-) -> Result<Reply, EngineError> {
-    let view = machine.engine();
-    let (reply, effects) = match execute::<R>(view, id, command) {
-        Ok(applied) => applied,
-        Err(Stop::Reply(reply)) => (*reply, Effects::of_rows(view, [])),
-        Err(Stop::Engine(error)) => return Err(error),
-    };
-    machine.commit(id, effects).map(|()| reply)
+) -> Result<(Reply, Effects), EngineError> {
+    execute::<R>(view, id, command).or_else(|stop| match stop {
+        Stop::Reply(reply) => Ok((*reply, Effects::of_rows(view, []))),
+        Stop::Engine(error) => Err(error),
+    })
 }
 
 fn execute<R: Rules>(view: &impl Tables, id: EntryId, command: &Command) -> Applied {

@@ -8,7 +8,7 @@ use super::rules::Rules;
 use super::slots::Slots;
 use super::state;
 use crate::kv::{EngineError, KeyRange};
-use crate::machine::{Op, Tables, Txn};
+use crate::machine::{KeyUse, Op, Tables, Txn};
 use crate::raft::Index;
 
 /// How many transactions may hold a lock in one group. Every write is checked against each of them.
@@ -31,11 +31,10 @@ pub(super) struct Lock {
 
 /// The keys that an operation names. A nested transaction names none itself.
 pub(super) fn keys_of(op: &Op) -> Option<KeyRange> {
-    match op {
-        Op::Range(range, _) => Some(range.keys.clone()),
-        Op::Put(put) => Some(KeyRange::One(put.key.clone())),
-        Op::Delete(delete) => Some(delete.keys.clone()),
-        Op::Txn(_) => None,
+    match op.key_use() {
+        KeyUse::Reads(keys) | KeyUse::Deletes(keys) => Some(keys.clone()),
+        KeyUse::Sets(key) => Some(KeyRange::One(key.clone())),
+        KeyUse::Nested(_) => None,
     }
 }
 
@@ -82,12 +81,12 @@ impl Footprint {
     fn add<R: Rules>(&mut self, txn: &Txn) {
         self.reads.extend(txn.compares.iter().map(|compare| compare.keys.clone()));
         for op in txn.then.iter().chain(txn.otherwise.iter().filter(|_| R::locks_both_branches())) {
-            match op {
+            match op.key_use() {
                 // History does not change.
-                Op::Range(_, Some(_)) => {}
-                Op::Range(..) => self.reads.extend(keys_of(op)),
-                Op::Put(_) | Op::Delete(_) => self.writes.extend(keys_of(op)),
-                Op::Txn(nested) => self.add::<R>(nested),
+                _ if matches!(op, Op::Range(_, Some(_))) => {}
+                KeyUse::Reads(_) => self.reads.extend(keys_of(op)),
+                KeyUse::Sets(_) | KeyUse::Deletes(_) => self.writes.extend(keys_of(op)),
+                KeyUse::Nested(nested) => self.add::<R>(nested),
             }
         }
     }

@@ -9,7 +9,7 @@ use super::locks::Footprint;
 use super::map::{Change, ChangeError, GroupId};
 use super::slots::Slots;
 use crate::kv::{Compare, Key, KeyRange, KeyValue, Revision};
-use crate::machine::{Event, Op, OpOutcome, Refusal, Txn, TxnOutcome, for_each_op};
+use crate::machine::{Event, Op, OpOutcome, Refusal, Txn, TxnOutcome};
 use crate::raft::{Bytes, Index};
 use crate::replica::Failure;
 
@@ -141,14 +141,9 @@ impl Command {
     /// Whether the quota applies. It never keeps a commit or a move from completing.
     #[must_use]
     pub fn may_grow(&self) -> bool {
-        let is_put = |op: &Op| matches!(op, Op::Put(_));
         match self {
-            Command::Run { txn, .. } => {
-                let mut puts = false;
-                for_each_op(txn, &mut |op| puts |= is_put(op));
-                puts
-            }
-            Command::Prepare { part, .. } => part.ops.iter().any(is_put),
+            Command::Run { txn, .. } => txn.may_grow(),
+            Command::Prepare { part, .. } => part.ops.iter().any(Op::may_grow),
             Command::Import { page, .. } => !matches!(page.from, Cursor::Follow { .. }),
             _ => false,
         }

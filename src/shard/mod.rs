@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `slots`, `map`, `balance` | slots; the state of the meta group; where slots and replicas should be |
 //! | `message`, `codec` | the requests that a group answers, and their encoding |
-//! | `machine`, `state`, `scope`, `locks` | what a group stores, and how it applies an entry |
+//! | `evaluate`, `state`, `scope`, `locks` | what a group stores, and how it evaluates a command |
 //! | `participant`, `transfer`, `reads` | a group's part in transactions, in moves and in reads |
 //! | `procedure` | the interface of work that takes several rounds of requests |
 //! | `plan`, `coordinator` | splits a transaction by group; runs it |
@@ -39,6 +39,7 @@
 
 mod balance;
 mod codec;
+mod compat;
 mod coordinator;
 mod evaluate;
 mod locks;
@@ -59,8 +60,10 @@ mod state;
 mod tests;
 mod transfer;
 
+pub use self::codec::is_command;
+pub use self::compat::apply;
 pub use self::coordinator::{Answer, Coordinator, TxnError};
-pub use self::evaluate::{apply, apply_entry, is_command};
+pub(crate) use self::evaluate::evaluate;
 pub use self::locks::{Footprint, LOCKS_MAX};
 pub use self::map::{
     Change, ChangeError, GROUPS_MAX, GROUPS_PER_MEMBER_MAX, GroupId, Map, Move, Placement, REPLICAS,

@@ -11,7 +11,7 @@ use super::message::{Part, Scope, Verdict};
 use super::rules::Rules;
 use super::slots::{Slots, slot_of_range};
 use crate::kv::{Compare, DeleteOutcome, KeyRange, PutOutcome, RangeOutcome, Relation, Target};
-use crate::machine::{Op, OpOutcome, Txn, TxnOutcome, for_each_op};
+use crate::machine::{KeyUse, Op, OpOutcome, Txn, TxnOutcome, for_each_op};
 
 /// How many bytes of keys and values one request may compare, return, overwrite or delete, counted as for the quota. Its
 /// groups get equal shares.
@@ -156,11 +156,11 @@ impl Plan {
         let (mut runs, mut is_valid, mut deleted) = (Vec::new(), true, Vec::<KeyRange>::new());
         walk(txn, true, &mut holds.iter().copied(), &mut |op, op_runs, has_key| {
             runs.push(op_runs);
-            match op {
-                Op::Delete(delete) if op_runs => deleted.push(delete.keys.clone()),
+            match op.key_use() {
+                KeyUse::Deletes(keys) if op_runs => deleted.push(keys.clone()),
                 // As in etcd, a put may follow the delete of a range without an end.
-                Op::Put(put) if op_runs && existence(op).is_some() => {
-                    is_valid &= has_key && !deleted.iter().any(|keys| keys.contains(&put.key));
+                KeyUse::Sets(key) if op_runs && existence(op).is_some() => {
+                    is_valid &= has_key && !deleted.iter().any(|keys| keys.contains(key));
                 }
                 _ => {}
             }

@@ -11,7 +11,6 @@ use super::links::SmallBatches;
 use crate::apply::{ApplyLoop, Executor};
 use crate::auth;
 use crate::cluster::{Cluster, Options, Outcome};
-use crate::codec::from_bytes;
 use crate::codec::kv::ApplyError;
 use crate::host::{ApplyWork, Input, ReplicaInput};
 use crate::kv::EngineError;
@@ -212,10 +211,7 @@ impl<R: Rules, W> Group<R, W> {
         let mut replies = Vec::new();
         while let Some((id, outcome)) = self.cluster.pop_outcome() {
             let reply = match outcome {
-                Outcome::Applied {
-                    response: Response { outcome: machine::Outcome::Shard(bytes), .. },
-                    ..
-                } => from_bytes(&bytes).expect("a reply decodes"),
+                Outcome::Applied { response: Response::Shard(_, reply), .. } => *reply,
                 Outcome::Applied { .. } => Reply::Done,
                 Outcome::Read(reply) => reply,
                 Outcome::Failed(failure) => Reply::Failed(failure),

@@ -1,16 +1,51 @@
-//! The state machine that servers, simulations and models apply their logs to.
+//! The state machine that servers, simulations and models apply their logs to. It is deterministic and performs no I/O.
+//!
+//! It has four parts. [`machine`] holds the keys, their history and the leases. [`auth`] (users and roles), [`geo`] (links
+//! between clusters) and [`shard`] (slots and two-phase commit) keep their state in its tables. These three do not know
+//! each other, and everything that connects them is in this module.
+//!
+//! [`StateMachine::apply`] takes every command through the same steps:
+//!
+//! 1. **Decode** the entry into a command, its caller and its proposer's clock (`command`).
+//! 2. **Authorize** the caller against the accounts as they are at this point of the log (`authorize`).
+//! 3. **Evaluate** the command in the part that owns it. A part only reads. It returns a reply and the changes to make.
+//! 4. **Commit** those changes.
+//!
+//! A [`Proposal`] is the other end: it encodes an entry, and takes the typed reply out of the [`Response`].
+//!
+//! # Invariants
+//!
+//! * Equal logs give equal responses and equal snapshots.
+//! * Each entry is exactly one batch of the engine. No view or flush shows a key without its history or its stamp.
+//! * A command that authorization refuses has the effect of an entry without a command.
+//! * Any other command that cannot be decoded stops the member, because a member that skipped it would diverge.
 
+mod authorize;
+mod command;
+mod proposal;
+mod response;
 mod rules;
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use self::authorize::authorize;
+pub use self::authorize::{authorize_entry, need_of_query};
+pub(crate) use self::command::{Command, Envelope};
+pub use self::proposal::Proposal;
+pub use self::response::Response;
 pub use self::rules::{RuleSet, Rules, Shipped};
-use crate::auth;
+use crate::auth::{self, Rules as _};
 use crate::codec::kv::ApplyError;
-use crate::kv::{EngineError, Revision};
-pub use crate::machine::Response;
-use crate::machine::{Machine, ReferenceEngine, Report, Snapshot, TableEngine};
-use crate::raft::{Bytes, Entry, EntryId};
+use crate::kv::{self, EngineError, Revision};
+use crate::machine::{
+    self, Decoded, Effects, Halt, Machine, Outcome, ReferenceEngine, Report, Snapshot, TableEngine,
+};
+use crate::raft::{Bytes, Entry, EntryId, Payload};
+use crate::{geo, shard};
+
+/// The response to a command, and what the command changes.
+type Evaluated = Result<(Response, Effects), Halt>;
 
 /// The replicated state of one Raft group, on top of an engine. It must not be used after an error.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,7 +66,73 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
     /// # Errors
     /// This build cannot decode the command, or the engine failed.
     pub fn apply(&mut self, entry: &Entry<Bytes>) -> Result<Option<Response>, ApplyError> {
-        auth::apply_with::<R::Auth, R::Geo, R::Shard, _, _>(&mut self.machine, entry)
+        let (response, effects) = match &entry.payload {
+            Payload::Command(bytes) => {
+                let (response, effects) = self.execute(entry.id, bytes)?;
+                (Some(response), effects)
+            }
+            Payload::Noop | Payload::Configuration(_) => (None, Effects::of_rows(self.engine(), [])),
+        };
+        self.machine.commit(entry.id, effects).map_err(ApplyError::Engine)?;
+        Ok(response)
+    }
+
+    /// Decodes, authorizes and evaluates the command of entry `id`.
+    fn execute(&self, id: EntryId, bytes: &Bytes) -> Result<(Response, Effects), ApplyError> {
+        let envelope = Envelope::open(bytes);
+        let command = envelope.command();
+        if R::Auth::checks_in_apply()
+            && let Err(halt) = authorize::<R::Auth>(self.engine(), &envelope, command.as_ref().ok())
+        {
+            return self.refuse(halt);
+        }
+        let evaluated = match command.map_err(ApplyError::Undecodable)? {
+            Command::Machine(command) => self.evaluate_machine(id, &command, envelope.clock),
+            Command::Auth(command) => self.evaluate_auth(id, command),
+            Command::Geo(command) => self.evaluate_geo(&command),
+            Command::Shard(command) => self.evaluate_shard(id, &command),
+        };
+        evaluated.or_else(|halt| self.refuse(halt))
+    }
+
+    /// Replicated keys get stamps whichever command changes them. Only a write with a clock is told its stamp.
+    fn evaluate_machine(&self, id: EntryId, command: &Decoded<'_>, clock: Option<u64>) -> Evaluated {
+        let (response, mut effects) = self.machine.evaluate(id, command)?;
+        let stamp = geo::stamp_changes::<R::Geo>(self.engine(), &mut effects, id.term, clock.unwrap_or(0))?;
+        let response = match clock.and(stamp) {
+            Some(stamp) => Response::Geo(effects.revision, Box::new(geo::Reply::Written(stamp, response))),
+            None => Response::Machine(response),
+        };
+        Ok((response, effects))
+    }
+
+    /// A data group confirms a copy of the accounts only when no transaction that was authorized earlier can commit.
+    fn evaluate_auth(&self, id: EntryId, command: auth::Command) -> Evaluated {
+        let (copied, effects) = auth::evaluate::<R::Auth>(self.engine(), id.index, command)?;
+        let Some(copied) = copied else { return Ok(respond(Outcome::Store(kv::Outcome::NoOp), effects)) };
+        let is_pending = shard::oldest_lock(self.engine())?.is_some_and(|prepared| prepared < copied);
+        let reply = if is_pending { shard::Reply::Conflict } else { shard::Reply::Done };
+        Ok((Response::Shard(effects.revision, Box::new(reply)), effects))
+    }
+
+    fn evaluate_geo(&self, command: &geo::Command) -> Evaluated {
+        let (reply, effects) = geo::evaluate::<R::Geo>(self.engine(), command)?;
+        Ok((Response::Geo(effects.revision, Box::new(reply)), effects))
+    }
+
+    fn evaluate_shard(&self, id: EntryId, command: &shard::Command) -> Evaluated {
+        let (reply, effects) = shard::evaluate::<R::Shard>(self.engine(), id, command)?;
+        Ok((Response::Shard(effects.revision, Box::new(reply)), effects))
+    }
+
+    /// A refusal depends only on the log, so it is a response. A failure of the engine never is.
+    fn refuse(&self, halt: Halt) -> Result<(Response, Effects), ApplyError> {
+        match halt {
+            Halt::Refused(refusal) => {
+                Ok(respond(Outcome::Refused(refusal), Effects::of_rows(self.engine(), [])))
+            }
+            Halt::Engine(error) => Err(ApplyError::Engine(error)),
+        }
     }
 
     /// The engine, which is also a view of the latest state.
@@ -70,4 +171,8 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
     pub fn restore(&mut self, snapshot: Snapshot) -> Result<(), EngineError> {
         self.machine.restore(snapshot)
     }
+}
+
+fn respond(outcome: Outcome, effects: Effects) -> (Response, Effects) {
+    (Response::Machine(machine::Response { revision: effects.revision, outcome }), effects)
 }

@@ -4,11 +4,11 @@ use std::fs;
 
 use base64::prelude::*;
 use dkv::auth::{self, Accounts, Caller, Change};
-use dkv::codec::from_bytes;
 use dkv::kv::Put;
-use dkv::machine::{Machine, Op, Outcome, Txn};
+use dkv::machine::{Op, Txn};
 use dkv::raft::{Entry, EntryId, NodeId, Payload, Term};
 use dkv::shard::{self, Coordinator, Map, Next, Procedure, Reply, Request};
+use dkv::state_machine::{Proposal, StateMachine};
 use serde_json::{Value, json};
 
 use crate::leases::Cluster;
@@ -187,13 +187,10 @@ fn a_new_member_serves_no_keys_from_before_authentication() {
     denies(&new, "", "kv/range", &read, "user name is empty");
 }
 
-fn apply(machine: &mut Machine, command: Vec<u8>) -> Option<Reply> {
+fn apply(machine: &mut StateMachine, command: Vec<u8>) -> Option<Reply> {
     let id = EntryId::new(Term(1), machine.applied().index.next());
     let entry = Entry { id, payload: Payload::Command(command.into()) };
-    match auth::apply_entry::<auth::Shipped, _, _>(machine, &entry).expect("it applies")?.outcome {
-        Outcome::Shard(reply) => from_bytes(&reply).ok(),
-        _ => None,
-    }
+    shard::Command::reply(machine.apply(&entry).expect("it applies")?)
 }
 
 #[test]
@@ -207,7 +204,7 @@ fn a_group_confirms_new_accounts_only_after_its_earlier_transactions() {
         panic!("{calls:?}")
     };
 
-    let mut group = Machine::default();
+    let mut group = StateMachine::default();
     apply(&mut group, shard::Command::Found(map.initial_slots(*home)).to_entry());
     let mut meta = group.clone();
     apply(&mut meta, auth::Command::Change(Caller::Anonymous, Change::AddRole("app".to_owned())).to_entry());

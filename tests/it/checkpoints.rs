@@ -6,11 +6,12 @@ use std::time::Duration;
 use dkv::host::metadata::{Metadata, Roster};
 use dkv::host::{ApplyWork, Config, CopyWork, Effect, Host, Input, Output, Packet, ReplicaInput, Timeouts};
 use dkv::kv::View;
-use dkv::machine::{Machine, ReferenceEngine};
+use dkv::machine::ReferenceEngine;
 use dkv::raft::{
     Bytes, Configuration, Durable, EntryId, Envelope, Index, Limits, Message, NodeId, SnapshotMeta, Term,
 };
 use dkv::replica::{Replica, SnapshotPolicy};
+use dkv::state_machine::StateMachine;
 
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
@@ -75,14 +76,14 @@ fn copying() -> Host {
 /// The only member of a cluster, after it has applied its first entries.
 fn leader() -> (Host, EntryId) {
     let (mut host, mut roster, effects) = start(A, &[A]);
-    let (mut effects, mut store) = (VecDeque::from(effects), Machine::<ReferenceEngine>::default());
+    let (mut effects, mut store) = (VecDeque::from(effects), StateMachine::<ReferenceEngine>::default());
     while let Some(effect) = effects.pop_front() {
         let report = match effect {
             Effect::Write(_) => ReplicaInput::Persisted(1),
             Effect::Apply(ApplyWork::Entries { entries, .. }) => {
                 let applied = entries
                     .iter()
-                    .filter_map(|entry| Some((entry.id, store.apply_entry(entry).expect("it is valid")?)));
+                    .filter_map(|entry| Some((entry.id, store.apply(entry).expect("it is valid")?)));
                 let responses = applied.collect();
                 roster.members = store.engine().members().clone();
                 effects.extend(host.step(Duration::ZERO, Input::Roster(roster.clone())));

@@ -16,7 +16,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("machine", &["raft", "kv", "codec"]),
     ("shard", &["raft", "kv", "codec", "machine", "replica"]),
     ("geo", &["raft", "kv", "codec", "machine"]),
-    ("auth", &["raft", "kv", "codec", "machine", "shard", "geo"]),
+    ("auth", &["raft", "kv", "codec", "machine"]),
     ("state_machine", &["raft", "kv", "codec", "machine", "shard", "geo", "auth"]),
     ("engine", &["raft"]),
     ("host", &["raft", "kv", "codec", "machine", "state_machine", "engine", "replica"]),

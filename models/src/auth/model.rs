@@ -1,12 +1,13 @@
 //! The states, actions and properties of the model.
 
-use dkv::auth::{self, Access, Caller, Need, ROOT, Summary, WatchGuard, permits};
+use dkv::auth::{self, Access, Caller, ROOT, Summary, WatchGuard};
 use dkv::codec::to_bytes;
 use dkv::kv::{KeyRange, Put, View};
 use dkv::machine::watch::{Body, Create, Watchers};
-use dkv::machine::{Command, Machine, OpOutcome, Outcome, ReferenceEngine, Snapshot};
+use dkv::machine::{Command, OpOutcome, Outcome, ReferenceEngine, Snapshot};
 use dkv::raft::{Entry, EntryId, Payload, Term};
 use dkv::sim::links::raise;
+use dkv::state_machine::{Proposal, RuleSet, StateMachine, authorize_entry};
 use stateright::{Model, Property};
 
 use super::bugs::{AuthBug, Injected, with_bug};
@@ -20,7 +21,7 @@ const KEYS: [&str; 2] = ["a", "b"];
 
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(super) struct State {
-    machine: Machine<ReferenceEngine, Injected>,
+    machine: StateMachine<ReferenceEngine, RuleSet<Injected, Injected>>,
     watchers: Watchers,
     guard: WatchGuard<Injected>,
     token: Caller,
@@ -51,8 +52,9 @@ impl State {
     fn apply(&mut self, command: Vec<u8>) -> Outcome {
         let id = EntryId::new(Term(1), self.machine.applied().index.next());
         let entry = Entry { id, payload: Payload::Command(command.into()) };
-        let response = auth::apply_entry::<Injected, _, _>(&mut self.machine, &entry).expect(IN_MEMORY);
-        response.expect("a command has a response").outcome
+        let response = self.machine.apply(&entry).expect(IN_MEMORY);
+        let (response, _) = response.and_then(Command::reply).expect("a command has a response");
+        response.outcome
     }
 
     fn require(&mut self, access: Access, key: &[u8]) {
@@ -119,8 +121,8 @@ impl State {
             }
             Action::Send(request) => {
                 spend(&mut self.budget.requests)?;
-                let command = to_bytes(&request.command());
-                permits::<Injected>(self.machine.engine(), &self.token, Need::Entry(&command)).ok()?;
+                let entry = self.token.wrap(&to_bytes(&request.command())).into();
+                authorize_entry::<Injected>(self.machine.engine(), &entry).ok()?;
                 self.pending = Some(request);
             }
             Action::Apply => {

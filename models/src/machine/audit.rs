@@ -2,24 +2,24 @@
 //! too.
 
 use dkv::codec::to_bytes;
-use dkv::kv::{KeyRange, LeaseId, Range, Revision};
+use dkv::kv::{EngineError, KeyRange, LeaseId, Range, Revision};
 use dkv::machine::watch::{Create, Watchers};
-use dkv::machine::{Lease, Level, Machine, Meta, Rules, Table, TableEngine, Tables, read_at};
+use dkv::machine::{Lease, Level, Meta, Rules, Table, Tables, read_at, write_snapshot};
 
 use super::reference::{IN_MEMORY, Reference};
 use super::subscriber::{Subscriber, Violation, require};
 
 /// Checks the level, the leases, the events, and reads of `ranges` at every readable revision.
-pub(crate) fn audit<E: TableEngine, R: Rules>(
-    machine: &Machine<E, R>,
+pub(crate) fn audit<R: Rules>(
+    view: &impl Tables,
     reference: &Reference,
     ranges: &[KeyRange],
 ) -> Result<(), Violation> {
-    let (view, store) = (machine.engine(), &reference.store);
+    let store = &reference.store;
     let (found, expected) = (view.position().revision, reference.revision());
     require!(state_matches, found == expected, "the store is at {found:?}, not {expected:?}");
     let meta = Meta::of(view).expect(IN_MEMORY);
-    let found = (meta.level, meta.compacted, meta.first_event, meta.ticks, machine.applied());
+    let found = (meta.level, meta.compacted, meta.first_event, meta.ticks, view.position().applied);
     let expected =
         (reference.level, reference.compacted, reference.first_event, reference.ticks, store.applied());
     require!(state_matches, found == expected, "{found:?} is not {expected:?}");
@@ -28,7 +28,13 @@ pub(crate) fn audit<E: TableEngine, R: Rules>(
     if meta.level == Level::FIRST {
         let table = Table::ALL.into_iter().find(|table| view.rows(*table, "".into()).next().is_some());
         require!(level_1_is_the_old_store, table.is_none(), "there are rows in {table:?}");
-        let is_same = machine.snapshot().expect(IN_MEMORY) == to_bytes(&store.snapshot().expect(IN_MEMORY));
+        let mut snapshot = Vec::new();
+        let written = write_snapshot::<R, EngineError>(view, usize::MAX, |piece| {
+            snapshot.extend_from_slice(piece);
+            Ok(())
+        });
+        written.expect(IN_MEMORY);
+        let is_same = snapshot == to_bytes(&store.snapshot().expect(IN_MEMORY));
         require!(level_1_is_the_old_store, is_same, "the snapshot differs from that of release 0.1.0");
     }
     audit_leases(view, reference)?;

@@ -9,7 +9,7 @@ use dkv::machine::{Level, Snapshot, Table, Tables};
 use stateright::{Model, Property};
 
 use super::audit::audit;
-use super::bugs::{MachineBug, with_rules};
+use super::bugs::{Injected, MachineBug, with_rules};
 use super::reference::{IN_MEMORY, Reference};
 use super::script::{self, Member};
 use super::subscriber::{Violation, require};
@@ -61,7 +61,7 @@ impl State {
                     );
                 }
                 if first != second {
-                    audit(first, reference, &ranges)?;
+                    audit::<Injected>(first.engine(), reference, &ranges)?;
                 }
             }
             Action::Sweep => {
@@ -76,7 +76,7 @@ impl State {
             }
             Action::Restore => *second = restored(first)?,
         }
-        audit(second, reference, &ranges)?;
+        audit::<Injected>(second.engine(), reference, &ranges)?;
         require!(
             snapshots_match,
             first == second || first.snapshot() == second.snapshot(),
@@ -130,7 +130,9 @@ impl Model for HistoryModel {
     fn init_states(&self) -> Vec<State> {
         let (reference, members) = (Reference::new(), Default::default());
         let mut state = State { reference, members, commands_left: self.logs.length, violation: None };
-        state.violation = with_rules(self.bug, 1, || audit(&state.members[0], &state.reference, &[])).err();
+        state.violation =
+            with_rules(self.bug, 1, || audit::<Injected>(state.members[0].engine(), &state.reference, &[]))
+                .err();
         self.logs.prefix.iter().for_each(|text| self.perform(&mut state, Action::Apply(text)));
         vec![state]
     }

@@ -5,16 +5,17 @@
 //! put KEY | put KEY lease LEASE | delete KEYS | txn OPERATION, OPERATION… (these, and get KEYS at REVISION)
 //! ```
 //!
-//! `KEYS` is one key, or `*` for all. As in a server, a put without a lease and a delete are commands of level 1.
+//! `KEYS` is one key, or `*` for all. As in a server, a put without a lease and a delete have the encoding of level 1.
 
 use dkv::codec::to_bytes;
 use dkv::kv::{self, Delete, KeyRange, LeaseId, Members, Put, Range, Revision};
-use dkv::machine::{Command, Level, Machine, Op, ReferenceEngine, Response, Txn, members_digest};
-use dkv::raft::{EntryId, Index, Term};
+use dkv::machine::{Command, Level, Op, ReferenceEngine, Response, Txn, members_digest};
+use dkv::raft::{Entry, EntryId, Index, Payload, Term};
+use dkv::state_machine::{Proposal, RuleSet, StateMachine};
 
 use super::bugs::Injected;
 
-pub(super) type Member = Machine<ReferenceEngine, Injected>;
+pub(super) type Member = StateMachine<ReferenceEngine, RuleSet<Injected>>;
 
 const TERM: Term = Term(1);
 
@@ -74,5 +75,7 @@ pub(super) fn entry(text: &str, applied: EntryId) -> (EntryId, Command) {
 /// Applies a command as the member's next entry.
 pub(super) fn apply(member: &mut Member, text: &str) -> Response {
     let (id, command) = entry(text, member.applied());
-    member.apply(id, &to_bytes(&command).into()).expect("the command is valid")
+    let entry = Entry { id, payload: Payload::Command(to_bytes(&command).into()) };
+    let response = member.apply(&entry).expect("the command is valid");
+    response.and_then(Command::reply).expect("a command has a response").0
 }

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dkv::kv::{Key, KeyRange, KeyValue, Revision, View};
-use dkv::machine::{Machine, ReferenceEngine, Snapshot, Table, Tables, Txn};
-use dkv::raft::{EntryId, Index, NodeId, Term};
+use dkv::machine::{ReferenceEngine, Snapshot, Table, Tables, Txn};
+use dkv::raft::{Entry, EntryId, Index, NodeId, Payload, Term};
 use dkv::shard::{
     self, Call, Change, Command, Coordinator, GroupId, Map, Mover, Next, Procedure, Recovery, Reply, Request,
     Slots, TxnId, Vote, slot_of,
 };
+use dkv::state_machine::{Proposal, RuleSet, StateMachine};
+use dkv::{auth, geo};
 
 use super::bugs::Injected;
 use super::history::{IN_MEMORY, clear_revisions};
@@ -27,7 +29,7 @@ const FAIR_PASSES: usize = 3;
 /// One group. Only `machine` affects its replies. The other fields describe it and its past.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Group {
-    machine: Machine<ReferenceEngine, Injected>,
+    machine: StateMachine<ReferenceEngine, RuleSet<Injected, auth::Shipped, geo::Shipped, Injected>>,
     pub(super) served: Slots,
     /// All keys, including the hidden ones of other slots.
     pub(super) keys: Vec<KeyValue>,
@@ -72,7 +74,9 @@ impl Group {
     /// repetitions lead to no new states.
     fn applied(&self, command: &Command) -> (Reply, Option<Group>) {
         let (mut next, id) = (self.clone(), EntryId::new(Term(1), self.machine.applied().index.next()));
-        let reply = shard::apply::<Injected, _, _>(&mut next.machine, id, command).expect(IN_MEMORY);
+        let entry = Entry { id, payload: Payload::Command(command.to_entry().into()) };
+        let response = next.machine.apply(&entry).expect(IN_MEMORY);
+        let reply = response.and_then(Command::reply).expect("a group replies to its commands");
         match (command, &reply) {
             (Command::Prepare { txn, .. }, Reply::Prepared { index, .. }) => {
                 next.locks.insert(*txn, *index);
@@ -90,7 +94,7 @@ impl Group {
 
     fn restarted(&self) -> Group {
         let snapshot = Snapshot::from_bytes(&self.machine.snapshot().expect(IN_MEMORY));
-        let mut next = Group { machine: Machine::default(), ..self.clone() };
+        let mut next = Group { machine: StateMachine::default(), ..self.clone() };
         next.machine.restore(snapshot.expect("a snapshot is valid")).expect(IN_MEMORY);
         next.observe();
         next

@@ -258,7 +258,8 @@ impl AuthService {
     }
 
     async fn submit_auth(&self, command: &Command) -> Result<ResponseHeader, Status> {
-        let response = self.member.client.submit_auth(command).await.map_err(errors::failed)?;
+        let response =
+            self.member.client.submit(command, &caller::current()).await.map_err(errors::failed)?;
         match response.outcome {
             Outcome::Refused(refusal) => Err(refusal.into()),
             _ => Ok(self.member.header(response.revision)),

@@ -130,7 +130,7 @@ impl GeoService {
     }
 
     async fn change_links(&self, command: &Command) -> Result<(), Status> {
-        match self.member.client.submit_geo(command).await.map_err(errors::failed)? {
+        match self.member.client.submit_in_order(command).await.map_err(errors::failed)? {
             Reply::Refused(refusal @ (Refusal::NotLinked | Refusal::NotReplicated | Refusal::Busy)) => {
                 Err(Status::failed_precondition(format!("{refusal}: see `dkv geo status`")))
             }

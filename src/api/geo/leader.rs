@@ -51,7 +51,7 @@ async fn supervise(client: &Client, access: LinkAccess) {
         }
         let is_urgent = state.spaces.iter().any(|space| space.phase != Phase::Active);
         if state.is_tidy_due::<Shipped>() && (is_urgent || Instant::now() >= next_collection) {
-            if let Ok(Reply::More) = client.submit_geo(&Command::Tidy(random())).await {
+            if let Ok(Reply::More) = client.submit_in_order(&Command::Tidy(random())).await {
                 continue;
             }
             next_collection = Instant::now() + COLLECT_INTERVAL;

@@ -125,7 +125,7 @@ impl Puller {
         for (batch, clock) in round {
             let complete_at = batch.is_complete.then_some(clock);
             proposed.push((
-                state.has_news(&batch).then(|| self.client.submit_geo(&Command::Merge(batch))),
+                state.has_news(&batch).then(|| self.client.submit_in_order(&Command::Merge(batch))),
                 complete_at,
             ));
         }

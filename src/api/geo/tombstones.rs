@@ -28,7 +28,7 @@ pub(super) async fn run(client: &Client) {
             let Ok(Ok((command, next))) = step.await else { continue };
             *place = next;
             if let Some(command) = command {
-                drop(client.submit_geo(&command).await);
+                drop(client.submit_in_order(&command).await);
             }
         }
         if state == State::default() {

@@ -17,7 +17,7 @@ use crate::api::errors;
 use crate::api::grpc::stream::{Reader, Writer};
 use crate::api::member::caller;
 use crate::api::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use crate::auth::{Access, Need};
+use crate::auth::{Access, Caller, Need};
 use crate::kv::{LeaseId, Revision};
 use crate::machine::{Command, Outcome, Refusal};
 use crate::node::client::Client;
@@ -134,7 +134,7 @@ async fn propose(client: &Client, ids: Vec<LeaseId>) -> Renewed {
         };
         let outcome = tokio::select! {
             biased;
-            outcome = client.submit(&command) => outcome,
+            outcome = client.submit(&command, &Caller::Anonymous) => outcome.map(|(response, _)| response),
             () = replaced => Err(Failure::Unknown),
         };
         match outcome.map(|response| (response.revision, response.outcome)) {

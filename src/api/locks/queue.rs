@@ -200,7 +200,7 @@ impl Drop for Candidate {
             (Arc::clone(&self.service.member), Arc::clone(&self.caller), self.unsettled.clone());
         runtime.spawn(async move {
             // The key blocks later candidates as long as its lease lives, and the delete is safe to repeat.
-            while member.client.submit_stamped(&delete, &caller).await.is_err() && !*member.closing.borrow() {
+            while member.client.submit(&delete, &caller).await.is_err() && !*member.closing.borrow() {
                 sleep(member.client.timeouts().election).await;
             }
             drop(unsettled);

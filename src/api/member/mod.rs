@@ -108,7 +108,7 @@ impl Member {
             )));
         }
         let (response, stamp) =
-            self.client.submit_stamped(command, &caller::current()).await.map_err(errors::failed)?;
+            self.client.submit(command, &caller::current()).await.map_err(errors::failed)?;
         match response.outcome {
             Outcome::Refused(refusal) => Err(refusal.into()),
             Outcome::Store(kv::Outcome::Refused(refusal)) => Err(errors::refused(refusal)),

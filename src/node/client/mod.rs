@@ -7,15 +7,15 @@
 pub(super) mod calls;
 pub(super) mod donations;
 mod membership;
+mod proposals;
 pub(super) mod published;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use tokio::time::{sleep, timeout};
-
 use self::calls::{Call, Waiter};
+pub use self::proposals::Proposed;
 use self::published::Published;
 use super::metrics::Metrics;
 use super::metrics::activity::SLOW_READ;
@@ -26,29 +26,22 @@ use super::status::Status;
 pub use super::status::{RaftStatus, RaftStatus as Standing};
 use super::storage::engine::copy::Source;
 use super::storage::engine::{Monitor, Options, SharedEngine};
-use crate::auth::{self, Caller};
-use crate::codec::to_bytes;
-use crate::geo::{self, Stamp};
+use crate::auth;
+use crate::geo;
 use crate::handoff::{Refused, Responder, Sender, answer};
 use crate::host::admission::PEERS_MAX;
 use crate::host::metadata::Metadata;
 use crate::host::{Input, Outcome, Reply, Request, Timeouts};
-use crate::kv::{Command, LeaseId, Op, Response, View};
-use crate::machine::{self, Level, Meta, Tables};
-use crate::raft::{Bytes, EntryId, NodeId, Refusal};
+use crate::kv::LeaseId;
+use crate::machine::{Level, Meta};
+use crate::raft::{NodeId, Refusal};
 use crate::replica::Failure;
 
 /// How many members a cluster can have, learners included.
 pub(crate) const MEMBERS_MAX: usize = PEERS_MAX + 1;
 
-/// How often a put that waits for a compaction looks at the store.
-const QUOTA_POLL: Duration = Duration::from_millis(10);
-
 /// How much less often the groups of a sharded member poll. It may have 64, and each poll wakes a thread.
 const SHARDED_POLL_FACTOR: u32 = 5;
-
-/// The outcome of a proposal: the id of its log entry and the store's response, or the failure.
-pub type Proposed = Result<(EntryId, Response), Failure>;
 
 /// A handle for sending requests to a running [`Server`](super::server::Server). Clones refer to the same
 /// server.
@@ -82,117 +75,14 @@ pub(super) struct StoreHandle {
 }
 
 impl Client {
-    /// Proposes a command and waits for its result. A follower forwards the command to the leader.
-    ///
-    /// # Errors
-    /// After [`Failure::Unknown`] the command may still take effect. That includes a server that stops
-    /// meanwhile. After any other failure it has no effect.
-    pub async fn propose(&self, command: &Command) -> Proposed {
-        let applied = self
-            .propose_bytes(self.with_clock(to_bytes(command), writes_keys(command)), command.op.may_put())
-            .await;
-        applied.map(|(id, response)| (id, geo::unwrap(response).0.into_level_1()))
-    }
-
-    /// As [`propose`](Client::propose), for a command of any level. The cluster must have [reached](Client::level) that
-    /// level, because an older member stops at an entry that it cannot read.
-    pub(crate) async fn submit(&self, command: &machine::Command) -> Result<machine::Response, Failure> {
-        self.submit_stamped(command, &Caller::Anonymous).await.map(|(response, _)| response)
-    }
-
-    /// As [`submit`](Client::submit), on behalf of a caller. Also returns the stamp if the command has changed a replicated key.
-    pub(crate) async fn submit_stamped(
-        &self,
-        command: &machine::Command,
-        caller: &Caller,
-    ) -> Result<(machine::Response, Option<Stamp>), Failure> {
-        debug_assert!(matches!(command, machine::Command::Store(_)) || self.level() >= Level::HISTORY);
-        let is_write = match command {
-            machine::Command::Store(command) => writes_keys(command),
-            command => matches!(command, machine::Command::Put(_) | machine::Command::Txn(_)),
-        };
-        let mut entry = self.with_clock(to_bytes(command), is_write);
-        // A compaction without a caller would count as the leader's own.
-        if matches!(command, machine::Command::Compact(_))
-            || *caller != Caller::Anonymous && self.accounts().version > 0
-        {
-            entry = caller.wrap(&entry);
-        }
-        self.propose_bytes(entry, command.may_grow()).await.map(|(_, response)| geo::unwrap(response))
-    }
-
-    /// Proposes a command for the users and roles, whatever the quota.
-    pub(crate) async fn submit_auth(&self, command: &auth::Command) -> Result<machine::Response, Failure> {
-        self.propose_bytes(command.to_entry(), false).await.map(|(_, response)| response)
-    }
-
     /// The summary of the users and roles, as far as this member has applied them.
     pub(crate) fn accounts(&self) -> auth::Summary {
         auth::Summary::of(&*self.latest()).expect("the Meta table is in memory")
     }
 
-    /// Adds this member's time to a write, if the cluster has replicated prefixes.
-    fn with_clock(&self, command: Vec<u8>, is_write: bool) -> Vec<u8> {
-        if is_write && geo::State::is_replicating(&*self.latest()).expect("the Meta table is in memory") {
-            geo::Command::Write { clock: clock_micros(), command: command.into() }.to_entry()
-        } else {
-            command
-        }
-    }
-
-    /// Proposes a command for the links, whatever the quota. It is queued before this returns, so calls keep their order.
-    pub(crate) fn submit_geo(
-        &self,
-        command: &geo::Command,
-    ) -> impl Future<Output = Result<geo::Reply, Failure>> + use<> {
-        let outcome = self.enqueue(Request::Propose(command.to_entry().into()));
-        async move {
-            let Reply::Applied(_, response) = outcome.await? else {
-                unreachable!("a proposal that succeeds is applied")
-            };
-            geo::Reply::of(&response).ok_or(Failure::Unknown)
-        }
-    }
-
     /// The replicated prefixes and their links, as far as this member has applied them.
     pub(crate) fn geo(&self) -> geo::State {
         geo::State::of(&*self.latest()).expect("the Meta table is in memory")
-    }
-
-    /// Proposes an encoded command. The quota applies if it `may_grow` the store.
-    pub(super) async fn propose_bytes(
-        &self,
-        command: Vec<u8>,
-        may_grow: bool,
-    ) -> Result<(EntryId, machine::Response), Failure> {
-        let mut proposal = self.metrics.begin_proposal();
-        if may_grow && !self.await_quota().await {
-            return Err(Failure::Refused(Refusal::NoRoom));
-        }
-        let Reply::Applied(id, response) = self.request(Request::Propose(Bytes::from(command))).await? else {
-            unreachable!("a proposal that succeeds is applied")
-        };
-        proposal.has_succeeded = true;
-        Ok((id, response))
-    }
-
-    /// Whether the quota admits a put. If history fills the quota and the leader is about to compact it, this waits.
-    async fn await_quota(&self) -> bool {
-        let usage = self.latest().usage();
-        if usage.total_bytes() < self.config.quota.limit_bytes || self.filling() == Filling::Full {
-            return usage.total_bytes() < self.config.quota.limit_bytes;
-        }
-        let has_room = |view: SharedEngine| {
-            view.size_bytes() < self.config.quota.limit_bytes
-                || meta(&view).compacted == Some(view.position().revision)
-        };
-        // A sweep frees memory without applying an entry, so it would not wake `view_where`.
-        let freed = async {
-            while !has_room(self.view()) {
-                sleep(QUOTA_POLL).await;
-            }
-        };
-        Box::pin(timeout(self.config.timeouts.patience, freed)).await.is_ok()
     }
 
     /// The highest feature level that this member agrees to.
@@ -343,10 +233,6 @@ impl Client {
 /// This member's time in microseconds since 1970.
 pub(crate) fn clock_micros() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros() as u64)
-}
-
-fn writes_keys(command: &Command) -> bool {
-    matches!(command.op, Op::Put(_) | Op::Del(_) | Op::Txn(_))
 }
 
 fn meta(view: &SharedEngine) -> Meta {

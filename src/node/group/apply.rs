@@ -159,7 +159,7 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
         _: &Configuration,
     ) -> Result<(), End> {
         self.pulse.beat();
-        if let (Payload::Command(command), Some(response)) = (&entry.payload, response) {
+        if let (Payload::Command(command), Some(Response::Machine(response))) = (&entry.payload, response) {
             self.metrics.leases.add(command, &response.outcome, self.lease_count, engine.lease_count());
         }
         self.lease_count = engine.lease_count();

@@ -5,15 +5,15 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
-use crate::auth::{self, Caller, Need, permits};
-use crate::codec::from_bytes;
+use crate::auth::{self, Caller, permits};
 use crate::kv::{KeyRange, View};
-use crate::machine::{Halt, Op, Outcome};
+use crate::machine::{Halt, Op};
 use crate::node::SharedEngine;
 use crate::node::client::Client;
 use crate::raft::Refusal;
 use crate::replica::Failure;
 use crate::shard::{self, Command, Query, Reply, Request, Shipped};
+use crate::state_machine::need_of_query;
 
 /// The request was not passed to the group.
 pub(super) const NO_LEADER: Reply = Reply::Failed(Failure::Refused(Refusal::NotLeader { hint: None }));
@@ -39,8 +39,10 @@ pub(super) fn can_answer(client: &Client, request: &Request) -> bool {
 /// A request without a caller is a member's own.
 pub(super) async fn answer(client: &Client, request: &Request, caller: Option<&Caller>) -> Reply {
     let answered = match request {
-        Request::Propose(command) => propose(client, entry_of(command, caller), command.may_grow()).await,
-        Request::Entry(entry) => propose(client, entry.to_vec(), false).await,
+        Request::Propose(command) => client.submit(command, caller.unwrap_or(&Caller::Anonymous)).await,
+        Request::Entry(entry) => {
+            client.propose_entry::<Command>(entry.clone(), None).await.map(|(_, reply)| reply)
+        }
         Request::Read(query) => match client.read().await {
             Ok(view) => read(client, view, query, caller).await,
             Err(failure) => Err(failure),
@@ -48,22 +50,6 @@ pub(super) async fn answer(client: &Client, request: &Request, caller: Option<&C
         Request::StaleRead(query) => read(client, client.view(), query, caller).await,
     };
     answered.unwrap_or_else(Reply::Failed)
-}
-
-/// Only the first step of a transaction names its caller. A revocation must not keep the others from ending it.
-fn entry_of(command: &Command, caller: Option<&Caller>) -> Vec<u8> {
-    match (command, caller.filter(|caller| **caller != Caller::Anonymous)) {
-        (Command::Run { .. } | Command::Prepare { .. }, Some(caller)) => caller.wrap(&command.to_entry()),
-        _ => command.to_entry(),
-    }
-}
-
-async fn propose(client: &Client, entry: Vec<u8>, may_grow: bool) -> Result<Reply, Failure> {
-    match client.propose_bytes(entry, may_grow).await?.1.outcome {
-        Outcome::Refused(refusal) => Ok(Reply::Refused(refusal)),
-        Outcome::Shard(reply) => from_bytes(&reply).map_err(|_| Failure::Unknown),
-        _ => Err(Failure::Unknown),
-    }
 }
 
 /// Answers a query from `view`, or from a later one if it has to wait for a lock or an event.
@@ -76,7 +62,7 @@ async fn read(
     let (begun, mut later) = (Instant::now(), None);
     loop {
         let (position, query) = (view.position(), later.as_ref().unwrap_or(query));
-        match caller.map_or(Ok(()), |caller| permits::<auth::Shipped>(&view, caller, Need::Query(query))) {
+        match caller.map_or(Ok(()), |caller| permits::<auth::Shipped>(&view, caller, need_of_query(query))) {
             Ok(()) => {}
             Err(Halt::Refused(refusal)) => return Ok(Reply::Refused(refusal)),
             Err(Halt::Engine(_)) => return Err(Failure::Lost),

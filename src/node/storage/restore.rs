@@ -16,9 +16,10 @@ use super::member_file::{Identity, group_cluster};
 use super::snapshots::{CHUNK_BYTES, Put};
 use crate::auth::Accounts;
 use crate::kv::{Key, Revision, SESSION_TTL_ENTRIES};
-use crate::machine::{Machine, RowChange, Shipped, commit_rows, write_snapshot};
-use crate::raft::{EntryId, NodeId, Term};
-use crate::shard::{self, Change, ChangeError, Command, GroupId, Map, slot_of};
+use crate::machine::{RowChange, Shipped, commit_rows, write_snapshot};
+use crate::raft::{Entry, EntryId, NodeId, Payload, Term};
+use crate::shard::{Change, ChangeError, Command, GroupId, Map, slot_of};
+use crate::state_machine::StateMachine;
 
 /// Streams the snapshot of a store without keys, with those keys of the backup that a predicate accepts.
 pub(crate) type Extract<'a> =
@@ -36,9 +37,10 @@ pub(crate) struct Layout {
 /// An empty store at `revision` without history, after its first command.
 fn founded(revision: Revision, command: &Command) -> SharedEngine {
     let empty = SharedEngine::new(SESSION_TTL_ENTRIES).skipping_revisions(revision.0 - Revision::FIRST.0);
-    let mut machine: Machine<SharedEngine> = Machine::open(empty);
+    let mut machine: StateMachine<SharedEngine> = StateMachine::open(empty);
     let id = EntryId::new(Term(1), machine.applied().index.next());
-    shard::apply::<shard::Shipped, _, _>(&mut machine, id, command).expect("the store is in memory");
+    let payload = Payload::Command(command.to_entry().into());
+    machine.apply(&Entry { id, payload }).expect("the store is in memory");
     machine.engine().skipping_revisions(0)
 }
 

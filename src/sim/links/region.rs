@@ -15,7 +15,7 @@ use crate::machine::{self, Level, Table, Tables, members_digest};
 use crate::raft::{Bytes, Entry, EntryId, Payload, Term};
 use crate::sim::group::IN_MEMORY;
 use crate::sim::isolation::Anomaly;
-use crate::state_machine::{RuleSet, StateMachine};
+use crate::state_machine::{Proposal, RuleSet, StateMachine};
 
 /// The replicated prefix.
 pub const PREFIX: &str = "/";
@@ -193,7 +193,7 @@ impl Region {
             StateMachine::<_, RuleSet<machine::Shipped, auth::Shipped, R>>::open(mem::take(engine));
         let response = machine.apply(entry).expect("the entry is valid");
         mem::swap(engine, machine.engine_mut());
-        let reply = response.as_ref().and_then(Reply::of);
+        let reply = response.and_then(Command::reply);
         for change in self.versions().difference(&before) {
             if let Some(Reply::Merged(_)) = reply {
                 let returns = change.version.value.is_some() && self.held.contains(change);

@@ -39,7 +39,7 @@ fn value() -> impl Strategy<Value = Bytes> {
     vec(0..3u8, 0..3).prop_map(Bytes::from)
 }
 
-fn put() -> impl Strategy<Value = Put> {
+pub(super) fn put() -> impl Strategy<Value = Put> {
     (key(), value(), option::of(lease()), 0..32u8, any::<bool>()).prop_map(
         |(key, value, lease, rare, prev_kv)| Put {
             key,
@@ -52,7 +52,7 @@ fn put() -> impl Strategy<Value = Put> {
     )
 }
 
-fn delete() -> impl Strategy<Value = Delete> {
+pub(super) fn delete() -> impl Strategy<Value = Delete> {
     (keys(), any::<bool>()).prop_map(|(keys, prev_kv)| Delete { keys, prev_kv })
 }
 

@@ -151,8 +151,8 @@ impl Run {
             Step::Report => self.report(),
             Step::Audit(keys) => {
                 let ranges = [keys];
-                assert_eq!(audit(&self.plain, &self.reference, &ranges), Ok(()));
-                assert_eq!(audit(&self.server.machine, &self.reference, &ranges), Ok(()));
+                assert_eq!(audit::<Shipped>(self.plain.engine(), &self.reference, &ranges), Ok(()));
+                assert_eq!(audit::<Shipped>(self.server.machine.engine(), &self.reference, &ranges), Ok(()));
             }
         }
         assert_eq!(self.server.machine.snapshot(), self.plain.snapshot());

@@ -5,6 +5,7 @@
 mod audit;
 pub(crate) mod commands;
 mod counts;
+mod entries;
 mod feed;
 mod history;
 #[path = "../../../models/src/machine/reference.rs"]

@@ -1,0 +1,18 @@
+//! Released items that dkv itself does not use.
+
+use super::evaluate::evaluate;
+use super::message::{Command, Reply};
+use super::rules::Rules;
+use crate::kv::EngineError;
+use crate::machine::{self, Machine, TableEngine};
+use crate::raft::EntryId;
+
+/// Applies a command as entry `id`, without checking permissions.
+pub fn apply<R: Rules, E: TableEngine, M: machine::Rules>(
+    machine: &mut Machine<E, M>,
+    id: EntryId,
+    command: &Command,
+) -> Result<Reply, EngineError> {
+    let (reply, effects) = evaluate::<R>(machine.engine(), id, command)?;
+    machine.commit(id, effects).map(|()| reply)
+}

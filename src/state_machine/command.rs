@@ -1,0 +1,70 @@
+//! Decodes a log entry.
+//!
+//! The first byte of a command names the part that owns it. Two commands only wrap another one:
+//!
+//! ```text
+//! entry   auth command | As(caller, inner) | inner
+//! inner   shard command | geo command | Write(clock, machine command) | machine command
+//! ```
+//!
+//! Any other nesting is undecodable.
+
+use alloc::borrow::Cow;
+
+use crate::auth::{self, Caller};
+use crate::codec::DecodeError;
+use crate::machine::Decoded;
+use crate::raft::Bytes;
+use crate::{geo, shard};
+
+/// A command of any part, without its wrappers.
+pub(crate) enum Command<'a> {
+    Machine(Decoded<'a>),
+    Auth(auth::Command),
+    Geo(geo::Command),
+    Shard(shard::Command),
+}
+
+/// An encoded command, and what its wrappers say about it.
+pub(crate) struct Envelope<'a> {
+    /// The client on whose behalf the command was proposed.
+    pub(crate) caller: Option<Caller>,
+    /// The proposer's time in microseconds since 1970, from which the stamps of replicated keys derive.
+    pub(crate) clock: Option<u64>,
+    body: Cow<'a, Bytes>,
+}
+
+impl Envelope<'_> {
+    /// Removes the wrappers of an entry. A malformed wrapper stays, and [`command`](Self::command) reports it.
+    pub(crate) fn open(entry: &Bytes) -> Envelope<'_> {
+        let mut envelope = Envelope { caller: None, clock: None, body: Cow::Borrowed(entry) };
+        if auth::has_caller(entry)
+            && let Ok(auth::Command::As(caller, inner)) = auth::Command::of_entry(entry)
+        {
+            (envelope.caller, envelope.body) = (Some(caller), Cow::Owned(inner));
+        }
+        if geo::is_write(&envelope.body)
+            && let Ok(geo::Command::Write { clock, command }) = geo::Command::of_entry(&envelope.body)
+        {
+            (envelope.clock, envelope.body) = (Some(clock), Cow::Owned(command));
+        }
+        envelope
+    }
+
+    pub(super) fn is_wrapped(&self) -> bool {
+        self.caller.is_some() || self.clock.is_some()
+    }
+
+    pub(crate) fn command(&self) -> Result<Command<'_>, DecodeError> {
+        let body = &*self.body;
+        if auth::is_command(body) && !self.is_wrapped() {
+            auth::Command::of_entry(body).map(Command::Auth)
+        } else if geo::is_command(body) && self.clock.is_none() {
+            geo::Command::of_entry(body).map(Command::Geo)
+        } else if shard::is_command(body) && self.clock.is_none() {
+            shard::Command::of_entry(body).map(Command::Shard)
+        } else {
+            Decoded::of_entry(body).map(Command::Machine)
+        }
+    }
+}
