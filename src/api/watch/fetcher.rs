@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 use tonic::Status;
@@ -12,9 +11,6 @@ use tonic::Status;
 use super::backlog::{BACKLOG_POLL, Backlog, Charge};
 use crate::api::backend::GroupEvents;
 use crate::machine::watch::{Fetch, Page, WatchId};
-
-/// How many fetches of a member wait for events at once. Other requests share their connections between members.
-const RUNNING_MAX: usize = 4096;
 
 /// Where a stream's pages come from, and the latest fetch of each of its watchers. Dropping it stops them.
 pub(super) struct Source {
@@ -45,31 +41,20 @@ pub(super) struct Fetched {
     _memory: Charge,
 }
 
+#[derive(Default)]
 pub(super) struct Fetcher {
     pub(super) tasks: JoinSet<Fetched>,
-    running: Arc<Semaphore>,
     /// The pages that wait for the hub. They count apart from unsent replies, since the hub waits for those to shrink.
     unread: Backlog,
 }
 
 impl Fetcher {
-    pub(super) fn new() -> Fetcher {
-        Fetcher {
-            tasks: JoinSet::new(),
-            running: Arc::new(Semaphore::new(RUNNING_MAX)),
-            unread: Backlog::default(),
-        }
-    }
-
     pub(super) fn start(&mut self, fetch: Fetch, source: &mut Source) {
-        let (running, unread) = (Arc::clone(&self.running), self.unread.clone());
+        let unread = self.unread.clone();
         let (watch, groups) = (fetch.watch, Arc::clone(&source.groups));
         let task = async move {
-            // A repeated fetch finds its events at once, so it does not queue behind those that wait for some.
-            let _permit = if fetch.is_repeated { None } else { Some(running.acquire().await) };
             loop {
-                // The box keeps a task small while it waits for its permit.
-                let page = Box::pin(groups.read(&fetch.selector, Some(fetch.from))).await;
+                let page = groups.read(&fetch.selector, Some(fetch.from)).await;
                 if !unread.is_full() {
                     return Fetched {
                         _memory: unread.charge(page.as_ref().map_or(0, Page::bytes)),

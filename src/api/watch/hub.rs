@@ -155,7 +155,7 @@ impl Hub {
             unencoded: Vec::new(),
             filled: Vec::new(),
             ending: BTreeMap::new(),
-            fetcher: Fetcher::new(),
+            fetcher: Fetcher::default(),
             started: Instant::now(),
         };
         let work = worker.run(inbox, self.progress_interval);

@@ -23,6 +23,9 @@ use super::{Stream, Watcher, Watchers, before, send};
 use crate::kv::Revision;
 use crate::machine::Rules;
 
+/// The most watchers of a member that feeds them. Each keeps a fetch waiting on a connection that other requests share.
+pub(super) const FED_WATCHERS_MAX: usize = 4096;
+
 /// How many starved watchers of a stream fetch at once.
 const TURNS_MAX: usize = 4;
 
@@ -102,8 +105,7 @@ impl<R: Rules> Watchers<R> {
         cursor.ticket = feed.last_ticket;
         cursor.owes_progress |= take(&mut cursor.is_progress_requested);
         let Watcher { selector, next, .. } = &watchers[&watch];
-        let (ticket, is_repeated) = (cursor.ticket, feed.turns.contains(&watch));
-        Some(Fetch { stream, watch, selector: selector.clone(), from: *next, is_repeated, ticket })
+        Some(Fetch { stream, watch, selector: selector.clone(), from: *next, ticket: cursor.ticket })
     }
 
     /// Takes the answer to a fetch, unless its watcher has ended. `now` is the time on any monotonic clock.

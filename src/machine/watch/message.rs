@@ -126,8 +126,6 @@ pub struct Fetch {
     pub selector: Selector,
     /// The first revision to read.
     pub from: Revision,
-    /// Whether an earlier page with these events was dropped.
-    pub is_repeated: bool,
     /// Unique within the stream, whereas a client may use a watcher's id again.
     pub(super) ticket: u64,
 }

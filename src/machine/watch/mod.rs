@@ -6,7 +6,7 @@
 //! that are behind read the history together, and rejoin the others when they have caught up.
 //!
 //! In a sharded cluster the history may be on another member. Its streams are *fed* with pages of events instead of reading
-//! a view, as `feed.rs` describes. Ids, limits, credit and the guarantees are the same.
+//! a view, as `feed.rs` describes. Ids, credit and the guarantees are the same.
 //!
 //! # Guarantees
 //!
@@ -219,7 +219,8 @@ impl<R: Rules> Watchers<R> {
         } else if id.is_some_and(|id| open.watchers.contains_key(&id)) {
             Some(Rejection::DuplicateId)
         } else {
-            let is_full = self.count == WATCHERS_MAX || self.key_bytes + bytes > WATCHED_KEY_BYTES_MAX;
+            let count_max = if open.feed.is_some() { feed::FED_WATCHERS_MAX } else { WATCHERS_MAX };
+            let is_full = self.count >= count_max || self.key_bytes + bytes > WATCHED_KEY_BYTES_MAX;
             latest.err().or(is_full.then_some(Rejection::TooMany))
         };
         if let Some(rejection) = rejection {

@@ -31,8 +31,8 @@ async fn a_stream_has_no_revision_of_its_own() {
 }
 
 #[tokio::test]
-async fn more_watchers_than_can_fetch_at_once_get_more_than_their_credit() {
-    const COUNT: usize = 4200;
+async fn watchers_up_to_the_limit_get_more_than_their_credit() {
+    const COUNT: usize = 4096;
     let (_cluster, member) = single_member("watch-sharded-many", &["--shards", "2"]);
     let connection = Connection::to(&member).await;
     connection.put("a", "").await;
@@ -40,6 +40,7 @@ async fn more_watchers_than_can_fetch_at_once_get_more_than_their_credit() {
     for _ in 0..COUNT {
         assert!(!stream.create(key("a")).await.canceled);
     }
+    assert_eq!(stream.create(key("a")).await.cancel_reason, "etcdserver: too many requests");
     let written = connection.put("a", vec![0; 4 << 10]).await;
     let mut seen = BTreeMap::new();
     for _ in 0..COUNT {
