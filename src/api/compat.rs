@@ -6,7 +6,11 @@ use std::time::Duration;
 use super::listen::Api;
 use super::options::Options;
 use crate::node::client::Client;
+pub use crate::proto::sentences::read_refusal;
 use crate::tls::Credentials;
+
+/// The metadata that names the revision which a read has to see, in decimal digits.
+pub const LEAST_REVISION: &str = crate::proto::metadata::MIN_REVISION;
 
 impl Api {
     /// The API of the server that `client` leads to, in the cluster with this id.
@@ -67,7 +71,6 @@ pub mod messages {
 
 /// The protobuf messages that release 0.1.1 added.
 pub mod proto {
-    pub(crate) use crate::proto::DESCRIPTORS;
     pub use crate::proto::{
         AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest,
         AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse, AuthRoleGetRequest,

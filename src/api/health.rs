@@ -7,7 +7,7 @@ use std::future::pending;
 use tonic::Status;
 
 use super::grpc::stream::Writer;
-use super::messages::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
+use crate::proto::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
 
 /// The status that `Watch` reports for an unknown service.
 const SERVICE_UNKNOWN: i32 = 3;

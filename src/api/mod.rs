@@ -35,9 +35,6 @@ mod lease;
 mod limits;
 mod listen;
 mod locks;
-mod login {
-    pub(super) use crate::client::needs_login;
-}
 mod maintenance;
 mod member;
 mod options;
@@ -45,11 +42,8 @@ mod router;
 mod watch;
 mod web;
 
-pub use self::admin::diagnostics::read_refusal;
-pub(crate) use self::admin::{diagnostics, settings};
 pub(crate) use self::auth::Jwt;
-pub use self::backend::LEAST_REVISION;
-pub use self::compat::{messages, proto};
+pub use self::compat::{LEAST_REVISION, messages, proto, read_refusal};
 pub(crate) use self::limits::RequestLimits;
 pub use self::listen::Api;
 pub(crate) use self::listen::connections::serve_on;
@@ -57,10 +51,5 @@ pub use self::listen::connections::{Port, serve};
 pub(crate) use self::listen::sockets::Listener;
 pub(crate) use self::listen::workers::Workers;
 pub(crate) use self::listen::{Service, floor};
-pub(crate) use self::member::ETCD_VERSION;
 pub(crate) use self::options::Options;
 pub use self::web::page;
-
-pub(crate) mod sharded {
-    pub(crate) use super::admin::shards as admin;
-}

@@ -17,12 +17,12 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::admin::diagnostics;
-use super::admin::settings::{self, SettingsService};
-use super::admin::shards::{self, ShardsService};
+use super::admin::settings::SettingsService;
+use super::admin::shards::ShardsService;
 use super::auth::{AuthService, Tokens};
 use super::backend::{Backend, Routing};
 use super::cluster::ClusterService;
-use super::geo::{self, GeoService};
+use super::geo::GeoService;
 use super::grpc::retries::Retries;
 use super::grpc::stream::Streams;
 use super::grpc::{self, Intake, RequestBody};
@@ -33,10 +33,11 @@ use super::locks::LockService;
 use super::maintenance::MaintenanceService;
 use super::member::caller::Context;
 use super::member::{Member, leadership};
-use super::messages::Request::{DeleteRange, Put, Txn};
 use super::options::Options;
 use super::watch::WatchService;
 use crate::node::client::Client;
+use crate::proto::Request::{DeleteRange, Put, Txn};
+use crate::proto::method;
 
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
 
@@ -122,16 +123,16 @@ impl Router {
         }
         let (Router { intake, kv, .. }, routing) = (self, Routing::of(request.headers()));
         match uri.path() {
-            "/etcdserverpb.KV/Range" => {
+            method::kv::RANGE => {
                 intake.reply(request, |message, share| kv.range(message, routing, share)).await
             }
-            "/etcdserverpb.KV/Put" => {
+            method::kv::PUT => {
                 intake.reply(request, |message, share| kv.execute(Put(message), routing, share)).await
             }
-            "/etcdserverpb.KV/DeleteRange" => {
+            method::kv::DELETE_RANGE => {
                 intake.reply(request, |message, share| kv.execute(DeleteRange(message), routing, share)).await
             }
-            "/etcdserverpb.KV/Txn" => {
+            method::kv::TXN => {
                 intake.reply(request, |message, share| kv.execute(Txn(message), routing, share)).await
             }
             method => Box::pin(self.route_other(method, routing, request)).await,
@@ -147,114 +148,100 @@ impl Router {
     ) -> Response<Body> {
         let Router { intake, streams, lease, locks, cluster, maintenance, .. } = self;
         match method {
-            "/etcdserverpb.KV/Compact" => {
-                intake.unary(request, |message| self.kv.compact(message, routing)).await
-            }
-            "/etcdserverpb.KV/RangeStream" => {
+            method::kv::COMPACT => intake.unary(request, |message| self.kv.compact(message, routing)).await,
+            method::kv::RANGE_STREAM => {
                 let serve = |kv: Arc<KvService>, message, memory, writer| {
                     kv.range_stream(message, routing, memory, writer)
                 };
                 streams.server(request, &self.kv, serve).await
             }
-            "/etcdserverpb.Watch/Watch" => {
+            method::watch::WATCH => {
                 streams
                     .bidi(request, &self.watch, |watch, reader, writer| watch.serve(routing, reader, writer))
                     .await
             }
 
-            "/etcdserverpb.Lease/LeaseGrant" => intake.unary(request, |message| lease.grant(message)).await,
-            "/etcdserverpb.Lease/LeaseRevoke" => {
+            method::lease::LEASE_GRANT => intake.unary(request, |message| lease.grant(message)).await,
+            method::lease::LEASE_REVOKE => {
                 intake.reply(request, |message, share| lease.revoke(message, share)).await
             }
-            "/etcdserverpb.Lease/LeaseKeepAlive" => {
-                streams.bidi(request, lease, LeaseService::keep_alive).await
-            }
-            "/etcdserverpb.Lease/LeaseTimeToLive" => {
+            method::lease::LEASE_KEEP_ALIVE => streams.bidi(request, lease, LeaseService::keep_alive).await,
+            method::lease::LEASE_TIME_TO_LIVE => {
                 intake.reply(request, |message, share| lease.time_to_live(message, share)).await
             }
-            "/etcdserverpb.Lease/LeaseLeases" => intake.reply(request, |(), share| lease.leases(share)).await,
+            method::lease::LEASE_LEASES => intake.reply(request, |(), share| lease.leases(share)).await,
 
-            "/v3lockpb.Lock/Lock" => streams.server(request, locks, LockService::lock).await,
-            "/v3lockpb.Lock/Unlock" => intake.unary(request, |message| locks.unlock(message)).await,
-            "/v3electionpb.Election/Campaign" => streams.server(request, locks, LockService::campaign).await,
-            "/v3electionpb.Election/Proclaim" => {
-                intake.unary(request, |message| locks.proclaim(message)).await
-            }
-            "/v3electionpb.Election/Resign" => intake.unary(request, |message| locks.resign(message)).await,
-            "/v3electionpb.Election/Leader" => {
+            method::lock::LOCK => streams.server(request, locks, LockService::lock).await,
+            method::lock::UNLOCK => intake.unary(request, |message| locks.unlock(message)).await,
+            method::election::CAMPAIGN => streams.server(request, locks, LockService::campaign).await,
+            method::election::PROCLAIM => intake.unary(request, |message| locks.proclaim(message)).await,
+            method::election::RESIGN => intake.unary(request, |message| locks.resign(message)).await,
+            method::election::LEADER => {
                 intake.reply(request, |message, share| locks.leader(message, share)).await
             }
-            "/v3electionpb.Election/Observe" => streams.server(request, locks, LockService::observe).await,
+            method::election::OBSERVE => streams.server(request, locks, LockService::observe).await,
 
-            "/etcdserverpb.Cluster/MemberList" => {
+            method::cluster::MEMBER_LIST => {
                 intake.unary(request, |message| cluster.member_list(message)).await
             }
-            "/etcdserverpb.Cluster/MemberAdd" => {
-                intake.unary(request, |message| cluster.member_add(message)).await
-            }
-            "/etcdserverpb.Cluster/MemberRemove" => {
+            method::cluster::MEMBER_ADD => intake.unary(request, |message| cluster.member_add(message)).await,
+            method::cluster::MEMBER_REMOVE => {
                 intake.unary(request, |message| cluster.member_remove(message)).await
             }
-            "/etcdserverpb.Cluster/MemberUpdate" => {
+            method::cluster::MEMBER_UPDATE => {
                 intake.unary(request, |message| cluster.member_update(message)).await
             }
-            "/etcdserverpb.Cluster/MemberPromote" => {
+            method::cluster::MEMBER_PROMOTE => {
                 intake.unary(request, |message| cluster.member_promote(message)).await
             }
 
-            "/etcdserverpb.Maintenance/MoveLeader" => {
+            method::maintenance::MOVE_LEADER => {
                 intake.unary(request, |message| maintenance.move_leader(message)).await
             }
-            "/etcdserverpb.Maintenance/Status" => {
-                intake.unary(request, |message| maintenance.status(message)).await
-            }
-            "/etcdserverpb.Maintenance/Alarm" => {
-                intake.unary(request, |message| maintenance.alarm(message)).await
-            }
-            "/etcdserverpb.Maintenance/Defragment" => {
+            method::maintenance::STATUS => intake.unary(request, |message| maintenance.status(message)).await,
+            method::maintenance::ALARM => intake.unary(request, |message| maintenance.alarm(message)).await,
+            method::maintenance::DEFRAGMENT => {
                 intake.unary(request, |message| maintenance.defragment(message)).await
             }
-            "/etcdserverpb.Maintenance/Hash" => {
-                intake.reply(request, |(), share| maintenance.hash(share)).await
-            }
-            "/etcdserverpb.Maintenance/HashKV" => {
+            method::maintenance::HASH => intake.reply(request, |(), share| maintenance.hash(share)).await,
+            method::maintenance::HASH_KV => {
                 intake.reply(request, |message, share| maintenance.hash_kv(message, routing, share)).await
             }
-            "/etcdserverpb.Maintenance/Snapshot" => {
+            method::maintenance::SNAPSHOT => {
                 intake.stream(request, |message| maintenance.snapshot(message)).await
             }
 
-            "/grpc.health.v1.Health/Check" => intake.unary(request, health::check).await,
-            "/grpc.health.v1.Health/Watch" => {
+            method::health::CHECK => intake.unary(request, health::check).await,
+            method::health::WATCH => {
                 streams
                     .server(request, &self.member, |_, message, _, writer| health::watch(message, writer))
                     .await
             }
 
-            shards::LIST => intake.unary(request, |()| self.shards.list()).await,
-            shards::CHANGE => intake.unary(request, |message| self.shards.change(message)).await,
-            settings::LIST => intake.unary(request, |()| self.settings.list()).await,
-            settings::SET => intake.unary(request, |message| self.settings.set(message)).await,
-            diagnostics::METHOD => {
+            method::shards::LIST => intake.unary(request, |()| self.shards.list()).await,
+            method::shards::CHANGE => intake.unary(request, |message| self.shards.change(message)).await,
+            method::settings::LIST => intake.unary(request, |()| self.settings.list()).await,
+            method::settings::SET => intake.unary(request, |message| self.settings.set(message)).await,
+            method::diagnostics::PROBLEMS => {
                 intake
                     .unary(request, |()| async { Ok(diagnostics::problems(&self.member, &self.backend)) })
                     .await
             }
 
-            geo::messages::LINK => intake.unary(request, |message| self.geo.link(message)).await,
-            geo::messages::UNLINK => intake.unary(request, |message| self.geo.unlink(message)).await,
-            geo::messages::FORGET => intake.unary(request, |message| self.geo.forget(message)).await,
-            geo::messages::HELLO => intake.unary(request, |()| self.geo.hello()).await,
-            geo::messages::STATUS => {
+            method::geo::LINK => intake.unary(request, |message| self.geo.link(message)).await,
+            method::geo::UNLINK => intake.unary(request, |message| self.geo.unlink(message)).await,
+            method::geo::FORGET => intake.unary(request, |message| self.geo.forget(message)).await,
+            method::geo::HELLO => intake.unary(request, |()| self.geo.hello()).await,
+            method::geo::STATUS => {
                 intake.reply(request, |message, share| self.geo.status(message, share)).await
             }
-            geo::messages::STAMPS => {
+            method::geo::STAMPS => {
                 intake.reply(request, |message, share| self.geo.stamps(message, share)).await
             }
-            geo::messages::PULL => streams.server(request, &self.geo, GeoService::pull).await,
+            method::geo::PULL => streams.server(request, &self.geo, GeoService::pull).await,
 
-            _ if let Some(name) = AuthService::method(method) => {
-                intake.unary(request, |message| self.auth.call(name, message)).await
+            _ if AuthService::serves(method) => {
+                intake.unary(request, |message| self.auth.call(method, message)).await
             }
             _ => Status::unimplemented(format!("dkv does not implement {method}")).into_http(),
         }

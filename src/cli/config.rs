@@ -7,10 +7,10 @@ use tonic::Code;
 
 use super::request::{RequestOptions, run};
 use super::warn;
-use crate::api::settings::unknown_name;
 use crate::client::{ClientError, submit};
 use crate::proto::dkv::{NamedValue, SetResponse, SettingList};
 use crate::proto::method;
+use crate::proto::sentences::unknown_setting;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -68,7 +68,7 @@ async fn get(name: Option<&str>, options: &RequestOptions) -> Result<Vec<u8>, Co
         let lines = all.iter().map(|(name, value)| format!("{name:<width$}  {value}\n"));
         return Ok(options.output(&all, lines.collect::<String>()));
     };
-    let unknown = || ConfigError::UnknownName(unknown_name(name, all.keys().copied()));
+    let unknown = || ConfigError::UnknownName(unknown_setting(name, all.keys().copied()));
     let value = all.get(name).ok_or_else(unknown)?;
     Ok(options.output(&BTreeMap::from([(name, value)]), format!("{value}\n")))
 }

@@ -7,10 +7,10 @@ use tonic::Code;
 
 use super::request::{RequestOptions, run};
 use super::warn;
-use crate::api::geo::messages::{
-    ChangeResponse, ForgetRequest, GeoStatus, GeoStatusRequest, LinkRequest, LinkStatus, UnlinkRequest,
-};
 use crate::client::{ClientError, Endpoints, Reachable, call, submit};
+use crate::proto::dkv::{
+    ForgetRequest, GeoChangeResponse, GeoStatus, GeoStatusRequest, LinkRequest, LinkStatus, UnlinkRequest,
+};
 use crate::proto::method;
 use crate::tools::escape;
 
@@ -105,7 +105,7 @@ async fn change<I: Message + Clone + 'static>(
     done: &str,
     options: &RequestOptions,
 ) -> Result<Vec<u8>, GeoError> {
-    let response: ChangeResponse = submit::<I, _>(&options.endpoints, method, request).await?;
+    let response: GeoChangeResponse = submit::<I, _>(&options.endpoints, method, request).await?;
     response.notes.iter().for_each(|note| warn(&note));
     Ok(options.output(&response, format!("{done} {}\n", response.prefixes.join(" ").escape_debug())))
 }

@@ -12,10 +12,10 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::request::{leader_id, run};
-use crate::api::diagnostics::{self, Problems};
 use crate::client::{ClientError, Endpoints, submit};
 use crate::embed::initial_cluster::{self, InitialClusterError};
 use crate::node::{Address, Liveness};
+use crate::proto::dkv::Problems;
 use crate::proto::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
     MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse, method,
@@ -251,7 +251,7 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     let seen_by = (!is_confirmed).then_some(header.member_id);
     let (answering, problems) = tokio::join!(
         cluster.answering(header.cluster_id, &members),
-        submit::<_, Problems>(&cluster.endpoints, diagnostics::METHOD, ())
+        submit::<_, Problems>(&cluster.endpoints, method::diagnostics::PROBLEMS, ())
     );
     // etcd and release 0.1.0 lack the method.
     let (states, unknown) = (problems.unwrap_or_default().members, Liveness::Unknown.to_string());

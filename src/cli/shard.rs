@@ -14,9 +14,8 @@ use tokio::time::sleep;
 
 use super::request::{RequestOptions, block_on, run};
 use super::{FAILED, fail, print, warn};
-use crate::api::sharded::admin::{Action, ChangeRequest, ChangeResponse, MoveReplica, MoveSlots};
 use crate::client::{ClientError, Endpoints, Failover, submit};
-use crate::node::shards::report::ClusterReport;
+use crate::proto::dkv::{Action, ChangeRequest, ChangeResponse, ClusterReport, MoveReplica, MoveSlots};
 use crate::proto::method;
 use crate::shard::{Slots, slot_of};
 use crate::tools::campaign::interrupt;

@@ -10,9 +10,8 @@ use tokio::task::JoinError;
 
 use super::request::{RequestOptions, leader_id, run};
 use super::{FAILED, geo, warn};
-use crate::api::geo::messages::{GeoStatus, LinkStatus};
 use crate::client::submit;
-use crate::node::shards::report::{ClusterReport, ReplicaState};
+use crate::proto::dkv::{ClusterReport, GeoStatus, LinkStatus, ReplicaState};
 use crate::proto::{StatusRequest, StatusResponse, method};
 use crate::tools::escape;
 use crate::tools::shards::list;

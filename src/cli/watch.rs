@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use super::request::{KeyValueJson, Keys, ShardOption, block_on, key_value_lines, revision};
 use super::{FAILED, fail, print, warn};
 use crate::client::{ClientError, Failover, TIMEOUT, call_streaming, requiring_leader};
-use crate::node::shards::report::ClusterReport;
+use crate::proto::dkv::ClusterReport;
 use crate::proto::event::EventType;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{Event, WatchCreateRequest, WatchRequest, WatchResponse, method};

@@ -12,6 +12,7 @@
 #[allow(dead_code, missing_docs, unreachable_pub, reason = "the generator treats all definitions alike")]
 mod generated;
 pub(crate) mod metadata;
+pub(crate) mod sentences;
 
 pub use self::generated::auth::*;
 pub use self::generated::authpb::*;
@@ -36,8 +37,16 @@ pub(crate) use self::generated::{counting, method};
 
 /// The messages of the services that etcd lacks.
 pub(crate) mod dkv {
+    pub(crate) use super::generated::diagnostics::*;
+    pub(crate) use super::generated::geo::*;
     pub(crate) use super::generated::settings::*;
+    pub(crate) use super::generated::shards::change_request::Action;
+    pub(crate) use super::generated::shards::*;
 }
+
+/// The version of etcd that dkv follows and reports. Kubernetes relies on progress requests from 3.5.13 on, and kubeadm
+/// accepts no version before 3.5.24.
+pub(crate) const ETCD_VERSION: &str = "3.5.30";
 
 /// The encoded `FileDescriptorSet` of etcd's services, for the JSON gateway.
 pub(crate) const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");

@@ -5,7 +5,7 @@ use std::fmt;
 use tonic::{Code, Request};
 
 use crate::client::{ClientError, Endpoints, submit};
-use crate::node::shards::report::{ClusterReport, GroupReport, MoveReport, ReplicaReport, ReplicaState};
+use crate::proto::dkv::{ClusterReport, GroupReport, MoveReport, ReplicaReport, ReplicaState};
 use crate::proto::{metadata, method};
 
 /// The report of the first member that answers. `None` means that the cluster is not sharded.

@@ -159,16 +159,26 @@ fn the_monitoring_page_has_every_metric_with_its_type() {
     }
 }
 
-/// The server has no reflection service, so this test reads the method paths from the router's source.
+/// The server has no reflection service, so this test looks for the constant of each method in the router's source.
 #[test]
 fn the_api_page_has_every_routed_method() {
-    let source =
-        ["router", "auth/service", "admin/diagnostics", "geo/messages", "admin/settings", "admin/shards"]
-            .map(|file| read(&format!("src/api/{file}.rs")))
-            .concat();
-    let paths = source.split("\"/").skip(1).filter_map(|rest| rest.split('"').next());
-    let methods = paths.filter(|path| path.split_once('/').is_some_and(|(service, _)| service.contains('.')));
-    let actual: BTreeSet<_> = methods.map(|method| method.trim_start_matches("etcdserverpb.")).collect();
+    let router = read("src/api/router.rs") + &read("src/api/auth/service.rs");
+    let words: BTreeSet<_> = router.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).collect();
+    let (constants, mut actual) = (read("src/proto/generated/method.rs"), BTreeSet::new());
+    for module in constants.split("pub mod ").skip(1) {
+        let (service, body) = module.split_once(' ').expect("a module has a body");
+        for constant in body.split("pub const ").skip(1).filter(|constant| !constant.starts_with("PREFIX")) {
+            let (name, rest) = constant.split_once(':').expect("a constant has a type");
+            let path = rest.split('"').nth(1).expect("a constant has a value");
+            assert!(words.contains(&*format!("method::{service}::{name}")), "{path} is not routed");
+            actual.insert(if service == "auth" {
+                "Auth/"
+            } else {
+                path[1..].trim_start_matches("etcdserverpb.")
+            });
+        }
+    }
+    assert!(!router.contains("\"/"), "the router has a path that no .proto file defines");
 
     let served = section("reference/api.md", "Served calls");
     assert_same_names("api.md", table(&served).into_keys(), actual.iter().copied());

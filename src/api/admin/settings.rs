@@ -6,19 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message;
 use tonic::Status;
 
 use crate::api::backend::Backend;
-use crate::api::grpc::repeated::Bounded;
 use crate::api::member::Member;
 use crate::machine::{Command, READ_LEASE_MAX, Region, Setting, Settings};
-
-/// Takes an empty request, and returns a [`SettingList`]. The read is linearizable.
-pub(crate) const LIST: &str = "/dkv.Settings/List";
-
-/// Takes a [`NamedValue`], and returns a [`SetResponse`].
-pub(crate) const SET: &str = "/dkv.Settings/Set";
+use crate::proto::dkv::{NamedValue, SetResponse, SettingList};
+use crate::proto::sentences::unknown_setting;
 
 /// The bounds of `dead-after`.
 const DEAD_AFTER_MIN: Duration = Duration::from_secs(1);
@@ -26,32 +20,6 @@ const DEAD_AFTER_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// The shortest `read-lease`. Each renewal is a log entry.
 const READ_LEASE_MIN: Duration = Duration::from_millis(50);
-
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct NamedValue {
-    #[prost(string, tag = "1")]
-    pub(crate) name: String,
-    #[prost(string, tag = "2")]
-    pub(crate) value: String,
-}
-
-impl Bounded for NamedValue {}
-
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct SettingList {
-    #[prost(message, repeated, tag = "1")]
-    pub(crate) settings: Vec<NamedValue>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct SetResponse {
-    /// The new value, as `List` spells it.
-    #[prost(string, tag = "1")]
-    pub(crate) value: String,
-    /// What the operator should know about the new value.
-    #[prost(string, optional, tag = "2")]
-    pub(crate) note: Option<String>,
-}
 
 /// The text form of one setting.
 struct Row {
@@ -123,15 +91,11 @@ fn show_flag(is_on: bool) -> String {
     if is_on { "on" } else { "off" }.to_owned()
 }
 
-/// The message for a name that is not among `known`.
-pub(crate) fn unknown_name<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
-    format!("there is no setting {name:?}: the settings are {}", known.collect::<Vec<_>>().join(", "))
-}
-
 fn parse(NamedValue { name, value }: &NamedValue) -> Result<(&'static Row, Setting), Status> {
     // The message travels in a header, whose size clients limit.
     let short = |text: &str| text.chars().take(64).collect::<String>();
-    let unknown = || Status::invalid_argument(unknown_name(&short(name), TABLE.iter().map(|row| row.name)));
+    let unknown =
+        || Status::invalid_argument(unknown_setting(&short(name), TABLE.iter().map(|row| row.name)));
     let row = TABLE.iter().find(|row| row.name == name).ok_or_else(unknown)?;
     let invalid = || format!("invalid value {:?} for {name}: expected {}", short(value), row.expected);
     Ok((row, (row.parse)(value).ok_or_else(|| Status::invalid_argument(invalid()))?))

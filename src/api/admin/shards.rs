@@ -4,78 +4,15 @@
 
 use std::sync::Arc;
 
-use prost::{Message, Oneof};
 use tonic::Status;
 
 use crate::api::backend::Backend;
 use crate::api::errors::shards as errors;
-use crate::api::grpc::repeated::Bounded;
 use crate::api::member::Member;
 use crate::node::shards::Shards;
-use crate::node::shards::report::ClusterReport;
+use crate::proto::dkv::{Action, ChangeRequest, ChangeResponse, ClusterReport, MoveReplica, MoveSlots};
 use crate::raft::NodeId;
 use crate::shard::{Change, GroupId, REPLICAS, Reply};
-
-/// Takes an empty request, and returns a [`ClusterReport`]. Without a quorum in the meta group the map may be stale.
-pub(crate) const LIST: &str = "/dkv.Shards/List";
-
-/// Takes a [`ChangeRequest`], and returns a [`ChangeResponse`].
-pub(crate) const CHANGE: &str = "/dkv.Shards/Change";
-
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct ChangeRequest {
-    #[prost(oneof = "Action", tags = "1, 2, 3, 4, 5")]
-    pub(crate) action: Option<Action>,
-}
-
-impl Bounded for ChangeRequest {}
-
-/// Members are given by name, or by their id in hexadecimal.
-#[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum Action {
-    /// Adds a group, and moves an equal share of the slots to it.
-    #[prost(message, tag = "1")]
-    Add(()),
-    /// Moves the slots of this group to the others, and removes it.
-    #[prost(uint32, tag = "2")]
-    Remove(u32),
-    #[prost(message, tag = "3")]
-    MoveSlots(MoveSlots),
-    #[prost(message, tag = "4")]
-    MoveReplica(MoveReplica),
-    /// Spreads slots and replicas evenly. The members in this comma-separated list give up all their replicas.
-    #[prost(string, tag = "5")]
-    RebalanceWithout(String),
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct MoveSlots {
-    /// Such as `0-99,200`.
-    #[prost(string, tag = "1")]
-    pub(crate) slots: String,
-    #[prost(uint32, tag = "2")]
-    pub(crate) to: u32,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct MoveReplica {
-    #[prost(uint32, tag = "1")]
-    pub(crate) group: u32,
-    #[prost(string, tag = "2")]
-    pub(crate) from: String,
-    #[prost(string, tag = "3")]
-    pub(crate) to: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct ChangeResponse {
-    /// A map of this version or a later one has the change.
-    #[prost(uint64, tag = "1")]
-    pub(crate) version: u64,
-    /// The new group, after `Add`.
-    #[prost(uint32, tag = "2")]
-    pub(crate) group: u32,
-}
 
 fn group(number: u32) -> Result<GroupId, Status> {
     u16::try_from(number).map(GroupId).map_err(|_| errors::no_such_group(number))

@@ -23,6 +23,7 @@ use super::backend::Backend;
 use super::member::Member;
 use crate::auth::{Caller, Summary};
 use crate::node::client::clock_micros;
+use crate::proto::metadata;
 use crate::tls::ClientName;
 
 pub(crate) struct AuthService {
@@ -39,7 +40,7 @@ impl AuthService {
 
     /// Identifies the caller. As in etcd, a token takes precedence over a certificate.
     pub(super) async fn identify(&self, headers: &HeaderMap, extensions: &Extensions) -> Option<Arc<Caller>> {
-        let token = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION));
+        let token = headers.get(metadata::TOKEN).or_else(|| headers.get(header::AUTHORIZATION));
         match token.map(|token| token.as_bytes()).filter(|token| !token.is_empty()) {
             Some(token) => Some(match self.tokens.recall(token, now()) {
                 Some(caller) => caller,

@@ -7,19 +7,16 @@ use tonic::{Code, Status};
 
 use super::passwords::random_bytes;
 use super::{AuthService, now};
+use crate::api::errors;
 use crate::api::errors::auth::{
     hashed_password, no_permission_given, not_copied, unconfirmed_password, verify_only,
 };
 use crate::api::grpc::repeated::Bounded;
 use crate::api::member::caller;
-use crate::api::messages::ResponseHeader;
-use crate::api::{errors, proto};
 use crate::auth::{Access, Accounts, AuthError, Change, Command, Need, Permission, Secret, Summary, User};
 use crate::kv::{Revision, View};
 use crate::machine::Outcome;
-
-/// The start of the paths of all its methods.
-const SERVICE: &str = "/etcdserverpb.Auth/";
+use crate::proto::{self, ResponseHeader, method};
 
 /// What a login depends on, from one view.
 struct LoginState {
@@ -73,31 +70,36 @@ impl Encoded {
     }
 }
 
-const READS: [&str; 5] = ["AuthStatus", "UserGet", "UserList", "RoleGet", "RoleList"];
+const READS: [&str; 5] = [
+    method::auth::AUTH_STATUS,
+    method::auth::USER_GET,
+    method::auth::USER_LIST,
+    method::auth::ROLE_GET,
+    method::auth::ROLE_LIST,
+];
 const CHANGES: [&str; 11] = [
-    "AuthEnable",
-    "AuthDisable",
-    "UserAdd",
-    "UserDelete",
-    "UserChangePassword",
-    "UserGrantRole",
-    "UserRevokeRole",
-    "RoleAdd",
-    "RoleDelete",
-    "RoleGrantPermission",
-    "RoleRevokePermission",
+    method::auth::AUTH_ENABLE,
+    method::auth::AUTH_DISABLE,
+    method::auth::USER_ADD,
+    method::auth::USER_DELETE,
+    method::auth::USER_CHANGE_PASSWORD,
+    method::auth::USER_GRANT_ROLE,
+    method::auth::USER_REVOKE_ROLE,
+    method::auth::ROLE_ADD,
+    method::auth::ROLE_DELETE,
+    method::auth::ROLE_GRANT_PERMISSION,
+    method::auth::ROLE_REVOKE_PERMISSION,
 ];
 
 impl AuthService {
-    /// The name of the method at `path`, if this service has it.
-    pub(crate) fn method(path: &str) -> Option<&str> {
-        path.strip_prefix(SERVICE)
-            .filter(|name| *name == "Authenticate" || READS.contains(name) || CHANGES.contains(name))
+    /// Whether this service has the method at `path`.
+    pub(crate) fn serves(path: &str) -> bool {
+        path == method::auth::AUTHENTICATE || READS.contains(&path) || CHANGES.contains(&path)
     }
 
     pub(crate) async fn call(&self, method: &str, request: Encoded) -> Result<Encoded, Status> {
         match method {
-            "Authenticate" => Ok(Encoded::of(&self.authenticate(request.parse()?).await?)),
+            method::auth::AUTHENTICATE => Ok(Encoded::of(&self.authenticate(request.parse()?).await?)),
             _ if READS.contains(&method) => self.read_accounts(method, &request).await,
             _ => {
                 self.member.require_history("authentication").await?;
@@ -161,12 +163,12 @@ impl AuthService {
         let header = Some(self.member.header(view.position().revision));
         let accounts = |need: Need<'_>| caller::require(&view, need).and_then(|()| Ok(Accounts::of(&view)?));
         Ok(match method {
-            "UserGet" => {
+            method::auth::USER_GET => {
                 let proto::AuthUserGetRequest { name } = request.parse()?;
                 let user = accounts(Need::ToBe(&name))?.users.remove(&name).ok_or(AuthError::UserNotFound)?;
                 Encoded::of(&proto::AuthUserGetResponse { header, roles: Vec::from_iter(user.roles) })
             }
-            "RoleGet" => {
+            method::auth::ROLE_GET => {
                 let proto::AuthRoleGetRequest { role } = request.parse()?;
                 let stored =
                     accounts(Need::ToHave(&role))?.roles.remove(&role).ok_or(AuthError::RoleNotFound)?;
@@ -175,11 +177,11 @@ impl AuthService {
                     perm: stored.iter().map(to_proto).collect(),
                 })
             }
-            "UserList" => {
+            method::auth::USER_LIST => {
                 let users = accounts(Need::Root)?.users.into_keys().collect();
                 Encoded::of(&proto::AuthUserListResponse { header, users })
             }
-            "RoleList" => {
+            method::auth::ROLE_LIST => {
                 let roles = accounts(Need::Root)?.roles.into_keys().collect();
                 Encoded::of(&proto::AuthRoleListResponse { header, roles })
             }
@@ -192,9 +194,9 @@ impl AuthService {
 
     async fn change_of(&self, method: &str, request: &Encoded) -> Result<Change, Status> {
         Ok(match method {
-            "AuthEnable" => Change::Enable,
-            "AuthDisable" => Change::Disable,
-            "UserAdd" => {
+            method::auth::AUTH_ENABLE => Change::Enable,
+            method::auth::AUTH_DISABLE => Change::Disable,
+            method::auth::USER_ADD => {
                 let proto::AuthUserAddRequest { name, password, options, hashed_password } =
                     request.parse()?;
                 let password = match options {
@@ -203,8 +205,10 @@ impl AuthService {
                 };
                 Change::AddUser { name, password }
             }
-            "UserDelete" => Change::DeleteUser(request.parse::<proto::AuthUserDeleteRequest>()?.name),
-            "UserChangePassword" => {
+            method::auth::USER_DELETE => {
+                Change::DeleteUser(request.parse::<proto::AuthUserDeleteRequest>()?.name)
+            }
+            method::auth::USER_CHANGE_PASSWORD => {
                 let proto::AuthUserChangePasswordRequest { name, password, hashed_password } =
                     request.parse()?;
                 // As in etcd, an empty password locks the user out: no password matches an empty hash.
@@ -215,17 +219,19 @@ impl AuthService {
                 };
                 Change::SetPassword { name, password }
             }
-            "UserGrantRole" => {
+            method::auth::USER_GRANT_ROLE => {
                 let proto::AuthUserGrantRoleRequest { user, role } = request.parse()?;
                 Change::GrantRole { user, role }
             }
-            "UserRevokeRole" => {
+            method::auth::USER_REVOKE_ROLE => {
                 let proto::AuthUserRevokeRoleRequest { name: user, role } = request.parse()?;
                 Change::RevokeRole { user, role }
             }
-            "RoleAdd" => Change::AddRole(request.parse::<proto::AuthRoleAddRequest>()?.name),
-            "RoleDelete" => Change::DeleteRole(request.parse::<proto::AuthRoleDeleteRequest>()?.role),
-            "RoleGrantPermission" => {
+            method::auth::ROLE_ADD => Change::AddRole(request.parse::<proto::AuthRoleAddRequest>()?.name),
+            method::auth::ROLE_DELETE => {
+                Change::DeleteRole(request.parse::<proto::AuthRoleDeleteRequest>()?.role)
+            }
+            method::auth::ROLE_GRANT_PERMISSION => {
                 let proto::AuthRoleGrantPermissionRequest { name: role, perm } = request.parse()?;
                 Change::GrantPermission {
                     role,

@@ -27,7 +27,6 @@ use std::vec;
 use tonic::Status;
 
 use self::local::Local;
-pub use self::routing::LEAST_REVISION;
 pub(crate) use self::routing::Routing;
 pub(crate) use self::sharded::GroupEvents;
 use self::sharded::Sharded;
@@ -35,14 +34,13 @@ use super::errors;
 use super::grpc::budget::Share;
 use super::grpc::reply::Reply;
 use super::member::Member;
-use super::messages::ResponseHeader;
-use super::proto::CompactionRequest;
 use crate::auth::Need;
 use crate::kv::{KeyRange, LeaseId, Revision, View};
 use crate::machine::{Meta, Op, OpOutcome, Txn, TxnOutcome};
 use crate::node::SharedEngine;
 use crate::node::client::Client;
 use crate::node::shards::Shards;
+use crate::proto::{CompactionRequest, ResponseHeader};
 use crate::raft::NodeId;
 use crate::shard::GroupId;
 

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | linearizable (default) | every write acknowledged before it began | a round trip from the leader to a quorum |
 //! | `serializable` | this member's state, which may be stale | no round trip |
-//! | with a [minimum revision](LEAST_REVISION) | also at least that revision | a wait until this member has it |
+//! | with a [minimum revision](metadata::MIN_REVISION) | also at least that revision | a wait until this member has it |
 //!
 //! A client can read its own write from any member with a serializable read that names the write's revision.
 //!
@@ -15,12 +15,9 @@ use std::str::FromStr;
 use http::{HeaderMap, HeaderValue};
 use tonic::Status;
 
-use crate::api::errors::shards::PINNED_GROUP;
 use crate::kv::Revision;
+use crate::proto::metadata;
 use crate::shard::GroupId;
-
-/// The metadata that names the revision which a read has to see, in decimal digits.
-pub const LEAST_REVISION: &str = "dkv-min-revision";
 
 /// The metadata of one call. A value is parsed only where it applies, so other calls ignore an invalid one.
 #[derive(Clone)]
@@ -34,20 +31,20 @@ pub(crate) struct Routing {
 impl Routing {
     pub(crate) fn of(headers: &HeaderMap) -> Routing {
         Routing {
-            group: headers.get(PINNED_GROUP).cloned(),
-            min_revision: headers.get(LEAST_REVISION).cloned(),
+            group: headers.get(metadata::SHARD).cloned(),
+            min_revision: headers.get(metadata::MIN_REVISION).cloned(),
             is_serializable: false,
         }
     }
 
     /// The data group that the call names.
     pub(super) fn group(&self) -> Result<Option<GroupId>, Status> {
-        Ok(parse(self.group.as_ref(), PINNED_GROUP, "a group's number")?.map(GroupId))
+        Ok(parse(self.group.as_ref(), metadata::SHARD, "a group's number")?.map(GroupId))
     }
 
     /// The revision that a read has to see.
     pub(super) fn min_revision(&self) -> Result<Option<Revision>, Status> {
-        Ok(parse(self.min_revision.as_ref(), LEAST_REVISION, "a decimal revision")?.map(Revision))
+        Ok(parse(self.min_revision.as_ref(), metadata::MIN_REVISION, "a decimal revision")?.map(Revision))
     }
 }
 
@@ -67,7 +64,7 @@ mod tests {
     fn a_revision_is_a_number() {
         let of = |value: &'static str| {
             let headers = HeaderMap::from_iter([(
-                LEAST_REVISION.parse().expect("it is a name"),
+                metadata::MIN_REVISION.parse().expect("it is a name"),
                 value.parse().expect("it is text"),
             )]);
             Routing::of(&headers).min_revision().map_err(|status| status.code())

@@ -10,18 +10,18 @@ use tonic::Status;
 use super::backend::Backend;
 use super::errors;
 use super::member::Member;
-use super::messages::{
-    self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
-    MemberUpdateRequest, ResponseHeader,
-};
 use crate::kv::Revision;
 use crate::node::client::MEMBERS_MAX;
 use crate::node::notes::Listed;
+use crate::proto::{
+    self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
+    MemberUpdateRequest, ResponseHeader,
+};
 use crate::raft::NodeId;
 
-fn to_proto(Listed { id, note, is_learner }: Listed) -> messages::Member {
+fn to_proto(Listed { id, note, is_learner }: Listed) -> proto::Member {
     let (peer_urls, client_urls) = (note.peer_urls, note.client_urls);
-    messages::Member { id: id.0, name: note.name, peer_urls, client_urls, is_learner }
+    proto::Member { id: id.0, name: note.name, peer_urls, client_urls, is_learner }
 }
 
 /// URLs with a host and a port and nothing after them, each once.
@@ -45,7 +45,7 @@ pub(crate) struct ClusterService {
 }
 
 impl ClusterService {
-    fn members(&self) -> Vec<messages::Member> {
+    fn members(&self) -> Vec<proto::Member> {
         self.member.client.members().into_iter().map(to_proto).collect()
     }
 

@@ -5,11 +5,9 @@ use std::fmt::Display;
 use tonic::Status;
 
 use super::failed;
+use crate::proto::metadata::SHARD;
 use crate::replica::Failure;
 use crate::shard::{GroupId, REQUEST_BYTES_MAX, TxnError};
-
-/// The metadata that limits a call to one group, in decimal digits.
-pub(crate) const PINNED_GROUP: &str = "dkv-shard";
 
 pub(crate) const WATCH_SPANS_GROUPS: &str = "a sharded cluster has no order of revisions across groups, so a \
      watch must cover one key or one {tag} prefix: use `dkv watch`, which merges the groups, or watch each group with \
@@ -73,7 +71,7 @@ pub(crate) fn no_range_stream() -> Status {
 pub(crate) fn needs_group(what: &str) -> Status {
     Status::failed_precondition(format!(
         "each group of a sharded cluster has its own revisions, so {what} must name its group: set the metadata \
-         {PINNED_GROUP}, or use --shard with dkv's commands"
+         {SHARD}, or use --shard with dkv's commands"
     ))
 }
 
@@ -108,7 +106,7 @@ impl From<TxnError> for Status {
             TxnError::HasLease => no_leases(),
             TxnError::NeedsGroup => needs_group("a read at a revision"),
             TxnError::OtherGroup(group) => Status::failed_precondition(format!(
-                "the request names one group in {PINNED_GROUP}, but has a key of group {group}"
+                "the request names one group in {SHARD}, but has a key of group {group}"
             )),
             TxnError::Unknown => failed(Failure::Unknown),
         }

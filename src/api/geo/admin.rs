@@ -5,13 +5,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
-use super::messages::{ChangeResponse, ForgetRequest, Hello, HelloPrefix, LinkRequest, UnlinkRequest};
 use super::remote::{LinkAccess, Remote, RemoteError, complete_url};
 use super::{GeoService, random, refused};
 use crate::api::errors;
 use crate::geo::{CLOCK_AHEAD_MAX, Command, PREFIX_BYTES_MAX, PREFIXES_MAX, Peer, Phase, Refusal, Reply};
 use crate::kv::{KeyRange, View};
 use crate::node::client::clock_micros;
+use crate::proto::dkv::{ForgetRequest, GeoChangeResponse, Hello, HelloPrefix, LinkRequest, UnlinkRequest};
 
 const NAME_BYTES_MAX: usize = 32;
 const URLS_MAX: usize = 9;
@@ -160,7 +160,7 @@ impl GeoService {
         Ok(Hello { id, clock: clock_micros(), is_sharded, prefixes: prefixes.collect() })
     }
 
-    pub(crate) async fn link(&self, request: LinkRequest) -> Result<ChangeResponse, Status> {
+    pub(crate) async fn link(&self, request: LinkRequest) -> Result<GeoChangeResponse, Status> {
         let urls = validate(&request, self.link_access.tls.is_some())?;
         let (LinkRequest { name, prefixes, .. }, own_id) = (request, self.identify().await?);
         let (other, note) = survey(&urls, &self.link_access).await?;
@@ -195,13 +195,13 @@ impl GeoService {
         }
         let keys = prefixes.iter().map(|prefix| prefix.as_bytes().into()).collect();
         self.change_links(&Command::Link { peer: Peer::new(name, other.id, urls), prefixes: keys }).await?;
-        Ok(ChangeResponse { prefixes, notes })
+        Ok(GeoChangeResponse { prefixes, notes })
     }
 
     pub(crate) async fn unlink(
         &self,
         UnlinkRequest { name, prefix }: UnlinkRequest,
-    ) -> Result<ChangeResponse, Status> {
+    ) -> Result<GeoChangeResponse, Status> {
         self.require_links().await?;
         self.member.read().await?;
         let linked = self.member.client.link_statuses().into_iter().filter(|link| link.name == name);
@@ -215,15 +215,15 @@ impl GeoService {
                 "a prefix without links keeps its tombstones until you run `dkv geo forget`".to_owned(),
             );
         }
-        Ok(ChangeResponse { prefixes, notes })
+        Ok(GeoChangeResponse { prefixes, notes })
     }
 
     pub(crate) async fn forget(
         &self,
         ForgetRequest { prefix }: ForgetRequest,
-    ) -> Result<ChangeResponse, Status> {
+    ) -> Result<GeoChangeResponse, Status> {
         self.require_links().await?;
         self.change_links(&Command::Forget(prefix.as_bytes().into())).await?;
-        Ok(ChangeResponse { prefixes: vec![prefix], notes: Vec::new() })
+        Ok(GeoChangeResponse { prefixes: vec![prefix], notes: Vec::new() })
     }
 }

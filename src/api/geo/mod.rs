@@ -2,7 +2,6 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `messages` | the methods and their messages |
 //! | `admin` | checks and changes links |
 //! | `status` | reports links, hashes and stamps |
 //! | `source` | streams batches to another cluster, from any member |
@@ -11,7 +10,6 @@
 
 mod admin;
 mod leader;
-pub(crate) mod messages;
 mod puller;
 mod remote;
 mod source;

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use tonic::Streaming;
 
-use super::messages::{PullRequest, Pulled};
 use super::remote::{LinkAccess, Remote, RemoteError, in_time};
 use crate::api::errors;
 use crate::codec::{DecodeError, from_bytes, to_bytes};
@@ -19,6 +18,7 @@ use crate::geo::{Batch, CLOCK_AHEAD_MAX, Command, Conflict, Peer, Refusal, Reply
 use crate::kv::Key;
 use crate::node::client::{Client, clock_micros};
 use crate::node::metrics::pullers::{Activity, SharedProgress};
+use crate::proto::dkv::{PullRequest, Pulled};
 use crate::replica::Failure;
 
 /// The pause after a failure. It doubles each time that all URLs have failed.

@@ -10,9 +10,10 @@ use tokio::time::timeout;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status, Streaming};
 
-use super::messages::{HELLO, Hello, PULL, PullRequest, Pulled};
 use super::user::{UserFile, UserFileError};
 use crate::client::{ClientTls, Connection, Token, call, call_streaming, is_denied};
+use crate::proto::dkv::{Hello, PullRequest, Pulled};
+use crate::proto::method;
 use crate::tls::{self, HandshakeError};
 
 /// How long the other end may be silent, while connecting or later.
@@ -167,7 +168,7 @@ impl Remote {
     }
 
     pub(super) async fn hello(&mut self) -> Result<Hello, RemoteError> {
-        in_time(call::<(), _>(self.connection.clone(), HELLO, self.with_token(()))).await
+        in_time(call::<(), _>(self.connection.clone(), method::geo::HELLO, self.with_token(()))).await
     }
 
     /// Opens a stream of batches. The token may have expired during an earlier stream.
@@ -180,6 +181,6 @@ impl Remote {
     }
 
     async fn try_pull(&self, request: PullRequest) -> Result<Streaming<Pulled>, RemoteError> {
-        in_time(call_streaming(self.connection.clone(), PULL, self.with_token(request))).await
+        in_time(call_streaming(self.connection.clone(), method::geo::PULL, self.with_token(request))).await
     }
 }

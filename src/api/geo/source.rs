@@ -8,7 +8,6 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
 
-use super::messages::{PullRequest, Pulled};
 use super::remote::SILENCE_MAX;
 use super::{GeoService, refused};
 use crate::api::errors;
@@ -20,6 +19,7 @@ use crate::geo::{LINKS_MAX, PREFIXES_MAX, Pull, Refusal, Shipped, read_batch};
 use crate::kv::View;
 use crate::node::client::clock_micros;
 use crate::node::metrics::pullers::HEARTBEAT;
+use crate::proto::dkv::{PullRequest, Pulled};
 
 /// How many streams a member serves. Each may hold two batches, and that of a cut link stays until a ping fails.
 pub(crate) const PULLS_MAX: usize = 4 * LINKS_MAX * PREFIXES_MAX;

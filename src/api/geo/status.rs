@@ -7,9 +7,6 @@ use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::messages::{
-    GeoStatus, GeoStatusRequest, LinkStatus, PrefixStatus, StampedKey, StampsRequest, StampsResponse,
-};
 use super::{GeoService, refused};
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::Reply;
@@ -17,6 +14,9 @@ use crate::api::grpc::walk::Walk;
 use crate::api::limits::{SHORT_BYTES, SHORT_KEYS};
 use crate::geo::{Change, Phase, Refusal, State, Version, versions};
 use crate::kv::{KeyRange, View};
+use crate::proto::dkv::{
+    GeoStatus, GeoStatusRequest, LinkStatus, PrefixStatus, StampedKey, StampsRequest, StampsResponse,
+};
 
 /// How long a follower waits for the leader's view of the links.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);

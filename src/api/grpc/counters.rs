@@ -7,33 +7,34 @@ use std::time::{Duration, SystemTime};
 use tonic::Code;
 
 use crate::node::metrics::{Counter, Times};
+use crate::proto::method;
 
 /// The methods whose series exist from the start, so that `rate` sees their first call and their first failure.
 const METHODS: [&str; 24] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/Put",
-    "/etcdserverpb.KV/DeleteRange",
-    "/etcdserverpb.KV/Txn",
-    "/etcdserverpb.KV/Compact",
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseGrant",
-    "/etcdserverpb.Lease/LeaseRevoke",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Cluster/MemberAdd",
-    "/etcdserverpb.Cluster/MemberRemove",
-    "/etcdserverpb.Cluster/MemberUpdate",
-    "/etcdserverpb.Cluster/MemberPromote",
-    "/etcdserverpb.Maintenance/MoveLeader",
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/Hash",
-    "/etcdserverpb.Maintenance/HashKV",
-    "/etcdserverpb.Maintenance/Alarm",
-    "/etcdserverpb.Maintenance/Defragment",
-    "/etcdserverpb.Maintenance/Snapshot",
+    method::kv::RANGE,
+    method::kv::PUT,
+    method::kv::DELETE_RANGE,
+    method::kv::TXN,
+    method::kv::COMPACT,
+    method::kv::RANGE_STREAM,
+    method::watch::WATCH,
+    method::lease::LEASE_GRANT,
+    method::lease::LEASE_REVOKE,
+    method::lease::LEASE_KEEP_ALIVE,
+    method::lease::LEASE_TIME_TO_LIVE,
+    method::lease::LEASE_LEASES,
+    method::cluster::MEMBER_LIST,
+    method::cluster::MEMBER_ADD,
+    method::cluster::MEMBER_REMOVE,
+    method::cluster::MEMBER_UPDATE,
+    method::cluster::MEMBER_PROMOTE,
+    method::maintenance::MOVE_LEADER,
+    method::maintenance::STATUS,
+    method::maintenance::HASH,
+    method::maintenance::HASH_KV,
+    method::maintenance::ALARM,
+    method::maintenance::DEFRAGMENT,
+    method::maintenance::SNAPSHOT,
 ];
 
 /// The counters of one method.

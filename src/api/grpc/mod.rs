@@ -40,9 +40,9 @@ use self::repeated::Bounded;
 use self::reply::{PREFIX_BYTES, Reply};
 use self::sender::Sender;
 use super::errors;
-use super::geo::messages::STAMP_HEADER;
 use super::limits::RequestLimits;
 use super::member::caller;
+use crate::proto::metadata;
 
 /// What all requests hold together until they are answered.
 const REQUESTS_BYTES_MAX: usize = 256 << 20;
@@ -206,7 +206,7 @@ async fn respond(
             let stamp = reply.stamp.and_then(|stamp| HeaderValue::try_from(stamp.to_string()).ok());
             let mut response = answered(sender::body(reply, share, call));
             if let Some(stamp) = stamp {
-                response.headers_mut().insert(STAMP_HEADER, stamp);
+                response.headers_mut().insert(metadata::STAMP, stamp);
             }
             response
         }

@@ -10,9 +10,9 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use prost::{DecodeError, Message};
 use tonic::Status;
 
-use crate::api::messages::{self, Request, RequestOp, TxnRequest};
-use crate::api::{errors, proto};
+use crate::api::errors;
 use crate::kv::{Refusal, TXN_OPS_MAX};
+use crate::proto::{self, Request, RequestOp, TxnRequest, dkv};
 
 /// The compares and operations of a transaction, over all levels. This admits the largest valid transaction of
 /// two levels: each of its three lists has half of [`TXN_OPS_MAX`] elements, and each operation is a transaction
@@ -37,18 +37,25 @@ pub(crate) trait Bounded: Message + Default {
 }
 
 impl Bounded for () {}
-impl Bounded for messages::AlarmRequest {}
-impl Bounded for messages::DefragmentRequest {}
-impl Bounded for messages::DeleteRangeRequest {}
-impl Bounded for messages::HashKvRequest {}
-impl Bounded for messages::HealthCheckRequest {}
-impl Bounded for messages::MemberListRequest {}
-impl Bounded for messages::MemberRequest {}
-impl Bounded for messages::MoveLeaderRequest {}
-impl Bounded for messages::PutRequest {}
-impl Bounded for messages::RangeRequest {}
-impl Bounded for messages::SnapshotRequest {}
-impl Bounded for messages::StatusRequest {}
+impl Bounded for dkv::ChangeRequest {}
+impl Bounded for dkv::ForgetRequest {}
+impl Bounded for dkv::GeoStatusRequest {}
+impl Bounded for dkv::NamedValue {}
+impl Bounded for dkv::PullRequest {}
+impl Bounded for dkv::StampsRequest {}
+impl Bounded for dkv::UnlinkRequest {}
+impl Bounded for proto::AlarmRequest {}
+impl Bounded for proto::DefragmentRequest {}
+impl Bounded for proto::DeleteRangeRequest {}
+impl Bounded for proto::HashKvRequest {}
+impl Bounded for proto::HealthCheckRequest {}
+impl Bounded for proto::MemberListRequest {}
+impl Bounded for proto::MemberRequest {}
+impl Bounded for proto::MoveLeaderRequest {}
+impl Bounded for proto::PutRequest {}
+impl Bounded for proto::RangeRequest {}
+impl Bounded for proto::SnapshotRequest {}
+impl Bounded for proto::StatusRequest {}
 impl Bounded for proto::CampaignRequest {}
 impl Bounded for proto::CompactionRequest {}
 impl Bounded for proto::LeaderRequest {}
@@ -64,15 +71,26 @@ impl Bounded for proto::UnlockRequest {}
 // Its only repeated field holds filters, which take four bytes each in memory.
 impl Bounded for proto::WatchRequest {}
 
-impl Bounded for messages::MemberAddRequest {
+impl Bounded for proto::MemberAddRequest {
     fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
         decode_with_urls(encoded, 1)
     }
 }
 
-impl Bounded for messages::MemberUpdateRequest {
+impl Bounded for proto::MemberUpdateRequest {
     fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
         decode_with_urls(encoded, 2)
+    }
+}
+
+impl Bounded for dkv::LinkRequest {
+    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+        /// More than any valid request. It also bounds the number of elements.
+        const BYTES_MAX: usize = 16 << 10;
+        if encoded.len() > BYTES_MAX {
+            return Err(errors::too_large());
+        }
+        Self::decode(encoded).map_err(malformed)
     }
 }
 

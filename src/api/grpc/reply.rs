@@ -12,17 +12,18 @@ use prost::{Message, encode_length_delimiter, length_delimiter_len};
 use tonic::Status;
 
 use super::budget::{PIECE_BYTES, Permit};
+use crate::api::errors;
 use crate::api::limits::{REPLY_BYTES_MAX, SHORT_BYTES, SHORT_KEYS};
-use crate::api::{errors, messages};
 use crate::geo::Stamp;
 use crate::kv::{KeyRange, KeyValue, Revision};
 use crate::machine::{Visit, visits_at};
 use crate::node::SharedEngine;
+use crate::proto;
 
 /// The bytes before a gRPC message: whether it is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
-/// The field numbers of the key and the value in [`messages::KeyValue`].
+/// The field numbers of the key and the value in [`proto::KeyValue`].
 const KEY: u8 = 1;
 const VALUE: u8 = 5;
 
@@ -69,7 +70,7 @@ impl Filter {
     }
 }
 
-/// A field that holds [`messages::KeyValue`]s.
+/// A field that holds [`proto::KeyValue`]s.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Field {
     pub(crate) number: u8,
@@ -254,13 +255,13 @@ impl Field {
 }
 
 /// The message for a key, without the key and the value.
-fn numbers(KeyValue { record, .. }: &KeyValue) -> messages::KeyValue {
-    messages::KeyValue {
+fn numbers(KeyValue { record, .. }: &KeyValue) -> proto::KeyValue {
+    proto::KeyValue {
         create_revision: record.create_revision.0.cast_signed(),
         mod_revision: record.mod_revision.0.cast_signed(),
         version: record.version.cast_signed(),
         lease: record.lease.0,
-        ..messages::KeyValue::default()
+        ..proto::KeyValue::default()
     }
 }
 
@@ -342,8 +343,8 @@ impl<T: Deref<Target = [u8]>> AsRef<[u8]> for Shared<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::messages::RangeResponse;
     use crate::kv::{LeaseId, Record};
+    use crate::proto::RangeResponse;
 
     const KVS: Field = Field { number: 2, keys_only: false };
 
@@ -355,7 +356,7 @@ mod tests {
     fn a_piece_may_end_at_any_byte_of_a_key() {
         for first_bytes in PIECE_BYTES - 140..PIECE_BYTES {
             let kvs = vec![kv(b"a", &vec![1; first_bytes]), kv(&[b'b'; 30], b"value"), kv(b"c", b"")];
-            let whole = |kv: &KeyValue| messages::KeyValue {
+            let whole = |kv: &KeyValue| proto::KeyValue {
                 key: kv.key.to_vec(),
                 value: kv.record.value.to_vec(),
                 ..numbers(kv)

@@ -14,6 +14,7 @@
 use tonic::{Code, Status};
 
 use crate::api::errors;
+use crate::proto::method;
 
 /// The row of a method in the table above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,12 +27,17 @@ pub(crate) enum Retries {
 
 impl Retries {
     pub(crate) fn of(path: &str) -> Retries {
-        match path.strip_prefix("/etcdserverpb.").unwrap_or_default() {
-            "Watch/Watch" | "Lease/LeaseKeepAlive" => Retries::Stream,
-            "Auth/Authenticate" => Retries::Login,
-            "KV/Range" | "KV/RangeStream" | "Cluster/MemberList" => Retries::Read,
-            "Auth/UserGet" | "Auth/UserList" | "Auth/RoleGet" | "Auth/RoleList" => Retries::Read,
-            method if method.starts_with("Lease/") || method.starts_with("Maintenance/") => Retries::Read,
+        match path {
+            method::watch::WATCH | method::lease::LEASE_KEEP_ALIVE => Retries::Stream,
+            method::auth::AUTHENTICATE => Retries::Login,
+            method::kv::RANGE | method::kv::RANGE_STREAM | method::cluster::MEMBER_LIST => Retries::Read,
+            method::auth::USER_GET
+            | method::auth::USER_LIST
+            | method::auth::ROLE_GET
+            | method::auth::ROLE_LIST => Retries::Read,
+            _ if path.starts_with(method::lease::PREFIX) || path.starts_with(method::maintenance::PREFIX) => {
+                Retries::Read
+            }
             _ => Retries::Write,
         }
     }

@@ -18,10 +18,9 @@ use super::errors;
 use super::grpc::budget::Share;
 use super::grpc::reply::Reply;
 use super::member::Member;
-use super::messages::{RangeRequest, Request};
-use super::proto::{CompactionRequest, CompactionResponse};
 use crate::kv::View;
 use crate::machine::Op;
+use crate::proto::{CompactionRequest, CompactionResponse, RangeRequest, Request};
 
 pub(crate) struct KvService {
     pub(crate) member: Arc<Member>,

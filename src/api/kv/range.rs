@@ -9,10 +9,10 @@ use crate::api::grpc::budget::{PIECE_BYTES, Share};
 use crate::api::grpc::reply::{Reply, Scan};
 use crate::api::grpc::walk::{Walk, kv_bytes};
 use crate::api::limits::{CONNECTION_RESERVED_BYTES, LISTED_KEY_BYTES, REPLY_BYTES_MAX, SHORT_KEYS};
-use crate::api::messages::{ResponseHeader, SortTarget};
 use crate::kv::{KeyRange, KeyValue, RangeOutcome, Revision, View};
 use crate::machine::{count_at, range_at};
 use crate::node::SharedEngine;
+use crate::proto::{ResponseHeader, SortTarget};
 
 /// The result of one pass over a range, which ends as soon as the size of the reply is known.
 #[derive(Clone, Copy, Default)]

@@ -18,9 +18,9 @@ use crate::api::grpc::reply::{Reply, work_of};
 use crate::api::grpc::sender::READ_TIMEOUT;
 use crate::api::grpc::stream::Writer;
 use crate::api::limits::{SHORT_BYTES, SHORT_KEYS};
-use crate::api::messages::RangeRequest;
 use crate::kv::View;
 use crate::machine::{count_at, visits_at};
+use crate::proto::RangeRequest;
 
 /// A chunk ends at this many keys, or once it has [`SHORT_BYTES`].
 const CHUNK_KEYS: usize = 256;

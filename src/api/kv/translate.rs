@@ -9,16 +9,16 @@ use tonic::Status;
 use crate::api::backend::named_revision;
 use crate::api::errors;
 use crate::api::grpc::reply::{Field, Filter, Reply};
-use crate::api::messages::{
-    self, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, Request, RequestOp, ResponseHeader, SortOrder, SortTarget, TargetUnion,
-    TxnRequest, TxnResponse,
-};
 use crate::kv::{
     Compare, Delete, KeyRange, KeyValue, LeaseId, Put, Range, RangeOutcome, Refusal, Relation, Revision,
     Target,
 };
 use crate::machine::{Op, OpOutcome, Txn, TxnOutcome};
+use crate::proto::{
+    self, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, Request, RequestOp, ResponseHeader, SortOrder, SortTarget, TargetUnion,
+    TxnRequest, TxnResponse,
+};
 use crate::raft::Bytes;
 
 fn keys(key: &[u8], range_end: &[u8]) -> Result<KeyRange, Status> {
@@ -36,7 +36,7 @@ const KVS: u8 = 2;
 const PREV_KV: Field = Field { number: 2, keys_only: false };
 const PREV_KVS: Field = Field { number: 3, keys_only: false };
 
-/// The field number of the responses in [`TxnResponse`], and those of the variants of [`messages::Response`].
+/// The field number of the responses in [`TxnResponse`], and those of the variants of [`proto::Response`].
 const RESPONSES: u8 = 3;
 const RANGE: u8 = 1;
 const PUT: u8 = 2;
@@ -243,11 +243,11 @@ fn branch(requests: Vec<RequestOp>, budget: usize) -> Result<(Vec<Op>, Vec<Step>
     Ok((ops, steps))
 }
 
-fn compares(compares: Vec<messages::Compare>) -> Result<Vec<Compare>, Status> {
+fn compares(compares: Vec<proto::Compare>) -> Result<Vec<Compare>, Status> {
     compares.into_iter().map(compare).collect()
 }
 
-fn compare(compare: messages::Compare) -> Result<Compare, Status> {
+fn compare(compare: proto::Compare) -> Result<Compare, Status> {
     let unknown = |_| Status::invalid_argument("unknown compare result or target");
     let relation = match CompareResult::try_from(compare.result).map_err(unknown)? {
         CompareResult::Equal => Relation::Equal,

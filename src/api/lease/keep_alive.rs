@@ -16,11 +16,11 @@ use super::{FEATURE, LeaseService};
 use crate::api::errors;
 use crate::api::grpc::stream::{Reader, Writer};
 use crate::api::member::caller;
-use crate::api::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use crate::auth::{Access, Caller, Need};
 use crate::kv::{LeaseId, Revision};
 use crate::machine::{Command, Outcome, Refusal};
 use crate::node::client::Client;
+use crate::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use crate::raft;
 use crate::replica::Failure;
 

@@ -19,14 +19,14 @@ use super::grpc::budget::Share;
 use super::grpc::reply::Reply;
 use super::limits::{CONNECTION_RESERVED_BYTES, SHORT_BYTES, SHORT_KEYS};
 use super::member::{Member, caller};
-use super::proto::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
-    LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-};
 use crate::auth::{Access, Need, Shipped, permits};
 use crate::kv::{LeaseId, View};
 use crate::machine::{Command, Lease};
 use crate::node::SharedEngine;
+use crate::proto::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
 
 /// The name of the feature in the error at level 1.
 const FEATURE: &str = "a lease";

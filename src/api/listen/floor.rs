@@ -26,7 +26,7 @@ use crate::api::errors;
 use crate::api::grpc::reply::PREFIX_BYTES;
 use crate::api::grpc::{self, sender};
 use crate::api::limits::{REQUEST_BYTES_MAX, RequestLimits};
-use crate::api::messages::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
+use crate::proto::{KeyValue, RangeRequest, RangeResponse, ResponseHeader, method};
 
 /// Serves connections until it is dropped.
 pub(crate) async fn serve(
@@ -49,7 +49,7 @@ pub(crate) async fn serve(
 }
 
 async fn range(request: Request<Incoming>, value_bytes: usize) -> Result<Response<Body>, Status> {
-    if request.uri().path() != "/etcdserverpb.KV/Range" {
+    if request.uri().path() != method::kv::RANGE {
         return Err(Status::unimplemented("the floor serves only Range"));
     }
     let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect().await;

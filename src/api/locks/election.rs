@@ -11,14 +11,14 @@ use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::{Field, Reply};
 use crate::api::grpc::stream::Writer;
-use crate::api::login::needs_login;
-use crate::api::proto::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
-    ProclaimResponse, ResignRequest, ResignResponse,
-};
+use crate::client::needs_login;
 use crate::kv::{Delete, KeyRange, KeyValue, Put, Revision, Target, View};
 use crate::machine::watch::Create;
 use crate::machine::{Op, Outcome};
+use crate::proto::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
 
 /// The field `kv` of [`LeaderResponse`].
 const KV: Field = Field { number: 2, keys_only: false };

@@ -24,9 +24,9 @@ use super::errors;
 use super::grpc::stream::Writer;
 use super::lease::LeaseService;
 use super::member::Member;
-use super::proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use super::watch::WatchService;
 use crate::kv::{self, Delete, KeyRange};
+use crate::proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 /// The name of the feature in the error at level 1.
 const FEATURE: &str = "a lock or an election";

@@ -16,12 +16,12 @@ use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::walk::Walk;
 use crate::api::member::caller;
-use crate::api::proto::LeaseGrantRequest;
 use crate::auth::{Caller, Need};
 use crate::kv::{self, Compare, Delete, KeyRange, KeyValue, LeaseId, Put, Relation, Revision, Target, View};
 use crate::machine::watch::Create;
 use crate::machine::{Command, Op, Outcome, Txn};
 use crate::node::SharedEngine;
+use crate::proto::LeaseGrantRequest;
 use crate::raft::Bytes;
 
 /// The longest name. A waiting call keeps its name, and no budget counts that memory.

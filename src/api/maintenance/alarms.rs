@@ -14,10 +14,10 @@ use tonic::Status;
 use super::MaintenanceService;
 use crate::api::member::caller;
 use crate::api::member::contact::{Contact, StatusError};
-use crate::api::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use crate::auth::Need;
 use crate::kv::View;
 use crate::node::metrics::integrity::REMEDY;
+use crate::proto::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use crate::tls::HandshakeError;
 
 /// The part of a member's `/status` that decides whether it has an alarm.

@@ -7,7 +7,6 @@ mod alarms;
 
 use std::sync::Arc;
 
-use prost::Message;
 use tonic::Status;
 
 use super::admin::diagnostics;
@@ -17,24 +16,15 @@ use super::grpc::Deliver;
 use super::grpc::budget::Share;
 use super::grpc::reply::Reply;
 use super::grpc::walk::Walk;
-use super::member::{ETCD_VERSION, Member};
-use super::messages::{
-    DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, MoveLeaderRequest,
-    MoveLeaderResponse, ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
-};
+use super::member::Member;
 use crate::kv::{KeyRange, Revision, View};
 use crate::machine::{Meta, range_at};
 use crate::node::{SharedEngine, backup};
+use crate::proto::{
+    DefragmentRequest, DefragmentResponse, ETCD_VERSION, HashKvRequest, HashKvResponse, HashResponse,
+    MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+};
 use crate::raft::NodeId;
-
-/// The response to `Hash`. Its request is empty.
-#[derive(Message)]
-pub(crate) struct HashResponse {
-    #[prost(message, optional, tag = "1")]
-    header: Option<ResponseHeader>,
-    #[prost(uint32, required, tag = "2")]
-    hash: u32,
-}
 
 pub(crate) struct MaintenanceService {
     pub(crate) member: Arc<Member>,

@@ -4,18 +4,20 @@ use tonic::Status;
 
 use super::Member;
 use crate::api::errors;
+use crate::proto::method;
 
 /// The prefixes of the methods that an operator needs to find and replace a corrupt member. None returns a key.
 const FOR_REPAIR: &[&str] = &[
-    "/etcdserverpb.Auth/Authenticate",
-    "/etcdserverpb.Cluster/",
-    "/etcdserverpb.Maintenance/Alarm",
-    "/etcdserverpb.Maintenance/Hash",
-    "/etcdserverpb.Maintenance/MoveLeader",
-    "/etcdserverpb.Maintenance/Status",
-    "/grpc.health.v1.Health/Check",
-    "/dkv.Diagnostics/Problems",
-    "/dkv.Shards/List",
+    method::auth::AUTHENTICATE,
+    method::cluster::PREFIX,
+    method::maintenance::ALARM,
+    method::maintenance::HASH,
+    method::maintenance::HASH_KV,
+    method::maintenance::MOVE_LEADER,
+    method::maintenance::STATUS,
+    method::health::CHECK,
+    method::diagnostics::PROBLEMS,
+    method::shards::LIST,
 ];
 
 impl Member {

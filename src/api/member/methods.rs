@@ -1,5 +1,9 @@
 //! Who may call each method while authentication is on. The handlers and the state machine check the keys.
 
+use crate::proto::method::{
+    auth, cluster, diagnostics, election, geo, health, kv, lease, lock, maintenance, shards,
+};
+
 /// The callers that a method admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
@@ -15,16 +19,16 @@ pub(crate) enum Audience {
 impl Audience {
     /// The audience of the method at this path. A method that is not listed needs root.
     pub(crate) fn of(path: &str) -> Audience {
-        match path.rsplit_once('/').unwrap_or_default() {
-            ("/etcdserverpb.KV", "Compact") => Audience::Root,
-            ("/etcdserverpb.KV" | "/etcdserverpb.Lease" | "/v3lockpb.Lock" | "/v3electionpb.Election", _)
-            | ("/etcdserverpb.Auth", "UserGet" | "RoleGet")
-            | ("/etcdserverpb.Cluster", "MemberList")
-            | ("/dkv.Shards", "List")
-            | ("/etcdserverpb.Maintenance", "Alarm" | "Status") => Audience::Users,
-            ("/grpc.health.v1.Health", _) | ("/etcdserverpb.Auth", "Authenticate") => Audience::Anyone,
-            ("/etcdserverpb.Auth" | "/etcdserverpb.Maintenance" | "/dkv.Diagnostics", _)
-            | ("/dkv.Geo", "Status" | "Pull") => Audience::Root,
+        let service = path.rfind('/').map_or("", |slash| &path[..=slash]);
+        match (service, path) {
+            (_, kv::COMPACT) => Audience::Root,
+            (kv::PREFIX | lease::PREFIX | lock::PREFIX | election::PREFIX, _)
+            | (_, auth::USER_GET | auth::ROLE_GET | cluster::MEMBER_LIST | shards::LIST)
+            | (_, maintenance::ALARM | maintenance::STATUS) => Audience::Users,
+            (health::PREFIX, _) | (_, auth::AUTHENTICATE) => Audience::Anyone,
+            (auth::PREFIX | maintenance::PREFIX | diagnostics::PREFIX, _) | (_, geo::STATUS | geo::PULL) => {
+                Audience::Root
+            }
             _ => Audience::CurrentRoot,
         }
     }
@@ -34,10 +38,10 @@ impl Audience {
 pub(crate) fn shows_condition(path: &str) -> bool {
     matches!(
         path,
-        "/etcdserverpb.Maintenance/Status"
-            | "/etcdserverpb.Maintenance/Alarm"
-            | "/etcdserverpb.Cluster/MemberList"
-            | "/dkv.Diagnostics/Problems"
-            | "/dkv.Shards/List"
+        maintenance::STATUS
+            | maintenance::ALARM
+            | cluster::MEMBER_LIST
+            | diagnostics::PROBLEMS
+            | shards::LIST
     )
 }

@@ -24,7 +24,6 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::errors;
-use super::messages::ResponseHeader;
 use crate::geo::Stamp;
 use crate::kv::{self, Revision};
 use crate::machine::{Command, Outcome, Response};
@@ -32,11 +31,8 @@ use crate::node::SharedEngine;
 use crate::node::client::Client;
 use crate::node::links::Links;
 use crate::node::monitor::report::Reporter;
+use crate::proto::ResponseHeader;
 use crate::tls::Credentials;
-
-/// The version of etcd that dkv follows and reports. Kubernetes relies on progress requests from 3.5.13 on, and kubeadm
-/// accepts no version before 3.5.24.
-pub(crate) const ETCD_VERSION: &str = "3.5.30";
 
 pub(crate) struct Member {
     pub(crate) client: Client,

@@ -13,12 +13,11 @@ use super::backlog::{Backlog, Charge};
 use crate::api::errors;
 use crate::api::grpc::reply::{Field, PREFIX_BYTES, field_len, put_head};
 use crate::api::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::api::messages::ResponseHeader;
-use crate::api::proto::event::EventType;
-use crate::api::proto::{self, WatchResponse};
 use crate::kv::{KeyValue, LeaseId, Record, Revision};
 use crate::machine::Event;
 use crate::machine::watch::{Body, Message, Rejection, is_cured_by_login};
+use crate::proto::event::EventType;
+use crate::proto::{self, ResponseHeader, WatchResponse};
 
 /// The id in a response that is for no single watcher.
 const NO_WATCHER: i64 = -1;

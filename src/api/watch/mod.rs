@@ -35,12 +35,12 @@ use super::errors;
 use super::grpc::budget::acquire;
 use super::grpc::stream::{Reader, Writer};
 use super::member::Member;
-use super::proto::watch_create_request::FilterType;
-use super::proto::watch_request::RequestUnion;
-use super::proto::{WatchCreateRequest, WatchRequest};
 use crate::kv::{KeyRange, Revision};
 use crate::machine::Event;
 use crate::machine::watch::Create;
+use crate::proto::watch_create_request::FilterType;
+use crate::proto::watch_request::RequestUnion;
+use crate::proto::{WatchCreateRequest, WatchRequest};
 
 /// etcd's default interval between periodic progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);

@@ -26,9 +26,9 @@ use tonic::body::Body;
 use self::metrics::probes::Probes;
 use self::page::events::Viewers;
 use self::response::{TEXT, json, text};
-use super::member::ETCD_VERSION;
 use super::options::Options;
 use super::router::Router;
+use crate::proto::ETCD_VERSION;
 
 /// The body of `/version`.
 #[derive(Serialize)]

@@ -2,7 +2,7 @@
 
 use clap::Arg;
 
-use crate::api::ETCD_VERSION;
+use crate::proto::ETCD_VERSION;
 
 /// The flags that most deployments need. The help lists them first, in this order.
 const COMMON: &[&str] = &[

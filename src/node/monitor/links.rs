@@ -1,41 +1,7 @@
 //! The status of the links to other clusters. The counters are replicated. Only the leader knows the state and the lag.
 
-use prost::Message;
-use serde::{Deserialize, Serialize};
-
 use crate::node::client::Client;
-
-/// One prefix of one link, in gRPC and in JSON.
-#[derive(Clone, PartialEq, Message, Serialize, Deserialize)]
-pub(crate) struct LinkStatus {
-    #[prost(string, tag = "1")]
-    pub(crate) name: String,
-    #[prost(string, tag = "2")]
-    pub(crate) prefix: String,
-    #[prost(string, repeated, tag = "3")]
-    pub(crate) urls: Vec<String>,
-    /// `connecting`, `syncing`, `streaming`, `held`, `broken`, or `unknown` if the leader did not answer.
-    #[prost(string, tag = "4")]
-    pub(crate) state: String,
-    /// Why no data flows, for people.
-    #[prost(string, optional, tag = "5")]
-    pub(crate) problem: Option<String>,
-    /// How far this cluster is behind the other one.
-    #[prost(uint64, optional, tag = "6")]
-    pub(crate) lag_ms: Option<u64>,
-    /// The changes that were applied here.
-    #[prost(uint64, tag = "7")]
-    pub(crate) merged: u64,
-    /// The pairs of concurrent writes to one key.
-    #[prost(uint64, tag = "8")]
-    pub(crate) conflicts: u64,
-    /// The conflicts that the value in this cluster lost.
-    #[prost(uint64, tag = "9")]
-    pub(crate) overwritten: u64,
-    /// The merges of whole states that have begun.
-    #[prost(uint64, tag = "10")]
-    pub(crate) state_merges: u64,
-}
+use crate::proto::dkv::LinkStatus;
 
 impl Client {
     /// What this member knows of each link and prefix.

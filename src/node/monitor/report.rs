@@ -6,12 +6,12 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::digest::{Digests, is_too_large_to_hash};
-use super::links::LinkStatus;
 use crate::kv::View;
 use crate::node::Liveness;
 use crate::node::client::Client;
 use crate::node::quota::Filling;
 use crate::node::status::Follower;
+use crate::proto::dkv::LinkStatus;
 
 /// The body of `/status`.
 #[derive(Serialize)]

@@ -9,24 +9,15 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Shards;
-use super::report::{ClusterReport, GroupReport, MoveReport, ReplicaReport, ReplicaState};
 use crate::kv::View;
 use crate::node::client::Client;
 use crate::node::quota::Filling;
+use crate::proto::dkv::{ClusterReport, GroupReport, MoveReport, ReplicaReport, ReplicaState, ReplicaStates};
 use crate::raft::NodeId;
 use crate::shard::{self, GroupId, Query, Reply, Shipped, Summary};
 
 /// How long a report waits for the meta group, and for each member.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
-
-/// What one member says of its replicas.
-#[derive(Message)]
-pub(super) struct ReplicaStates {
-    #[prost(uint64, tag = "1")]
-    pub(super) member: u64,
-    #[prost(message, repeated, tag = "2")]
-    pub(super) states: Vec<ReplicaState>,
-}
 
 fn state_of(group: GroupId, client: &Client) -> ReplicaState {
     let (view, role) = (client.view(), client.role());

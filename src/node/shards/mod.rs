@@ -10,13 +10,12 @@
 //! | `holder` | starts, runs and deletes one replica |
 //! | `steward` | does what leaders owe: recovery, moves, and changes of replicas |
 //! | `accounts` | copies users and roles into the data groups |
-//! | `describe`, [`report`] | collect and hold what operators see |
+//! | `describe` | collects what operators see |
 
 mod accounts;
 mod describe;
 mod holder;
 mod local;
-pub(crate) mod report;
 mod route;
 mod steward;
 

@@ -16,12 +16,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::Shards;
-use super::describe::ReplicaStates;
 use super::local::{self, NO_LEADER};
 use crate::auth;
 use crate::codec::{Reader, Wire, from_bytes, to_bytes};
 use crate::host::address::Address;
 use crate::node::transport::calls::{self, Caller};
+use crate::proto::dkv::ReplicaStates;
 use crate::raft::NodeId;
 use crate::replica::Failure;
 use crate::shard::{GroupId, Reply, Request};

@@ -10,8 +10,7 @@ use tokio::time::sleep;
 use super::cluster::{Cluster, MEMBERS, System, wait_for_history};
 use super::load::{Clients, Load, Measurement, Operation, measure};
 use super::{Error, Setup, request};
-use crate::api::sharded::admin::{Action, ChangeRequest, ChangeResponse};
-use crate::node::shards::report::{ClusterReport, GroupReport};
+use crate::proto::dkv::{Action, ChangeRequest, ChangeResponse, ClusterReport, GroupReport};
 use crate::proto::method;
 use crate::tools::up::data_directory;
 

@@ -5,10 +5,10 @@ use std::fmt;
 use serde::Serialize;
 
 use super::{Finding, Problem};
-use crate::api::diagnostics::Problems;
 use crate::node::EngineKind;
 use crate::node::quota::QuotaUsage;
 use crate::proto::StatusResponse;
+use crate::proto::dkv::Problems;
 
 /// The engine of a member that has answered.
 #[derive(Serialize)]

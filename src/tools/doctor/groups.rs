@@ -13,7 +13,7 @@ use super::{Finding, Problem};
 use crate::client::{Endpoints, submit};
 use crate::node::monitor::digest::is_too_large_to_hash;
 use crate::node::quota::QuotaUsage;
-use crate::node::shards::report::{ClusterReport, GroupReport, ReplicaReport, ReplicaState};
+use crate::proto::dkv::{ClusterReport, GroupReport, ReplicaReport, ReplicaState};
 use crate::proto::{HashKvRequest, HashKvResponse, method};
 use crate::tools::shards::{list, pinned};
 
@@ -240,7 +240,7 @@ fn differences(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::shards::report::MoveReport;
+    use crate::proto::dkv::MoveReport;
 
     /// Two groups on three members. The first member leads both.
     fn healthy() -> ClusterReport {

@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::api::diagnostics::Levels;
 use crate::machine::Level;
 use crate::proto::Member;
+use crate::proto::dkv::Levels;
 
 /// The levels of a cluster and its members.
 #[derive(Serialize)]

@@ -12,14 +12,14 @@ use tonic::{Code, Status};
 use super::certificate::RENEW;
 use super::engines::MemberEngine;
 use super::groups::{self, Host};
+use super::legacy::parse_legacy_status;
 use super::levels::LevelReport;
 use super::{Finding, Problem, regions, repair};
-use crate::api::diagnostics::{self, Problems, RefusalKind};
 use crate::client::{self, Endpoints, NO_LEADER, Unreachable, call, call_with_metadata, is_denied};
 use crate::host::address::Address;
 use crate::node::damage::REPLACE;
 use crate::node::monitor::digest::is_too_large_to_hash;
-use crate::node::shards::report::ClusterReport;
+use crate::proto::dkv::{ClusterReport, Problems, RefusalKind};
 use crate::proto::{
     HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusRequest,
     StatusResponse, method,
@@ -236,9 +236,9 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
         status.metadata().get("date").and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
     let clock = date.and_then(|date| clocks_apart(before, date, SystemTime::now()));
     let status = status.into_inner();
-    let problems = call(channel.clone(), diagnostics::METHOD, ());
+    let problems = call(channel.clone(), method::diagnostics::PROBLEMS, ());
     let problems = match timeout(TIMEOUT, problems).await.map_err(silent)? {
-        Err(error) if error.code() == Code::Unimplemented => Problems::parse_legacy_status(&status),
+        Err(error) if error.code() == Code::Unimplemented => parse_legacy_status(&status),
         problems => problems.map_err(refused)?,
     };
     let request = MemberListRequest { linearizable: false };

@@ -21,6 +21,7 @@ mod certificate;
 mod directory;
 mod engines;
 mod groups;
+mod legacy;
 mod levels;
 mod members;
 mod regions;
@@ -37,7 +38,7 @@ use self::levels::LevelReport;
 use super::inspect::group_directories;
 use super::up::kept_in;
 use crate::client::{ClientTls, EndpointError, Endpoints, Login};
-use crate::node::shards::report::ClusterReport;
+use crate::proto::dkv::ClusterReport;
 
 /// The kind of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! Finds the regions whose loss a cluster would not survive, and the links to other clusters that carry no data.
 
 use super::{Finding, Problem};
-use crate::api::diagnostics::Problems;
-use crate::api::geo::messages::LinkStatus;
 use crate::host::critical_regions;
 use crate::proto::Member;
+use crate::proto::dkv::{LinkStatus, Problems};
 
 /// Checks the placement of the voters. Those without a region are taken to fail independently.
 pub(super) fn placement(problems: &Problems, members: &[Member]) -> Vec<Finding> {

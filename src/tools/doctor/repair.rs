@@ -1,8 +1,9 @@
 //! Warns of cluster settings that have no effect, or that let any host join.
 
 use super::{Finding, Problem};
-use crate::api::diagnostics::Problems;
+use crate::node::Liveness;
 use crate::proto::Member;
+use crate::proto::dkv::Problems;
 
 /// Checks the settings that one member reports. `answers` tells whether the member with an id has answered the doctor.
 pub(super) fn examine(
@@ -12,7 +13,9 @@ pub(super) fn examine(
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut spares = problems.members.iter().filter(|(_, member)| member.is_spare);
-    if problems.auto_replace && !spares.any(|(id, spare)| spare.is_alive() || answers(*id)) {
+    if problems.auto_replace
+        && !spares.any(|(id, spare)| spare.liveness == Liveness::Alive.to_string() || answers(*id))
+    {
         let reason = "auto-replace is on, but no spare is alive, so a dead voter would not be replaced";
         let remedy = "Start a spare with `dkv serve --join ADDRESS --spare`";
         findings.push(Finding::new("the cluster", Problem::NoSpare, reason, remedy));

@@ -12,8 +12,8 @@ use tonic::Code;
 pub(crate) use self::round_trips::RoundTrips;
 use self::round_trips::pairs;
 use super::proxy::wan::Line;
-use crate::api::geo::messages::{ChangeResponse, GeoStatus, GeoStatusRequest, LinkRequest};
 use crate::client::{ClientError, Endpoints, Login, submit};
+use crate::proto::dkv::{GeoChangeResponse, GeoStatus, GeoStatusRequest, LinkRequest};
 use crate::proto::method;
 
 /// The pause between two attempts to link, and between two comparisons of the hashes.
@@ -119,7 +119,7 @@ impl Mesh {
             let mut members =
                 Endpoints { login: self.login.clone(), ..Endpoints::plain(from.addresses.clone()) };
             while let Err(error) =
-                submit::<_, ChangeResponse>(&members, method::geo::LINK, request.clone()).await
+                submit::<_, GeoChangeResponse>(&members, method::geo::LINK, request.clone()).await
             {
                 if is_final(&error) || Instant::now() > deadline {
                     return Err(Error::Link {

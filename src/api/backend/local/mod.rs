@@ -26,14 +26,13 @@ use crate::api::grpc::reply::Reply;
 use crate::api::grpc::walk::Walk;
 use crate::api::limits::SHORT_BYTES;
 use crate::api::member::{Member, caller};
-use crate::api::messages::ResponseHeader;
-use crate::api::proto::CompactionRequest;
 use crate::auth::Need;
 use crate::kv::{self, Delete, KeyRange, LeaseId, Put, Revision, View};
 use crate::machine::{
     Command, Level, Op, OpOutcome, Outcome, Response, Txn, TxnOutcome, evaluate_txn, for_each_op,
 };
 use crate::node::{SharedEngine, backup};
+use crate::proto::{CompactionRequest, ResponseHeader};
 
 /// A backup that has had nothing to send for this long sends an empty message.
 const BACKUP_SILENCE: Duration = Duration::from_secs(1);

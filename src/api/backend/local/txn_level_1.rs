@@ -181,9 +181,9 @@ fn fill_in(txn: &Txn, view: &SharedEngine, outcome: &mut TxnOutcome) -> Result<(
 mod tests {
     use super::*;
     use crate::api::kv::translate::transaction;
-    use crate::api::messages::{Compare, PutRequest, Request, RequestOp, TxnRequest};
     use crate::kv::Shipped;
     use crate::kv::fixture::{Log, put};
+    use crate::proto::{Compare, PutRequest, Request, RequestOp, TxnRequest};
 
     fn step(request: Request) -> RequestOp {
         RequestOp { request: Some(request) }

@@ -17,13 +17,12 @@ use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::Reply;
 use crate::api::limits::SHORT_BYTES;
 use crate::api::member::{Member, caller};
-use crate::api::messages::ResponseHeader;
-use crate::api::proto::CompactionRequest;
 use crate::auth::Need;
 use crate::kv::Revision;
 use crate::machine::{Txn, TxnOutcome, txn_bytes};
 use crate::node::SharedEngine;
 use crate::node::shards::Shards;
+use crate::proto::{CompactionRequest, ResponseHeader, method};
 use crate::raft::NodeId;
 use crate::shard::{self, Answer, Command, GroupId, TxnError};
 
@@ -35,10 +34,10 @@ pub(crate) struct Sharded {
 
 /// The error for a method that needs one order of all writes.
 pub(super) fn unsupported(method: &str) -> Option<Status> {
-    let needs_leases = ["/etcdserverpb.Lease/", "/v3lockpb.Lock/", "/v3electionpb.Election/"];
+    let needs_leases = [method::lease::PREFIX, method::lock::PREFIX, method::election::PREFIX];
     match method {
-        "/etcdserverpb.Maintenance/Hash" => Some(errors::needs_group("HashKV, which replaces Hash here,")),
-        "/etcdserverpb.KV/RangeStream" => Some(errors::no_range_stream()),
+        method::maintenance::HASH => Some(errors::needs_group("HashKV, which replaces Hash here,")),
+        method::kv::RANGE_STREAM => Some(errors::no_range_stream()),
         _ => needs_leases.iter().any(|service| method.starts_with(service)).then(errors::no_leases),
     }
 }

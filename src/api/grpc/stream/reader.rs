@@ -145,7 +145,7 @@ mod tests {
 
     use super::*;
     use crate::api::limits::REQUEST_BYTES_MAX;
-    use crate::api::proto::UnlockRequest;
+    use crate::proto::UnlockRequest;
 
     fn request(key_bytes: usize) -> UnlockRequest {
         UnlockRequest { key: vec![7; key_bytes] }

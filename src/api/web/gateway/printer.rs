@@ -179,7 +179,7 @@ mod tests {
     use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions, Value as Field};
 
     use super::*;
-    use crate::api::proto::DESCRIPTORS;
+    use crate::proto::DESCRIPTORS;
 
     /// A message with a value in every field, down to a depth.
     fn filled(descriptor: &MessageDescriptor, depth: u32) -> DynamicMessage {

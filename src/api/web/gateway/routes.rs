@@ -6,59 +6,59 @@ use std::sync::LazyLock;
 use http::Uri;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
-use crate::api::proto::DESCRIPTORS;
+use crate::proto::{DESCRIPTORS, method};
 
 const PATHS: &[(&str, &str)] = &[
-    ("kv/range", "etcdserverpb.KV.Range"),
-    ("kv/put", "etcdserverpb.KV.Put"),
-    ("kv/deleterange", "etcdserverpb.KV.DeleteRange"),
-    ("kv/txn", "etcdserverpb.KV.Txn"),
-    ("kv/compaction", "etcdserverpb.KV.Compact"),
-    ("watch", "etcdserverpb.Watch.Watch"),
-    ("lease/grant", "etcdserverpb.Lease.LeaseGrant"),
-    ("lease/revoke", "etcdserverpb.Lease.LeaseRevoke"),
-    ("lease/keepalive", "etcdserverpb.Lease.LeaseKeepAlive"),
-    ("lease/timetolive", "etcdserverpb.Lease.LeaseTimeToLive"),
-    ("lease/leases", "etcdserverpb.Lease.LeaseLeases"),
-    ("kv/lease/revoke", "etcdserverpb.Lease.LeaseRevoke"),
-    ("kv/lease/timetolive", "etcdserverpb.Lease.LeaseTimeToLive"),
-    ("kv/lease/leases", "etcdserverpb.Lease.LeaseLeases"),
-    ("cluster/member/add", "etcdserverpb.Cluster.MemberAdd"),
-    ("cluster/member/remove", "etcdserverpb.Cluster.MemberRemove"),
-    ("cluster/member/update", "etcdserverpb.Cluster.MemberUpdate"),
-    ("cluster/member/list", "etcdserverpb.Cluster.MemberList"),
-    ("cluster/member/promote", "etcdserverpb.Cluster.MemberPromote"),
-    ("maintenance/alarm", "etcdserverpb.Maintenance.Alarm"),
-    ("maintenance/status", "etcdserverpb.Maintenance.Status"),
-    ("maintenance/defragment", "etcdserverpb.Maintenance.Defragment"),
-    ("maintenance/hash", "etcdserverpb.Maintenance.Hash"),
-    ("maintenance/hashkv", "etcdserverpb.Maintenance.HashKV"),
-    ("maintenance/snapshot", "etcdserverpb.Maintenance.Snapshot"),
-    ("maintenance/transfer-leadership", "etcdserverpb.Maintenance.MoveLeader"),
-    ("auth/enable", "etcdserverpb.Auth.AuthEnable"),
-    ("auth/disable", "etcdserverpb.Auth.AuthDisable"),
-    ("auth/status", "etcdserverpb.Auth.AuthStatus"),
-    ("auth/authenticate", "etcdserverpb.Auth.Authenticate"),
-    ("auth/role/add", "etcdserverpb.Auth.RoleAdd"),
-    ("auth/role/get", "etcdserverpb.Auth.RoleGet"),
-    ("auth/role/list", "etcdserverpb.Auth.RoleList"),
-    ("auth/role/delete", "etcdserverpb.Auth.RoleDelete"),
-    ("auth/role/grant", "etcdserverpb.Auth.RoleGrantPermission"),
-    ("auth/role/revoke", "etcdserverpb.Auth.RoleRevokePermission"),
-    ("auth/user/add", "etcdserverpb.Auth.UserAdd"),
-    ("auth/user/get", "etcdserverpb.Auth.UserGet"),
-    ("auth/user/list", "etcdserverpb.Auth.UserList"),
-    ("auth/user/delete", "etcdserverpb.Auth.UserDelete"),
-    ("auth/user/grant", "etcdserverpb.Auth.UserGrantRole"),
-    ("auth/user/revoke", "etcdserverpb.Auth.UserRevokeRole"),
-    ("auth/user/changepw", "etcdserverpb.Auth.UserChangePassword"),
-    ("lock/lock", "v3lockpb.Lock.Lock"),
-    ("lock/unlock", "v3lockpb.Lock.Unlock"),
-    ("election/campaign", "v3electionpb.Election.Campaign"),
-    ("election/proclaim", "v3electionpb.Election.Proclaim"),
-    ("election/leader", "v3electionpb.Election.Leader"),
-    ("election/observe", "v3electionpb.Election.Observe"),
-    ("election/resign", "v3electionpb.Election.Resign"),
+    ("kv/range", method::kv::RANGE),
+    ("kv/put", method::kv::PUT),
+    ("kv/deleterange", method::kv::DELETE_RANGE),
+    ("kv/txn", method::kv::TXN),
+    ("kv/compaction", method::kv::COMPACT),
+    ("watch", method::watch::WATCH),
+    ("lease/grant", method::lease::LEASE_GRANT),
+    ("lease/revoke", method::lease::LEASE_REVOKE),
+    ("lease/keepalive", method::lease::LEASE_KEEP_ALIVE),
+    ("lease/timetolive", method::lease::LEASE_TIME_TO_LIVE),
+    ("lease/leases", method::lease::LEASE_LEASES),
+    ("kv/lease/revoke", method::lease::LEASE_REVOKE),
+    ("kv/lease/timetolive", method::lease::LEASE_TIME_TO_LIVE),
+    ("kv/lease/leases", method::lease::LEASE_LEASES),
+    ("cluster/member/add", method::cluster::MEMBER_ADD),
+    ("cluster/member/remove", method::cluster::MEMBER_REMOVE),
+    ("cluster/member/update", method::cluster::MEMBER_UPDATE),
+    ("cluster/member/list", method::cluster::MEMBER_LIST),
+    ("cluster/member/promote", method::cluster::MEMBER_PROMOTE),
+    ("maintenance/alarm", method::maintenance::ALARM),
+    ("maintenance/status", method::maintenance::STATUS),
+    ("maintenance/defragment", method::maintenance::DEFRAGMENT),
+    ("maintenance/hash", method::maintenance::HASH),
+    ("maintenance/hashkv", method::maintenance::HASH_KV),
+    ("maintenance/snapshot", method::maintenance::SNAPSHOT),
+    ("maintenance/transfer-leadership", method::maintenance::MOVE_LEADER),
+    ("auth/enable", method::auth::AUTH_ENABLE),
+    ("auth/disable", method::auth::AUTH_DISABLE),
+    ("auth/status", method::auth::AUTH_STATUS),
+    ("auth/authenticate", method::auth::AUTHENTICATE),
+    ("auth/role/add", method::auth::ROLE_ADD),
+    ("auth/role/get", method::auth::ROLE_GET),
+    ("auth/role/list", method::auth::ROLE_LIST),
+    ("auth/role/delete", method::auth::ROLE_DELETE),
+    ("auth/role/grant", method::auth::ROLE_GRANT_PERMISSION),
+    ("auth/role/revoke", method::auth::ROLE_REVOKE_PERMISSION),
+    ("auth/user/add", method::auth::USER_ADD),
+    ("auth/user/get", method::auth::USER_GET),
+    ("auth/user/list", method::auth::USER_LIST),
+    ("auth/user/delete", method::auth::USER_DELETE),
+    ("auth/user/grant", method::auth::USER_GRANT_ROLE),
+    ("auth/user/revoke", method::auth::USER_REVOKE_ROLE),
+    ("auth/user/changepw", method::auth::USER_CHANGE_PASSWORD),
+    ("lock/lock", method::lock::LOCK),
+    ("lock/unlock", method::lock::UNLOCK),
+    ("election/campaign", method::election::CAMPAIGN),
+    ("election/proclaim", method::election::PROCLAIM),
+    ("election/leader", method::election::LEADER),
+    ("election/observe", method::election::OBSERVE),
+    ("election/resign", method::election::RESIGN),
 ];
 
 /// A gRPC method and its path.
@@ -69,12 +69,12 @@ pub(super) struct Route {
 
 static ROUTES: LazyLock<BTreeMap<&str, Route>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("the generated descriptors are valid");
-    let route = |name: &str| {
-        let (service, name) = name.rsplit_once('.')?;
+    let route = |path: &str| {
+        let (service, name) = path.strip_prefix('/')?.split_once('/')?;
         let method = pool.get_service_by_name(service)?.methods().find(|method| method.name() == name)?;
-        Some(Route { uri: format!("/{service}/{name}").parse().ok()?, method })
+        Some(Route { uri: path.parse().ok()?, method })
     };
-    PATHS.iter().map(|&(path, name)| (path, route(name).expect("a .proto file has the method"))).collect()
+    PATHS.iter().map(|&(path, method)| (path, route(method).expect("a .proto file has the method"))).collect()
 });
 
 /// The rest of a path that belongs to the gateway.

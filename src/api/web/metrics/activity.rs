@@ -8,6 +8,7 @@ use tonic::Code;
 use super::{Exporter, Labels, member_label, method_labels};
 use crate::api::grpc::counters::Calls;
 use crate::node::client::Client;
+use crate::proto::method;
 
 pub(super) fn of_group(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
     let (metrics, work) = (client.metrics(), &client.metrics().activity);
@@ -60,29 +61,37 @@ fn connections(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
 
 pub(super) fn of_calls(out: &mut Exporter<'_>, calls: &Calls) -> fmt::Result {
     let methods = calls.methods();
-    let method = |name: &str| &*methods[&format!("/etcdserverpb.{name}")];
+    let method = |path: &str| &*methods[path];
     for (name, help, path) in [
-        ("etcd_mvcc_range_total", "Ranges served.", "KV/Range"),
-        ("etcd_debugging_mvcc_range_total", "Ranges served.", "KV/Range"),
-        ("etcd_mvcc_txn_total", "Transactions served.", "KV/Txn"),
-        ("etcd_server_learner_promote_successes", "Learners promoted on request.", "Cluster/MemberPromote"),
+        ("etcd_mvcc_range_total", "Ranges served.", method::kv::RANGE),
+        ("etcd_debugging_mvcc_range_total", "Ranges served.", method::kv::RANGE),
+        ("etcd_mvcc_txn_total", "Transactions served.", method::kv::TXN),
+        (
+            "etcd_server_learner_promote_successes",
+            "Learners promoted on request.",
+            method::cluster::MEMBER_PROMOTE,
+        ),
     ] {
         out.counter(name, help, method(path).count(Code::Ok))?;
     }
     out.counter(
         "etcd_server_learner_promote_failures",
         "Refused promotions.",
-        method("Cluster/MemberPromote").failed(),
+        method(method::cluster::MEMBER_PROMOTE).failed(),
     )?;
     out.gauge(
         "etcd_disk_defrag_inflight",
         "Defragmentations in progress.",
-        method("Maintenance/Defragment").running(),
+        method(method::maintenance::DEFRAGMENT).running(),
     )?;
     for (name, help, path) in [
-        ("etcd_mvcc_hash_duration_seconds", "The time of Hash.", "Maintenance/Hash"),
-        ("etcd_mvcc_hash_rev_duration_seconds", "The time of HashKV.", "Maintenance/HashKV"),
-        ("etcd_disk_backend_snapshot_duration_seconds", "The time of a backup.", "Maintenance/Snapshot"),
+        ("etcd_mvcc_hash_duration_seconds", "The time of Hash.", method::maintenance::HASH),
+        ("etcd_mvcc_hash_rev_duration_seconds", "The time of HashKV.", method::maintenance::HASH_KV),
+        (
+            "etcd_disk_backend_snapshot_duration_seconds",
+            "The time of a backup.",
+            method::maintenance::SNAPSHOT,
+        ),
     ] {
         out.histograms(name, help, vec![(Labels::new(), &method(path).durations)])?;
     }

@@ -13,7 +13,7 @@ use crate::machine::{Meta, Tables};
 use crate::node::client::Client;
 use crate::node::quota::db_sizes;
 use crate::node::shards::Shards;
-use crate::node::shards::report::ReplicaState;
+use crate::proto::dkv::ReplicaState;
 use crate::raft::NodeId;
 
 /// Collects the metrics of one Raft group.

@@ -6,7 +6,7 @@ use prometheus_client::metrics::MetricType::{Counter, Gauge};
 
 use super::{Exporter, Labels};
 use crate::node::client::Client;
-use crate::node::monitor::links::LinkStatus;
+use crate::proto::dkv::LinkStatus;
 
 /// Percent-encodes unusual bytes, because the encoder does not escape label values.
 pub(super) fn encoded_label(name: &'static str, value: &[u8]) -> (&'static str, String) {

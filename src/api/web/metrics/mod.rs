@@ -33,13 +33,13 @@ use self::probes::Probes;
 use super::Web;
 use crate::api::errors::code_name;
 use crate::api::grpc::counters::Calls;
-use crate::api::member::ETCD_VERSION;
 use crate::api::watch::WatchStats;
 use crate::node::Liveness;
 use crate::node::client::Client;
 use crate::node::links::Links;
 use crate::node::metrics::{Counter, DROPPED_LOG_LINES, Times};
 use crate::node::shards::Shards;
+use crate::proto::ETCD_VERSION;
 use crate::raft::NodeId;
 use crate::shard::GroupId;
 

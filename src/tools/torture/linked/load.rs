@@ -12,9 +12,9 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::check::{Checker, Stamp, State, Version};
-use crate::api::geo::messages::{GeoStatus, GeoStatusRequest, StampsRequest, StampsResponse};
 use crate::client::call;
 use crate::cluster::random::Random;
+use crate::proto::dkv::{GeoStatus, GeoStatusRequest, StampsRequest, StampsResponse};
 use crate::proto::{CompactionRequest, CompactionResponse, method};
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Doing, Return, Step};

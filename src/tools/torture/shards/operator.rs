@@ -12,9 +12,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::{Load, call_at, lock};
-use crate::api::sharded::admin::{Action, ChangeRequest, ChangeResponse, MoveReplica, MoveSlots};
 use crate::cluster::random::Random;
-use crate::node::shards::report::{ClusterReport, GroupReport};
+use crate::proto::dkv::{
+    Action, ChangeRequest, ChangeResponse, ClusterReport, GroupReport, MoveReplica, MoveSlots,
+};
 use crate::proto::{CompactionRequest, CompactionResponse, MemberListRequest, MemberListResponse, method};
 use crate::shard::SLOTS;
 

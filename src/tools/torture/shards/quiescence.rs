@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::{RECOVERY_TIMEOUT, call_at};
-use crate::node::shards::report::{ClusterReport, GroupReport, ReplicaState};
+use crate::proto::dkv::{ClusterReport, GroupReport, ReplicaState};
 use crate::proto::{HashKvRequest, HashKvResponse, method};
 use crate::tools::json;
 use crate::tools::torture::checker::Finding;

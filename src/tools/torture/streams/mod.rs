@@ -30,7 +30,7 @@ use super::history::Recorder;
 use super::requests::{endpoint, read_all};
 use crate::client::call_bidirectional;
 use crate::cluster::random::Random;
-use crate::proto::{LeaseLeasesRequest, LeaseLeasesResponse};
+use crate::proto::{LeaseLeasesRequest, LeaseLeasesResponse, method};
 
 /// How long a client waits for a member before it tries another.
 const TIMEOUT: Duration = Duration::from_millis(2500);
@@ -181,7 +181,7 @@ impl Streams {
         let is_unused = || !self.cluster.observe(|observed| observed.has_history());
         eventually(check::OUTLIVED, async || {
             for address in addresses {
-                let method = "/etcdserverpb.Lease/LeaseLeases";
+                let method = method::lease::LEASE_LEASES;
                 let listed = async { call(connect(address).await?, method, LeaseLeasesRequest {}).await };
                 match listed.await {
                     Ok(LeaseLeasesResponse { leases, .. }) if leases.is_empty() => {}

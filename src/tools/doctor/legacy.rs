@@ -1,0 +1,55 @@
+//! Reads the problems of etcd and of dkv 0.1.0, which lack `dkv.Diagnostics`.
+
+use crate::node::OTHER_CLUSTER;
+use crate::proto::StatusResponse;
+use crate::proto::dkv::{Problems, RefusalKind, RefusedPeer};
+use crate::proto::sentences::{NO_SPACE, read_refusal};
+
+/// Recovers the problems from the sentences of a status response.
+pub(super) fn parse_legacy_status(status: &StatusResponse) -> Problems {
+    let has_alarm = status.errors.iter().any(|error| error.contains(NO_SPACE));
+    let is_over_quota = status.db_size_quota > 0 && status.db_size_in_use >= status.db_size_quota;
+    let refusals = status.errors.iter().filter_map(|error| read_refusal(error));
+    let refused_peers = refusals.map(|(member_id, message)| {
+        let kind =
+            if message == OTHER_CLUSTER { RefusalKind::OtherCluster } else { RefusalKind::NotAdmitted };
+        RefusedPeer { member_id, kind: kind.into(), message: message.to_owned() }
+    });
+    Problems {
+        is_disk_full: has_alarm && !is_over_quota,
+        is_store_full: has_alarm && is_over_quota,
+        refused_peers: refused_peers.collect(),
+        ..Problems::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The errors of member 10 of release 0.1.0, verbatim.
+    const LEGACY_ERRORS: [&str; 3] = [
+        "memberID:10 alarm:NOSPACE",
+        "member 1a may not take part: its directory is older",
+        "member ffffffffffffffff may not take part: a member of another cluster is there; all that found one have the same names and the same token",
+    ];
+
+    #[test]
+    fn the_sentences_of_0_1_0_are_read_and_written() {
+        let errors = ["etcdserver: no leader"].iter().chain(&LEGACY_ERRORS).map(|&error| error.to_owned());
+        let mut status = StatusResponse { errors: errors.collect(), ..StatusResponse::default() };
+        let problems = parse_legacy_status(&status);
+        let peers: Vec<_> = problems.refused_peers.iter().map(|peer| (peer.member_id, peer.kind())).collect();
+        assert_eq!(peers, [(26, RefusalKind::NotAdmitted), (u64::MAX, RefusalKind::OtherCluster)]);
+        assert_eq!((problems.is_disk_full, problems.is_store_full), (true, false));
+        assert_eq!(problems.status_errors(10).collect::<Vec<_>>(), LEGACY_ERRORS);
+
+        (status.db_size_in_use, status.db_size_quota) = (100, 100);
+        let problems = parse_legacy_status(&status);
+        assert_eq!((problems.is_disk_full, problems.is_store_full), (false, true));
+        assert_eq!(problems.status_errors(10).collect::<Vec<_>>(), LEGACY_ERRORS);
+
+        status.errors.clear();
+        assert_eq!(parse_legacy_status(&status), Problems::default());
+    }
+}
