@@ -9,6 +9,7 @@ use dkv::checkpoint::{Fitness, FlushId, Overlay, fitness, is_checkpoint};
 use dkv::codec::kv::ApplyError;
 use dkv::host::metadata::Roster;
 use dkv::host::{ApplyWork, Input, ReplicaInput};
+use dkv::kv::Revision;
 use dkv::raft::{Configuration, Durable, Entry, EntryId, Payload, SnapshotMeta, Term};
 use dkv::state_machine::StateMachine;
 
@@ -179,6 +180,7 @@ impl Member {
         let mut apply = ApplyLoop::clone(&self.apply);
         feed(&mut apply);
         assert_eq!(apply.run(self).expect("the entries are valid"), None, "the loop never waits");
+        apply.engine_mut().revision = Revision::FIRST;
         self.apply = Arc::new(apply);
     }
 

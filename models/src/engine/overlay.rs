@@ -24,13 +24,20 @@ static RAISED: LazyLock<ReferenceEngine> = LazyLock::new(|| Region::raised().mac
 pub(super) struct OverlayEngine {
     pub(super) overlay: Overlay<Layer, Rows, Injected>,
     pub(super) applied: u8,
+    /// The state machine checks that a commit sets this. The member resets it after each batch.
+    pub(super) revision: Revision,
     /// Whether the changes count as enough for a flush. The model chooses this, and so covers every size of a flush.
     pub(super) is_flush_due: bool,
 }
 
 impl OverlayEngine {
     pub(super) fn over(rows: Rows, id: FlushId, applied: u8) -> OverlayEngine {
-        OverlayEngine { overlay: Overlay::over(Some((rows, id))), applied, is_flush_due: false }
+        OverlayEngine {
+            overlay: Overlay::over(Some((rows, id))),
+            applied,
+            revision: Revision::FIRST,
+            is_flush_due: false,
+        }
     }
 }
 
@@ -86,7 +93,7 @@ impl View for OverlayEngine {
     }
 
     fn position(&self) -> Position {
-        Position { applied: entry(self.applied), revision: Revision::FIRST }
+        Position { applied: entry(self.applied), revision: self.revision }
     }
 }
 
@@ -102,6 +109,7 @@ impl Engine for OverlayEngine {
             self.overlay.active_mut()[usize::from(key[0])] = Some(value);
         }
         self.applied = batch.position.applied.index.0 as u8;
+        self.revision = batch.position.revision;
         Ok(())
     }
 
