@@ -10,26 +10,9 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::requests::{Caller, Key, Operation};
-use super::{Effect, Host, Output, ReplicaInput, Reply, Rules};
+use super::{Effect, Host, MembershipError, Output, ReplicaInput, Reply, Rules};
 use crate::raft::{MemberChange, NodeId, Refusal};
 use crate::replica::{self, Failure, Objection, Request};
-
-/// Why a membership change did not succeed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum MembershipError {
-    /// There is no such member.
-    NotFound,
-    /// Another member has one of these peer URLs.
-    UrlExists,
-    /// The member is already a voter.
-    NotLearner,
-    /// The learner has not caught up with the leader.
-    NotInSync,
-    /// The leader could not reach a quorum of the new voters, or no voter would remain.
-    TooFewStarted,
-    /// The cluster did not carry out the change. The failure says whether it may still take effect.
-    Failed(Failure),
-}
 
 impl From<Objection> for MembershipError {
     fn from(objection: Objection) -> MembershipError {

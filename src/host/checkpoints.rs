@@ -3,26 +3,11 @@
 //! A replica that is sent one has received all of it at once, and waits for the verdict on its content. The host then
 //! has the leader's store [copied](crate::checkpoint::copy). A newer checkpoint only moves the goal of that copy.
 
-use super::{Effect, Host, Output, ReplicaInput, Rules};
+use super::{CopyWork, Effect, Host, Output, ReplicaInput, Rules};
 use crate::checkpoint::is_checkpoint;
 use crate::machine::Level;
-use crate::raft::{EntryId, Index, NodeId};
+use crate::raft::{EntryId, Index};
 use crate::replica;
-
-/// Work for the thread that copies a store, to be done in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum CopyWork {
-    /// Copy this member's store up to this checkpoint, make the copy durable, and report
-    /// [`Input::Copied`](super::Input::Copied). Keep what is already copied.
-    Reach(NodeId, EntryId),
-    /// Discard the copy, if there is one.
-    Cancel,
-    /// The log will name the reported copy. Keep it for [`ApplyWork::Load`](super::ApplyWork::Load).
-    Accepted,
-    /// The log will not name the reported copy, so it may change again.
-    Declined,
-}
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// The checkpoint that the replica waits to install.

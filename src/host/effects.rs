@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use super::metadata::Roster;
 use super::recorded::{self, RecordedStep, recorded_effects};
-use super::{CopyWork, MembershipError, Packet, Repair, ReplicaEffects, ReplicaInput, SnapshotFault, Thread};
+use super::{Packet, ReplicaEffects, ReplicaInput};
 use crate::kv::{LeaseId, Revision};
 use crate::machine::{Level, Report};
 use crate::raft::ready::Stage;
@@ -248,4 +248,72 @@ impl Output {
         *recorded = Some(recorded_effects(effects.clone()));
         effects
     }
+}
+
+/// Work for the thread that copies a store, to be done in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum CopyWork {
+    /// Copy this member's store up to this checkpoint, make the copy durable, and report
+    /// [`Input::Copied`]. Keep what is already copied.
+    Reach(NodeId, EntryId),
+    /// Discard the copy, if there is one.
+    Cancel,
+    /// The log will name the reported copy. Keep it for [`ApplyWork::Load`].
+    Accepted,
+    /// The log will not name the reported copy, so it may change again.
+    Declined,
+}
+
+/// Why a membership change did not succeed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum MembershipError {
+    /// There is no such member.
+    NotFound,
+    /// Another member has one of these peer URLs.
+    UrlExists,
+    /// The member is already a voter.
+    NotLearner,
+    /// The learner has not caught up with the leader.
+    NotInSync,
+    /// The leader could not reach a quorum of the new voters, or no voter would remain.
+    TooFewStarted,
+    /// The cluster did not carry out the change. The failure says whether it may still take effect.
+    Failed(Failure),
+}
+
+/// A change of members that the leader makes by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Repair {
+    /// The member that is removed.
+    pub dead: NodeId,
+    /// The spare that takes its vote, if it has one.
+    pub spare: Option<NodeId>,
+}
+
+/// What can go wrong with a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum SnapshotFault {
+    /// This member cannot write a snapshot of its store.
+    Write,
+    /// This member's snapshot file is damaged, missing or unreadable.
+    Read,
+    /// This member cannot store the leader's snapshot, or finds it damaged.
+    Receive,
+    /// A follower discarded what this leader had sent. This is an event and has no [`Effect::SnapshotRecovered`].
+    Send,
+}
+
+/// A thread of a server that the watchdog follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Thread {
+    /// Writes and syncs the log.
+    Log,
+    /// Applies entries and loads snapshots.
+    Apply,
+    /// Reads and writes snapshot files.
+    Snapshots,
 }

@@ -80,11 +80,12 @@ use alloc::vec::Vec;
 use core::marker::PhantomData;
 use core::time::Duration;
 
-pub use self::changes::MembershipError;
-pub use self::checkpoints::CopyWork;
 use self::chores::Chores;
 use self::compaction::Compaction;
-pub use self::effects::{ApplyWork, Effect, Input, Outcome, Output, Reply, Request, SnapshotWork, Ticket};
+pub use self::effects::{
+    ApplyWork, CopyWork, Effect, Input, MembershipError, Outcome, Output, Repair, Reply, Request,
+    SnapshotFault, SnapshotWork, Thread, Ticket,
+};
 pub(crate) use self::forwards::FORWARDS_MAX;
 use self::full_disk::FullDisk;
 pub use self::ids::IDS_PER_GENERATION;
@@ -96,21 +97,17 @@ use self::placement::Placement;
 pub use self::placement::critical_regions;
 use self::procedures::Procedures;
 pub(crate) use self::read_batches::ReadBatches;
-pub use self::read_lease::CLOCK_DRIFT_PERCENT;
 use self::read_lease::ReadLease;
 use self::reads::Reads;
 pub use self::recorded::{RecordedStep, recorded_effects};
 use self::requests::Requests;
 use self::retention::History;
 pub use self::retention::{Keep, Retention};
-pub use self::rules::{Rules, Shipped};
+pub use self::rules::{CLOCK_DRIFT_PERCENT, Rules, Shipped};
 pub(crate) use self::saved::SavedTimers;
 use self::snapshots::SnapshotFiles;
-pub use self::steward::Repair;
 use self::steward::Steward;
-pub use self::transfers::SnapshotFault;
 use self::transfers::Transfers;
-pub use self::watchdog::Thread;
 use self::watchdog::Watchdog;
 use crate::checkpoint::is_checkpoint;
 use crate::machine::{Level, Region, Report};

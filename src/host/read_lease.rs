@@ -24,9 +24,6 @@ use crate::machine::{Command, READ_LEASE_MAX, read_lease_command};
 use crate::raft::{Bytes, Entry, Envelope, Index, Message, NodeId, Payload, Term};
 use crate::replica::{self, Request};
 
-/// ρ: by how many percent the rate of a member's clock may differ from real time while lease reads are on.
-pub const CLOCK_DRIFT_PERCENT: u32 = 10;
-
 /// The leader goes on renewing for this many lease durations after a read.
 const IDLE_LEASES: u32 = 10;
 

@@ -4,10 +4,12 @@ use core::fmt::Debug;
 use core::hash::Hash;
 use core::time::Duration;
 
-use super::CLOCK_DRIFT_PERCENT;
 use super::admission::LogPosition;
 use crate::raft::{Index, Refusal};
 use crate::replica::Failure;
+
+/// ρ: by how many percent the rate of a member's clock may differ from real time while lease reads are on.
+pub const CLOCK_DRIFT_PERCENT: u32 = 10;
 
 /// The rules of a host. Implementations have zero size.
 pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {

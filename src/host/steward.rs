@@ -15,20 +15,10 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::placement::keeps_placement;
-use super::{Effect, Host, Output, Rules};
+use super::{Effect, Host, Output, Repair, Rules};
 use crate::machine::Settings;
 use crate::raft::{Index, MemberChange, NodeId, Term};
 use crate::replica;
-
-/// A change of members that the leader makes by itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Repair {
-    /// The member that is removed.
-    pub dead: NodeId,
-    /// The spare that takes its vote, if it has one.
-    pub spare: Option<NodeId>,
-}
 
 impl Repair {
     pub(super) fn changes<H: Rules>(self) -> Vec<MemberChange> {

@@ -15,7 +15,7 @@ use core::time::Duration;
 
 use super::backoff::Backoff;
 use super::compaction::payload_bytes;
-use super::{Effect, Host, Output, Packet, ReplicaInput, Rules, SnapshotWork};
+use super::{Effect, Host, Output, Packet, ReplicaInput, Rules, SnapshotFault, SnapshotWork};
 use crate::checkpoint::is_checkpoint;
 use crate::raft::progress::Flow;
 use crate::raft::{Bytes, EntryId, Envelope, Index, Message, NodeId};
@@ -31,20 +31,6 @@ const WITHHELD_LOG_BYTES_MIN: u64 = 256 << 20;
 
 /// The same for a member on disk, which is expected to have less memory.
 const WITHHELD_LOG_BYTES_ON_DISK: u64 = 64 << 20;
-
-/// What can go wrong with a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum SnapshotFault {
-    /// This member cannot write a snapshot of its store.
-    Write,
-    /// This member's snapshot file is damaged, missing or unreadable.
-    Read,
-    /// This member cannot store the leader's snapshot, or finds it damaged.
-    Receive,
-    /// A follower discarded what this leader had sent. This is an event and has no [`Effect::SnapshotRecovered`].
-    Send,
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Transfers {

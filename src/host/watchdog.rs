@@ -7,23 +7,11 @@
 use core::fmt;
 use core::time::Duration;
 
-use super::{Effect, Host, Output, Rules};
+use super::{Effect, Host, Output, Rules, Thread};
 use crate::replica;
 
 /// The shortest time without progress that counts as a stall, whatever the election timeout is.
 const STALL_MIN: Duration = Duration::from_secs(1);
-
-/// A thread of a server that the watchdog follows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum Thread {
-    /// Writes and syncs the log.
-    Log,
-    /// Applies entries and loads snapshots.
-    Apply,
-    /// Reads and writes snapshot files.
-    Snapshots,
-}
 
 impl Thread {
     /// All threads, in the order of [`Input::Stuck`](super::Input::Stuck).
