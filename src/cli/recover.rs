@@ -12,7 +12,7 @@ use crate::embed::recover::{
 };
 use crate::node::EngineKind;
 use crate::node::disk::Directory;
-use crate::node::founding::{finish, remains, stranger};
+use crate::node::storage::bootstrap::{finish, foreign_file, read_survivor};
 use crate::node::storage::engine::start::record_engine;
 use crate::tools::inspect;
 
@@ -89,7 +89,7 @@ fn recover(arguments: &Arguments) -> Result<(), CommandError> {
     initial_cluster::check_name(name)?;
     // None is made where there is none, and nothing in one that is somebody else's.
     let found = Directory::look_at(path).map_err(CommandError::NoDirectory)?;
-    if let Some(name) = stranger(&found)? {
+    if let Some(name) = foreign_file(&found)? {
         return Err(CommandError::ForeignFile(name));
     }
     if inspect::group_of(path).is_some() {
@@ -102,7 +102,7 @@ fn recover(arguments: &Arguments) -> Result<(), CommandError> {
         EngineKind::Memory => String::new(),
         engine => format!(" --engine {engine}"),
     };
-    let remains = remains(&disk).map_err(unusable)?;
+    let remains = read_survivor(&disk).map_err(unusable)?;
     let state = bump.apply(&remains.state)?;
     let token = match initial_cluster_token {
         Some(token) => token.clone(),

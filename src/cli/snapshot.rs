@@ -25,13 +25,13 @@ use crate::machine::{Level, Meta};
 use crate::node::SharedEngine;
 use crate::node::backup::{Frame, Summary};
 use crate::node::disk::{Directory, create_for_owner, missing_directories, sync_parent};
-use crate::node::founding::{NewMember, draw, finish, found_with};
 use crate::node::member::Identity;
+use crate::node::storage::bootstrap::{NewMember, create_member_with, finish, random_ids};
 use crate::node::storage::contents::{Contents, contents, remove_member_files};
 use crate::node::storage::layout::{GROUPS, LOCK};
 use crate::node::storage::restore::{Extract, Layout};
 use crate::node::storage::snapshots::Put;
-use crate::node::wal::SEGMENT_BYTES;
+use crate::node::storage::wal::SEGMENT_BYTES;
 use crate::proto::{SnapshotResponse, StatusRequest, StatusResponse, method};
 use crate::shard::{ChangeError, GROUPS_MAX};
 use crate::tools::json;
@@ -403,7 +403,7 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
         identity,
         members: ids,
         state: layout.as_ref().map_or(&store.head, |layout| &layout.meta),
-        drawn: draw().map_err(io_error(&directory))?,
+        drawn: random_ids().map_err(io_error(&directory))?,
         segment_bytes: SEGMENT_BYTES,
     };
     let (revision, report) = (store.head.position().revision, &mut progress("restoring"));
@@ -445,7 +445,7 @@ fn create_member(
     let created = Directory::take(path).map_err(failed).and_then(|disk| {
         // Another process may have used the directory before this one locked it.
         require_empty(&disk, path)?;
-        finish(&disk).and_then(|()| found_with(&disk, member, content)).map_err(|error| {
+        finish(&disk).and_then(|()| create_member_with(&disk, member, content)).map_err(|error| {
             // The `member` file keeps a member from starting while some groups are left.
             match fs::remove_dir_all(path.join(GROUPS)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {}

@@ -24,7 +24,7 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<Dire
     let path = plan.settings.directory.clone();
     let failed = |source| ServeError::Open { directory: path.clone(), source };
     while let Ok(there) = Directory::look_at(&path)
-        && let Some(file) = bootstrap::stranger(&there).map_err(failed)?
+        && let Some(file) = bootstrap::foreign_file(&there).map_err(failed)?
     {
         // An interrupted first start may have left this directory, empty.
         if file != GROUPS || fs::remove_dir(path.join(GROUPS)).is_err() {

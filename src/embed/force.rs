@@ -8,8 +8,8 @@ use std::path::Path;
 
 use super::recover::{RecoverError, recover_at_startup, unusable};
 use crate::node::disk::{Directory, Disk};
-use crate::node::founding::remains;
 use crate::node::member::Record;
+use crate::node::storage::bootstrap::read_survivor;
 use crate::node::storage::layout::GROUPS;
 
 const MARKER_PREFIX: &str = ".force-new-cluster-";
@@ -33,7 +33,7 @@ pub(super) fn apply(is_set: bool, disk: &Directory, path: &Path, name: &str) -> 
     } else if path.join(GROUPS).is_dir() {
         return Err(RecoverError::Sharded);
     }
-    let survivor = cluster.map(|_| remains(disk)).transpose().map_err(unusable)?;
+    let survivor = cluster.map(|_| read_survivor(disk)).transpose().map_err(unusable)?;
     let survivor =
         survivor.filter(|it| found.is_some() || !it.configuration.members().eq([it.identity.member]));
     if found.is_none() {

@@ -9,7 +9,7 @@ use crate::node::Address;
 use crate::node::disk::Directory;
 use crate::node::links::Links;
 use crate::node::member::Identity;
-use crate::node::notes::Note;
+use crate::node::metadata::Metadata;
 use crate::node::server::Settings;
 use crate::node::transport::discovery::{
     self, Application, Ballot, Candidate, NAME_BYTES_MAX, NotJoined, SEEDS_MAX, Terms, URL_BYTES_MAX,
@@ -150,7 +150,7 @@ fn found(settings: &mut Settings, number: u64, list: Vec<Candidate>) {
         (Identity { cluster: cluster_id(&list), member: id(own) }, true);
     let member = |(at, Candidate { name, url, .. }): (usize, Candidate)| {
         let name = if name.is_empty() { default_name(id(at)) } else { name };
-        (id(at), Note { name, peer_urls: vec![url.clone()], told: url, ..Note::default() })
+        (id(at), Metadata { name, peer_urls: vec![url.clone()], told: url, ..Metadata::default() })
     };
     settings.members = list.into_iter().enumerate().map(member).collect();
 }

@@ -12,7 +12,7 @@ use super::ports::Ports;
 use crate::api::geo::{LinkAccess, UserFile};
 use crate::machine::Level;
 use crate::node::links::Links;
-use crate::node::notes::Metadata;
+use crate::node::metadata::Metadata;
 use crate::node::server::{Extras, Settings};
 use crate::node::storage::wal::SEGMENT_BYTES;
 use crate::node::{Timeouts, quota, recorder};

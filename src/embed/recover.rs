@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use super::initial_cluster;
 use crate::node::SharedEngine;
-use crate::node::damage::{Corruption, Kind};
 use crate::node::disk::Directory;
-use crate::node::founding::{BEFORE, NewMember, Survivor, draw, replace};
 use crate::node::member::Identity;
-use crate::node::wal::{OpenError, SEGMENT_BYTES};
+use crate::node::storage::bootstrap::{BEFORE, NewMember, Survivor, random_ids, replace};
+use crate::node::storage::corruption::{Corruption, Kind};
+use crate::node::storage::wal::{OpenError, SEGMENT_BYTES};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoverError {
@@ -50,7 +50,7 @@ pub(crate) fn recover_at_startup(
 }
 
 pub(crate) fn random_token() -> io::Result<String> {
-    Ok(format!("{:016x}", draw()?[0]))
+    Ok(format!("{:016x}", random_ids()?[0]))
 }
 
 pub(crate) fn new_identity(name: &str, token: &str, survivor: &Survivor) -> Result<Identity, RecoverError> {
@@ -73,7 +73,10 @@ pub(crate) fn archive_and_replace(
     let kept = path.join(BEFORE);
     disk.make_directory(BEFORE).map_err(|source| RecoverError::Archive { path: kept.clone(), source })?;
     let members = [identity.member].into();
-    replace(disk, &NewMember { identity, members, state, drawn: draw()?, segment_bytes: SEGMENT_BYTES })?;
+    replace(
+        disk,
+        &NewMember { identity, members, state, drawn: random_ids()?, segment_bytes: SEGMENT_BYTES },
+    )?;
     Ok(kept)
 }
 

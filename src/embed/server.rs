@@ -220,8 +220,8 @@ async fn read_each_group(first: &Client, shards: Option<&Shards>) -> Option<()> 
 
 async fn transfer_leadership(first: &Client, shards: Option<&Shards>, within: Duration) {
     match shards {
-        Some(shards) => _ = tokio::join!(first.hand_over(within), shards.hand_over(within)),
-        None => first.hand_over(within).await,
+        Some(shards) => _ = tokio::join!(first.resign(within), shards.resign(within)),
+        None => first.resign(within).await,
     }
 }
 

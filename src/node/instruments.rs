@@ -29,7 +29,7 @@ impl Counter {
 ///
 /// It keeps its own counts because the histogram of `prometheus-client` cannot be read back.
 #[derive(Debug)]
-pub struct Times {
+pub struct Histogram {
     /// The upper bound of the first bucket.
     first: Duration,
     /// Observations per bucket. The last bucket has no upper bound.
@@ -37,11 +37,11 @@ pub struct Times {
     total_micros: Counter,
 }
 
-impl Times {
+impl Histogram {
     /// A histogram with `bounded` buckets that have an upper bound, and one that has none.
-    pub(crate) fn new(first: Duration, bounded: usize) -> Times {
+    pub(crate) fn new(first: Duration, bounded: usize) -> Histogram {
         let counts = (0..=bounded).map(|_| Counter::default()).collect();
-        Times { first, counts, total_micros: Counter::default() }
+        Histogram { first, counts, total_micros: Counter::default() }
     }
 
     /// Records one observation.
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn observations_are_sorted_into_buckets() {
-        let times = Times::new(Duration::from_millis(1), 14);
+        let times = Histogram::new(Duration::from_millis(1), 14);
         [0, 1, 2, 5, 9_000].into_iter().for_each(|millis| times.add(Duration::from_millis(millis)));
         let counts: Vec<_> = times.counts().collect();
         let millis = |millis| Some(Duration::from_millis(millis));

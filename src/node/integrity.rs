@@ -30,9 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Compares one replica with the other voters of its group.
 async fn check(client: &Client, links: &Links, cluster: u64) -> Option<(Verdict, Revision)> {
     // After a restart, the entries that are not yet applied may be the damaged ones.
-    let last = client.standing().last;
+    let last = client.raft_status().last;
     let is_current = client.await_applied(last).await;
-    let (sample, own) = (Sample::of(client)?, client.standing());
+    let (sample, own) = (Sample::of(client)?, client.raft_status());
     let (point, is_voter, mut others) = (sample.point, own.configuration.is_voter(own.id), client.members());
     others.retain(|member| member.id != own.id && own.configuration.is_voter(member.id));
     let voters = own.configuration.members().filter(|id| own.configuration.is_voter(*id)).count();
@@ -58,7 +58,7 @@ async fn check(client: &Client, links: &Links, cluster: u64) -> Option<(Verdict,
 async fn avoid_leading(client: Client) {
     while timeout(POLL_INTERVAL, client.stopped()).await.is_err() {
         if client.role().is_leader {
-            client.hand_over(client.config.timeouts.patience).await;
+            client.resign(client.config.timeouts.patience).await;
         }
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! | part | job |
 //! |---|---|
+//! | `compat` | released names that dkv no longer uses |
 //! | `integrity` | compares the member's replicas with their peers |
 //! | `shards` | the replicas and the routed requests of a sharded cluster |
 //! | [`server`] | starts and stops one replica |
@@ -32,6 +33,7 @@
 //! Left out: authentication of peers, unless they use [`tls`](crate::tls).
 
 pub mod client;
+mod compat;
 mod error;
 mod group;
 mod instruments;
@@ -50,11 +52,7 @@ pub mod status;
 pub(crate) mod storage;
 pub mod transport;
 
-/// Member metadata: names and URLs, which etcd calls attributes.
-pub mod notes {
-    pub use crate::host::metadata::{Listed, Metadata, Metadata as Note, Roster};
-}
-
+pub use self::compat::*;
 pub(crate) use self::membership::admission::PeerRefusal;
 pub(crate) use self::membership::liveness::Liveness;
 pub use self::storage::engine::{EngineKind, SharedEngine};
@@ -63,14 +61,6 @@ pub use self::storage::engine::{Options as EngineOptions, StoredEngine};
 pub use self::storage::member_file as member;
 pub use self::storage::{backup, disk};
 pub use self::transport::{links, tcp};
+pub use crate::host::Timeouts;
 pub(crate) use crate::host::address::Address;
-pub use crate::host::{Timeouts, Timeouts as Pace};
-// Public in release 0.1.0 by accident. They keep working, but are not part of the supported library.
-#[doc(hidden)]
-pub use self::{
-    membership::admission as roll,
-    membership::admission::OTHER_CLUSTER,
-    monitor::digest,
-    storage::{applied_hint as committed, bootstrap as founding, corruption as damage, snapshots, wal},
-    transport::rpc as questions,
-};
+pub(crate) use crate::host::metadata;

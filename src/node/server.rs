@@ -214,7 +214,7 @@ impl<R: Rules> Server<R> {
             never = guard.run(client.poll_interval(CHECK_INTERVAL)) => never,
             never = follow_level(&client, &admission, &log) => never,
             never = save_positions(&admission) => never,
-            () = wait_for_removal(&client.published.roster, client.standing().id) => {
+            () = wait_for_removal(&client.published.roster, client.raft_status().id) => {
                 sleep(linger).await;
                 Err(ServerError::Removed)
             }

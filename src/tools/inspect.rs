@@ -13,15 +13,14 @@ use crate::checkpoint::is_checkpoint;
 pub(crate) use crate::embed::config::engine::{engine_at, stored_engine as engine};
 use crate::kv::{KeyRange, View};
 use crate::machine::{Table, Tables};
-use crate::node::committed;
-use crate::node::damage::{Corruption, Kind};
 use crate::node::disk::{Directory, Disk};
 use crate::node::member::Record;
-use crate::node::snapshots::Snapshots;
-use crate::node::storage::corruption::system_remedy;
+use crate::node::storage::applied_hint;
+use crate::node::storage::corruption::{Corruption, Kind, system_remedy};
 use crate::node::storage::engine::start;
 use crate::node::storage::layout::{GROUPS, LOCK, MEMBER, image_end, store_of};
-use crate::node::wal::{self, OpenError, Summary};
+use crate::node::storage::snapshots::Snapshots;
+use crate::node::storage::wal::{self, OpenError, Summary};
 use crate::raft::{Bytes, Durable, EntryId, Index};
 
 /// The time between two messages about the verification of a store.
@@ -80,10 +79,10 @@ pub(crate) fn group_directories(path: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Verifies the log and the snapshot file, but no store.
 pub(crate) fn read(disk: &Directory) -> Result<Content, OpenError> {
-    let known = committed::Found::read(disk);
+    let known = applied_hint::Found::read(disk);
     let (log, durable) = wal::inspect(disk, |_| ())?;
     let known = known.in_log(log.log);
-    committed::is_reached(known, &durable, log.last_file(), log.end_bytes).map_err(|damage| {
+    applied_hint::is_reached(known, &durable, log.last_file(), log.end_bytes).map_err(|damage| {
         // Part of the missing entries is still on disk.
         let kind = if log.is_torn || log.is_cut { Kind::Altered } else { damage.kind };
         OpenError::Damaged(Corruption { kind, ..damage })

@@ -5,7 +5,7 @@ use crate::api::member::Member;
 use crate::auth::Summary;
 use crate::machine::Level;
 use crate::node::PeerRefusal;
-use crate::node::quota::Filling;
+use crate::node::quota::QuotaUsage;
 use crate::proto::dkv::{Levels, MemberState, Problems, RefusalKind, RefusedPeer};
 
 pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend) -> Problems {
@@ -40,9 +40,9 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         is_sharded: backend.shards().is_some(),
         engine: Some(client.engine().kind.to_string()),
         used_bytes: Some(client.used_bytes(&client.view())),
-        is_disk_full: !client.has_room(),
+        is_disk_full: !client.has_space(),
         stalls: client.stalls().iter().map(ToString::to_string).collect(),
-        is_store_full: client.filling() == Filling::Full,
+        is_store_full: client.quota_usage() == QuotaUsage::Full,
         snapshot_faults: client.metrics().snapshot_faults.current(),
         refused_peers: refused_peers.collect(),
     }

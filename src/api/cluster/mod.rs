@@ -12,7 +12,7 @@ use super::errors;
 use super::member::Member;
 use crate::kv::Revision;
 use crate::node::client::MEMBERS_MAX;
-use crate::node::notes::Listed;
+use crate::node::metadata::Listed;
 use crate::proto::{
     self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
     MemberUpdateRequest, ResponseHeader,

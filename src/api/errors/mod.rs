@@ -11,7 +11,7 @@ use super::limits::{
     WRITE_REPLY_BYTES_MAX,
 };
 use crate::kv::{EngineError, Refusal};
-use crate::node::membership::Denial;
+use crate::node::membership::MembershipError;
 use crate::node::metrics::integrity::{Corrupt, REMEDY};
 use crate::replica::Failure;
 use crate::{machine, raft};
@@ -193,14 +193,18 @@ pub(crate) fn bad_urls() -> Status {
 }
 
 /// Why the members are as they were.
-pub(crate) fn denied(denial: Denial) -> Status {
+pub(crate) fn denied(denial: MembershipError) -> Status {
     let text = match denial {
-        Denial::Failed(failure) => return failed(failure),
-        Denial::NotFound => return Status::not_found("etcdserver: member not found"),
-        Denial::UrlExists => "etcdserver: Peer URLs already exists",
-        Denial::NotLearner => "etcdserver: can only promote a learner member",
-        Denial::NotInSync => "etcdserver: can only promote a learner member which is in sync with leader",
-        Denial::TooFewStarted => "etcdserver: re-configuration failed due to not enough started members",
+        MembershipError::Failed(failure) => return failed(failure),
+        MembershipError::NotFound => return Status::not_found("etcdserver: member not found"),
+        MembershipError::UrlExists => "etcdserver: Peer URLs already exists",
+        MembershipError::NotLearner => "etcdserver: can only promote a learner member",
+        MembershipError::NotInSync => {
+            "etcdserver: can only promote a learner member which is in sync with leader"
+        }
+        MembershipError::TooFewStarted => {
+            "etcdserver: re-configuration failed due to not enough started members"
+        }
     };
     Status::failed_precondition(text)
 }

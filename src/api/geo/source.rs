@@ -52,7 +52,7 @@ impl GeoService {
 
     /// Fails if this member is cut off or lags behind its cluster. Its heartbeats would hide that changes are missing.
     async fn confirm_current(&self) -> Result<(), Status> {
-        self.member.client.standing().leader.ok_or_else(errors::no_leader)?;
+        self.member.client.raft_status().leader.ok_or_else(errors::no_leader)?;
         let read = timeout(SILENCE_MAX, self.member.client.read()).await.map_err(|_| errors::no_leader())?;
         read.map(drop).map_err(errors::failed)
     }

@@ -53,7 +53,7 @@ impl GeoService {
     }
 
     async fn links_at_leader(&self) -> Option<Vec<LinkStatus>> {
-        let id = self.member.client.standing().leader?;
+        let id = self.member.client.raft_status().leader?;
         let leader =
             self.member.contact(self.member.client.members().into_iter().find(|member| member.id == id)?);
         let mut status = timeout(LEADER_TIMEOUT, leader.status()).await.ok()?.ok()?;

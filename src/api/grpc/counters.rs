@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use tonic::Code;
 
-use crate::node::metrics::{Counter, Times};
+use crate::node::metrics::{Counter, Histogram};
 use crate::proto::method;
 
 /// The methods whose series exist from the start, so that `rate` sees their first call and their first failure.
@@ -43,7 +43,7 @@ pub(crate) struct Method {
     pub(crate) started: Counter,
     /// Finished calls by status code.
     handled: [Counter; Code::Unauthenticated as usize + 1],
-    pub(crate) durations: Times,
+    pub(crate) durations: Histogram,
     /// The messages of streams.
     pub(crate) received: Counter,
     pub(crate) sent: Counter,
@@ -52,7 +52,7 @@ pub(crate) struct Method {
 impl Default for Method {
     fn default() -> Method {
         let (started, handled, received, sent) = Default::default();
-        Method { started, handled, received, sent, durations: Times::new(Duration::from_micros(625), 15) }
+        Method { started, handled, received, sent, durations: Histogram::new(Duration::from_micros(625), 15) }
     }
 }
 

@@ -126,9 +126,9 @@ async fn propose(client: &Client, ids: Vec<LeaseId>) -> Renewed {
     loop {
         // A proposal that went to a dead leader fails only an election timeout after the next one is elected. A
         // short lease cannot wait for that.
-        let term = client.standing().term;
+        let term = client.raft_status().term;
         let replaced = async {
-            while client.standing().term == term {
+            while client.raft_status().term == term {
                 sleep(timeouts.heartbeat).await;
             }
         };

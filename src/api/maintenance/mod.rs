@@ -123,7 +123,7 @@ impl MaintenanceService {
 
     /// The `errors` of this member's status response.
     fn status_errors(&self) -> Vec<String> {
-        let status = self.member.client.standing();
+        let status = self.member.client.raft_status();
         let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
         let mut problems = diagnostics::problems(&self.member, &self.backend);
         for state in self.backend.shards().into_iter().flat_map(|shards| shards.local_states()) {

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use super::Member;
 use crate::node::links::Links;
+use crate::node::metadata::Listed;
 use crate::node::monitor::report::Reporter;
-use crate::node::notes::Listed;
 use crate::node::transport::rpc;
 use crate::raft::NodeId;
 use crate::tls::{Credentials, HandshakeError, Stream};
@@ -179,7 +179,7 @@ impl Member {
     /// How to ask a member for its status.
     pub(crate) fn contact(&self, Listed { id, note, .. }: Listed) -> Contact {
         let name = note.name;
-        if id == self.client.standing().id {
+        if id == self.client.raft_status().id {
             return Place { name, source: Source::Here(self.reporter.clone()) }.into();
         }
         let client = self.client.clone();

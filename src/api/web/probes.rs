@@ -21,7 +21,7 @@ use crate::api::errors;
 use crate::kv::{EngineError, KeyRange, View};
 use crate::node::client::Client;
 use crate::node::metrics::integrity::{Corrupt, REMEDY};
-use crate::node::quota::Filling;
+use crate::node::quota::QuotaUsage;
 use crate::node::status::Stall;
 use crate::replica::Failure;
 use crate::shard::GroupId;
@@ -102,7 +102,8 @@ impl Web {
     pub(super) async fn health(&self, query: &str) -> Response<Body> {
         let is_serializable = query.split('&').any(|part| part == "serializable=true");
         let read = if is_serializable { Check::SerializableRead } else { Check::LinearizableRead };
-        let lacks_space = |(_, client): &(_, Client)| !client.has_room() || client.filling() == Filling::Full;
+        let lacks_space =
+            |(_, client): &(_, Client)| !client.has_space() || client.quota_usage() == QuotaUsage::Full;
         let reason = if self.router.member.client.integrity().alarm().is_some() && !excludes(query, "CORRUPT")
         {
             "ALARM CORRUPT".to_owned()
@@ -133,7 +134,7 @@ impl Web {
     /// an alarm of its own.
     fn has_snapshot_alarm(&self, query: &str) -> bool {
         let is_failing =
-            |client: &Client| client.has_room() && !client.metrics().snapshot_faults.current().is_empty();
+            |client: &Client| client.has_space() && !client.metrics().snapshot_faults.current().is_empty();
         !excludes(query, "SNAPSHOT")
             && self.router.backend.local_groups().iter().any(|(_, client)| is_failing(client))
     }
@@ -175,7 +176,7 @@ impl Web {
         let mut replicas = shards.replicas();
         if check == Check::LinearizableRead {
             let (map, own) =
-                (shards.map().ok_or(CheckError::NoMap)?, self.router.member.client.standing().id);
+                (shards.map().ok_or(CheckError::NoMap)?, self.router.member.client.raft_status().id);
             // A group that is new, or whose replicas are moving, must not make a working member unready.
             let is_needed = |group: &GroupId| {
                 map.groups

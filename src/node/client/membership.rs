@@ -88,7 +88,7 @@ impl Client {
 
     /// Transfers leadership to another voter if this member is the leader. Call it before a shutdown, so that
     /// the cluster need not wait for an election timeout. Waits for at most `within`.
-    pub async fn hand_over(&self, within: Duration) {
+    pub async fn resign(&self, within: Duration) {
         drop(timeout(within, self.request(Request::Resign)).await);
     }
 

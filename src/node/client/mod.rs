@@ -20,7 +20,7 @@ use self::published::Published;
 use super::metrics::Metrics;
 use super::metrics::activity::SLOW_READ;
 use super::metrics::integrity::Integrity;
-use super::quota::{Filling, Quota};
+use super::quota::{Quota, QuotaUsage};
 use super::runtime::wake_soon;
 use super::status::Status;
 pub use super::status::{RaftStatus, RaftStatus as Standing};
@@ -192,11 +192,11 @@ impl Client {
 
     /// How much of its quota this member uses. History that is compacted automatically gives way, so it does not count.
     #[must_use]
-    pub fn filling(&self) -> Filling {
+    pub fn quota_usage(&self) -> QuotaUsage {
         self.config.quota.usage(&self.latest())
     }
 
-    /// The bytes of a view that count for [`filling`](Client::filling).
+    /// The bytes of a view that count for [`quota_usage`](Client::quota_usage).
     pub(crate) fn used_bytes(&self, view: &SharedEngine) -> u64 {
         self.config.quota.used_bytes(view)
     }

@@ -9,7 +9,7 @@ use crate::auth::Caller;
 use crate::host::{Reply, Request};
 use crate::kv::{Command, Response, View};
 use crate::machine::{self, Tables, Usage};
-use crate::node::quota::Filling;
+use crate::node::quota::QuotaUsage;
 use crate::node::storage::engine::SharedEngine;
 use crate::raft::{Bytes, EntryId, Refusal};
 use crate::replica::Failure;
@@ -82,7 +82,7 @@ impl Client {
 
     /// Whether the quota admits a put. If history fills the quota and the leader is about to compact it, this waits.
     async fn await_quota(&self, usage: Usage) -> bool {
-        if usage.total_bytes() < self.config.quota.limit_bytes || self.filling() == Filling::Full {
+        if usage.total_bytes() < self.config.quota.limit_bytes || self.quota_usage() == QuotaUsage::Full {
             return usage.total_bytes() < self.config.quota.limit_bytes;
         }
         let has_room = |view: SharedEngine| {

@@ -88,12 +88,7 @@ impl Client {
 
     /// A summary of this member's Raft state.
     #[must_use]
-    pub fn standing(&self) -> RaftStatus {
-        Arc::unwrap_or_clone(self.raft_status())
-    }
-
-    /// As [`standing`](Client::standing), without a copy.
-    pub(crate) fn raft_status(&self) -> Arc<RaftStatus> {
+    pub fn raft_status(&self) -> Arc<RaftStatus> {
         self.published.status.latest().value
     }
 
@@ -129,7 +124,7 @@ impl Client {
 
     /// Whether this member's disk has free space for writes and snapshots.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_space(&self) -> bool {
         self.has_space_for_writes() && !self.metrics.snapshot_faults.lacks_space()
     }
 

@@ -11,7 +11,7 @@ use crate::host::{Input, Packet, ReplicaInput, SnapshotFault};
 use crate::kv::View;
 use crate::machine::{Shipped, write_snapshot};
 use crate::node::metrics::activity::Activity;
-use crate::node::storage::corruption::Damage;
+use crate::node::storage::corruption::Corruption;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::engine::SharedEngine;
 use crate::node::storage::layout::snapshot_name;
@@ -164,7 +164,8 @@ impl<D: Disk> Worker<D> {
 
 fn failure(fault: SnapshotFault, last: EntryId, error: io::Error) -> Input {
     // The remedy in a `Damage` is for a member that cannot start.
-    let reason = error.downcast::<Damage>().map_or_else(|error| error.to_string(), |damage| damage.reason);
+    let reason =
+        error.downcast::<Corruption>().map_or_else(|error| error.to_string(), |damage| damage.reason);
     Input::SnapshotFailed(fault, last, format!("{}: {reason}", snapshot_name(last)))
 }
 

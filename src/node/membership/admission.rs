@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
+pub use self::saved_positions as told;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::handoff::{Publisher, Receiver, Responder, Sender, Watch, answer, block_on};
 pub use crate::host::admission::LogPosition as Held;
@@ -89,7 +90,7 @@ pub(crate) async fn ask<T>(
 }
 
 /// The positions that peers have acknowledged to the member of this directory, as far as they were saved.
-pub fn told(disk: &impl Disk) -> BTreeMap<NodeId, LogPosition> {
+pub fn saved_positions(disk: &impl Disk) -> BTreeMap<NodeId, LogPosition> {
     let file = TwoSlotFile::open(disk, POSITIONS_FILE).ok().flatten();
     file.map_or(BTreeMap::new(), |(_, content)| decode_positions(&content))
 }
@@ -106,14 +107,6 @@ fn decode_positions(content: &[u8]) -> BTreeMap<NodeId, LogPosition> {
         Ok::<_, DecodeError>(positions)
     };
     read().unwrap_or_default()
-}
-
-impl Record {
-    /// As [`refusal`](Record::refusal), with the refusal as a message.
-    #[must_use]
-    pub fn refused_after(&self, known: Incarnation, told: LogPosition, held: LogPosition) -> Option<String> {
-        self.refusal(known, told, held).map(|refusal| refusal.to_string())
-    }
 }
 
 /// An [`Admission`] with its files.
@@ -317,7 +310,7 @@ mod tests {
             .expect("it is new");
         files.admission.observe(PEER, at(10));
         files.save_positions();
-        assert_eq!(told(&disk), BTreeMap::from([(PEER, at(10))]));
+        assert_eq!(saved_positions(&disk), BTreeMap::from([(PEER, at(10))]));
 
         assert_eq!(begin(&disk).1.generation, first.generation + 1);
         let probe = |generation, position| begin(&disk).0.admission.probe(PEER, peer(generation), position);
@@ -326,6 +319,6 @@ mod tests {
         assert_eq!(probe(5, at(10)), Ok(()));
         // A positions file that a power failure destroyed counts as empty.
         disk.create(POSITIONS_FILE).expect("the disk works");
-        assert_eq!((told(&disk), probe(5, at(9))), (BTreeMap::new(), Ok(())));
+        assert_eq!((saved_positions(&disk), probe(5, at(9))), (BTreeMap::new(), Ok(())));
     }
 }

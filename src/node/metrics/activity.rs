@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Counter, Times};
+use super::{Counter, Histogram};
 
 /// etcd counts an apply and a linearizable read as slow from these times on.
 pub(crate) const SLOW_APPLY: Duration = Duration::from_millis(100);
@@ -19,14 +19,14 @@ pub(crate) struct Activity {
     pub(crate) failed_reads: Counter,
     pub(crate) late_heartbeats: Counter,
     pub(crate) log_bytes: Counter,
-    pub(crate) log_writes: Times,
-    pub(crate) snapshot_writes: Times,
-    pub(crate) snapshot_installs: Times,
+    pub(crate) log_writes: Histogram,
+    pub(crate) snapshot_writes: Histogram,
+    pub(crate) snapshot_installs: Histogram,
     pub(crate) loads_begun: Counter,
     pub(crate) loads_ended: Counter,
     /// The steps of the sweep, in which no entry is applied.
-    pub(crate) sweep_steps: Times,
-    pub(crate) lease_ttls: Times,
+    pub(crate) sweep_steps: Histogram,
+    pub(crate) lease_ttls: Histogram,
     /// The answers of `/health`.
     pub(crate) healthy: Counter,
     pub(crate) unhealthy: Counter,
@@ -34,7 +34,7 @@ pub(crate) struct Activity {
 
 impl Default for Activity {
     fn default() -> Activity {
-        let from_a_millisecond = || Times::new(Duration::from_millis(1), 14);
+        let from_a_millisecond = || Histogram::new(Duration::from_millis(1), 14);
         Activity {
             puts: Counter::default(),
             put_bytes: Counter::default(),
@@ -50,7 +50,7 @@ impl Default for Activity {
             loads_begun: Counter::default(),
             loads_ended: Counter::default(),
             sweep_steps: from_a_millisecond(),
-            lease_ttls: Times::new(Duration::from_secs(1), 24),
+            lease_ttls: Histogram::new(Duration::from_secs(1), 24),
             healthy: Counter::default(),
             unhealthy: Counter::default(),
         }

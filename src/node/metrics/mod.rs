@@ -1,6 +1,6 @@
 //! The counters and histograms that a server's threads update.
 //!
-//! Values that the server [publishes](crate::node::client::Client::standing) anyway are not counted again.
+//! Values that the server [publishes](crate::node::client::Client::raft_status) anyway are not counted again.
 //! `api::metrics` exports both to Prometheus.
 //!
 //! Left out: rates and averages, which the monitoring system derives.
@@ -19,7 +19,7 @@ use self::activity::Activity;
 use self::integrity::Integrity;
 use self::pullers::Pullers;
 use self::snapshot_faults::SnapshotFaults;
-pub use super::instruments::{Counter, Times};
+pub use super::instruments::{Counter, Histogram, Histogram as Times};
 use crate::codec::from_bytes;
 use crate::machine::{Command, Outcome};
 use crate::raft::NodeId;
@@ -35,7 +35,7 @@ pub struct Traffic {
     /// Bytes received from the peer.
     pub received_bytes: Counter,
     /// Heartbeat round-trip times while this member leads. Buckets range from 0.1 ms to 3.3 s, as in etcd.
-    pub round_trips: Times,
+    pub round_trips: Histogram,
     /// Whether this member leads and the peer has not answered recently.
     pub is_silent: AtomicBool,
 }
@@ -45,7 +45,7 @@ impl Default for Traffic {
         Traffic {
             sent_bytes: Counter::default(),
             received_bytes: Counter::default(),
-            round_trips: Times::new(Duration::from_micros(100), 16),
+            round_trips: Histogram::new(Duration::from_micros(100), 16),
             is_silent: AtomicBool::new(false),
         }
     }
@@ -98,11 +98,11 @@ pub struct Metrics {
     /// Proposals that failed, or whose outcome is unknown.
     pub proposals_failed: Counter,
     /// The time to sync one batch of the log. Buckets range from 1 ms to 8.2 s, as in etcd.
-    pub log_syncs: Times,
+    pub log_syncs: Histogram,
     /// The time to apply and publish one batch of entries, which is the commit of an engine in memory.
-    pub(crate) applies: Times,
+    pub(crate) applies: Histogram,
     /// The time of one requested defragmentation. Buckets range from 0.1 s to 410 s, as in etcd.
-    pub(crate) defragments: Times,
+    pub(crate) defragments: Histogram,
     pub(crate) snapshot_faults: SnapshotFaults,
     pub(crate) leases: LeaseCounts,
     pub(crate) activity: Activity,
@@ -126,9 +126,9 @@ impl Default for Metrics {
             proposals: Counter::default(),
             proposals_ended: Counter::default(),
             proposals_failed: Counter::default(),
-            log_syncs: Times::new(Duration::from_millis(1), 14),
-            applies: Times::new(Duration::from_millis(1), 14),
-            defragments: Times::new(Duration::from_millis(100), 13),
+            log_syncs: Histogram::new(Duration::from_millis(1), 14),
+            applies: Histogram::new(Duration::from_millis(1), 14),
+            defragments: Histogram::new(Duration::from_millis(100), 13),
             snapshot_faults: SnapshotFaults::default(),
             leases: LeaseCounts::default(),
             activity: Activity::default(),

@@ -71,7 +71,8 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
 }
 
 async fn poll(client: &Client, heard: &mut LastContact) -> ClusterState {
-    let (RaftStatus { id: own, term, leader, .. }, now) = (client.standing(), Instant::now());
+    let RaftStatus { id: own, term, leader, .. } = *client.raft_status();
+    let now = Instant::now();
     // Whoever was paused himself has missed everybody, and nobody is to blame.
     let was_paused = now - heard.polled > SILENCE / 2;
     heard.polled = now;

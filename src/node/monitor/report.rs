@@ -9,7 +9,7 @@ use super::digest::{Digests, is_too_large_to_hash};
 use crate::kv::View;
 use crate::node::Liveness;
 use crate::node::client::Client;
-use crate::node::quota::Filling;
+use crate::node::quota::QuotaUsage;
 use crate::node::status::Follower;
 use crate::proto::dkv::LinkStatus;
 
@@ -124,8 +124,8 @@ impl Reporter {
             engine: self.client.engine().kind.to_string(),
             is_too_large_to_hash: is_too_large_to_hash(view.is_on_disk(), view.size_bytes()),
             is_corrupt: self.client.integrity().alarm().is_some(),
-            has_room: self.client.has_room(),
-            is_store_full: self.client.filling() == Filling::Full,
+            has_room: self.client.has_space(),
+            is_store_full: self.client.quota_usage() == QuotaUsage::Full,
             hash: digest.and_then(|(applied, keys)| Some(StoreHash { applied: applied.0, keys: keys? })),
             is_hash_hidden,
         };

@@ -39,7 +39,7 @@ pub(crate) async fn log_stalls<N>(client: &Client, log: &impl Fn(Level, &str)) -
 pub(crate) async fn log_quota<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
     let mut logged = QuotaUsage::Low;
     loop {
-        let usage = client.filling();
+        let usage = client.quota_usage();
         // A usage that oscillates around the quota is logged once.
         if usage > logged || usage == QuotaUsage::Low && logged != QuotaUsage::Low {
             let warn = |line| log(Level::WARN, line);

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::Shards;
 use crate::kv::View;
 use crate::node::client::Client;
-use crate::node::quota::Filling;
+use crate::node::quota::QuotaUsage;
 use crate::proto::dkv::{ClusterReport, GroupReport, MoveReport, ReplicaReport, ReplicaState, ReplicaStates};
 use crate::raft::NodeId;
 use crate::shard::{self, GroupId, Query, Reply, Shipped, Summary};
@@ -32,7 +32,7 @@ fn state_of(group: GroupId, client: &Client) -> ReplicaState {
         group: group.0.into(),
         is_leader: role.is_leader,
         is_voter: role.is_voter,
-        term: client.standing().term.0,
+        term: client.raft_status().term.0,
         applied: view.position().applied.index.0,
         revision: view.position().revision.0,
         keys: view.key_count() as u64,
@@ -41,7 +41,7 @@ fn state_of(group: GroupId, client: &Client) -> ReplicaState {
         locks: summary.locks,
         records: summary.records,
         received_keys: summary.received_keys,
-        lacks_space: !client.has_room() || client.filling() == Filling::Full,
+        lacks_space: !client.has_space() || client.quota_usage() == QuotaUsage::Full,
         problems: stalls.chain(client.metrics().snapshot_faults.current()).chain(refusals).collect(),
     }
 }
@@ -54,7 +54,7 @@ impl Shards {
 
     /// The replicas of each member that answers.
     pub(crate) async fn states_of_members(self: &Arc<Self>) -> BTreeMap<NodeId, Vec<ReplicaState>> {
-        let own = self.meta.standing().id;
+        let own = self.meta.raft_status().id;
         let others = self.meta.members().into_iter().map(|listed| listed.id).filter(|member| *member != own);
         let ask = |member| {
             let shards = Arc::clone(self);

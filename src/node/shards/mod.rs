@@ -185,9 +185,9 @@ impl Shards {
     }
 
     /// Transfers the leadership of all data groups, before a shutdown.
-    pub(crate) async fn hand_over(&self, within: Duration) {
+    pub(crate) async fn resign(&self, within: Duration) {
         let transfers =
-            self.replicas().into_values().map(|client| async move { client.hand_over(within).await });
+            self.replicas().into_values().map(|client| async move { client.resign(within).await });
         transfers.collect::<JoinSet<_>>().join_all().await;
     }
 

@@ -69,7 +69,7 @@ impl Shards {
         let Some(placement) = map.groups.get(&group) else {
             return if map.is_removed(group) { Reply::Removed } else { Reply::NotOwner };
         };
-        let own = self.meta.standing().id;
+        let own = self.meta.raft_status().id;
         let holders: Vec<NodeId> = placement.holders().filter(|member| *member != own).collect();
         let preferred = || self.routes.preferred.lock().expect("no holder panics");
         let (first, mut bytes) = (preferred().get(&group).copied().unwrap_or(0), to_bytes(&group));
@@ -132,7 +132,7 @@ impl Shards {
 
     async fn answer_call(self: Arc<Self>, request: Vec<u8>) -> Vec<u8> {
         if request.is_empty() {
-            let (member, states) = (self.meta.standing().id.0, self.local_states());
+            let (member, states) = (self.meta.raft_status().id.0, self.local_states());
             return ReplicaStates { member, states }.encode_to_vec();
         }
         let mut reader = Reader::new(&request);

@@ -157,7 +157,7 @@ impl Shards {
             Replica { id, member, is_voter: !is_learner, is_lost: placement.lost.contains(&id) }
         };
         let actual: Vec<Replica> = client.members().into_iter().map(replica).collect();
-        Some(next_replica_change(&placement.replicas, &actual, client.standing().id))
+        Some(next_replica_change(&placement.replicas, &actual, client.raft_status().id))
     }
 
     /// Takes one step towards the replicas in the map.
@@ -269,7 +269,7 @@ impl Steward {
         let (spares, mut targets): (Vec<_>, Vec<_>) =
             alive.map(|(id, _)| id).partition(|id| meta.is_spare(*id));
         // A learner stays out of the data groups, unless the operator has given it replicas.
-        let voters = meta.standing().configuration.voters;
+        let voters = meta.raft_status().configuration.voters.clone();
         targets.retain(|id| voters.contains(id) || map.groups_at(*id).next().is_some());
         // The first spares are the ones that take the votes.
         targets.extend(spares.into_iter().take(dead.len()));

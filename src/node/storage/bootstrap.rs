@@ -3,7 +3,7 @@
 //! The member gets a snapshot and an empty log, as if a leader had just sent it that snapshot. All members of the new
 //! cluster start after the same entry. The cluster has a new id, so members of the old cluster cannot talk to it.
 //!
-//! [`found`] fills an empty directory. [`replace`] atomically replaces an existing member. It stages the new files under
+//! [`create_member`] fills an empty directory. [`replace`] atomically replaces an existing member. It stages the new files under
 //! the prefix `recovered-`, and the staged log is the commit point. A crash before that point leaves a few unused files.
 //! After it, [`finish`] completes the replacement the next time that the directory is used.
 //!
@@ -54,20 +54,17 @@ pub struct NewMember<'a> {
     pub members: BTreeSet<NodeId>,
     /// The initial store.
     pub state: &'a SharedEngine,
-    /// [Random](draw) ids for the directory and the log.
+    /// [Random](random_ids) ids for the directory and the log.
     pub drawn: [u64; 2],
     /// The size of the log's segments.
     pub segment_bytes: usize,
 }
 
-/// The name in release 0.1.0.
-pub use self::NewMember as Founding;
-
 /// Returns random ids for a [`NewMember`].
 ///
 /// # Errors
 /// The operating system provides no random numbers.
-pub fn draw() -> io::Result<[u64; 2]> {
+pub fn random_ids() -> io::Result<[u64; 2]> {
     Ok([random()?, random()?])
 }
 
@@ -75,13 +72,13 @@ pub fn draw() -> io::Result<[u64; 2]> {
 ///
 /// # Errors
 /// The disk failed or is full. No member can start from the files that remain.
-pub fn found<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
+pub fn create_member<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
     let state = member.state.for_new_cluster();
-    found_with(disk, member, |put| write_snapshot::<Shipped, _>(&state, CHUNK_BYTES, put))
+    create_member_with(disk, member, |put| write_snapshot::<Shipped, _>(&state, CHUNK_BYTES, put))
 }
 
-/// As [`found`], with the snapshot that `content` streams. The member's `state` gives only its position and its level.
-pub(crate) fn found_with<D: Disk>(
+/// As [`create_member`], with the snapshot that `content` streams. The member's `state` gives only its position and its level.
+pub(crate) fn create_member_with<D: Disk>(
     disk: &D,
     member: &NewMember<'_>,
     content: impl FnOnce(Put<'_>) -> io::Result<()>,
@@ -115,7 +112,7 @@ pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
     let staged = Staged(disk);
     // Of an attempt that was interrupted.
     staged.clear()?;
-    if let Err(error) = found(&staged, member) {
+    if let Err(error) = create_member(&staged, member) {
         drop(staged.clear());
         return Err(error);
     }
@@ -168,7 +165,7 @@ pub(super) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
 ///
 /// # Errors
 /// The directory cannot be read.
-pub fn stranger(disk: &impl Disk) -> io::Result<Option<String>> {
+pub fn foreign_file(disk: &impl Disk) -> io::Result<Option<String>> {
     Ok(match contents(disk)? {
         Contents::Foreign(name) => Some(name),
         Contents::Empty | Contents::Member => None,
@@ -245,14 +242,11 @@ pub struct Survivor {
     pub state: SharedEngine,
 }
 
-/// The name in release 0.1.0.
-pub use self::Survivor as Remains;
-
 /// Reads a member's directory and applies every entry of its log.
 ///
 /// # Errors
 /// The directory holds no member, is corrupt, or cannot be read.
-pub fn remains<D: Disk>(disk: &D) -> io::Result<Survivor> {
+pub fn read_survivor<D: Disk>(disk: &D) -> io::Result<Survivor> {
     let no_member =
         || io::Error::new(io::ErrorKind::NotFound, "not a data directory: the file `member` is missing");
     let Record { identity, .. } = Record::read(disk)?.ok_or_else(no_member)?;
@@ -309,7 +303,8 @@ mod tests {
     }
 
     fn reopen(disk: &SimulatedDisk) -> (Identity, usize, u64, Index) {
-        let Survivor { identity, configuration, state, last, .. } = remains(&disk).expect("it is sound");
+        let Survivor { identity, configuration, state, last, .. } =
+            read_survivor(&disk).expect("it is sound");
         (identity, configuration.members().count(), state.position().revision.0, last.index)
     }
 
@@ -318,7 +313,7 @@ mod tests {
     fn a_member_is_replaced_as_a_whole_or_not_at_all() {
         let (old, new) = ((OLD, 3, 21, Index(20)), (NEW, 1, 21, Index(20)));
         let replace = |disk: &SimulatedDisk| {
-            let Survivor { state, .. } = remains(&disk).expect("it is sound");
+            let Survivor { state, .. } = read_survivor(&disk).expect("it is sound");
             let members = [NodeId(1)].into();
             let member = NewMember {
                 identity: NEW,
@@ -362,7 +357,7 @@ mod tests {
         let disk = survivor();
         let names = disk.names().expect("it has names");
         disk.fail_at(disk.operations() + 4, Fault::Full);
-        let Survivor { state, .. } = remains(&disk).expect("it is sound");
+        let Survivor { state, .. } = read_survivor(&disk).expect("it is sound");
         let member = NewMember {
             identity: NEW,
             members: [NodeId(1)].into(),

@@ -76,9 +76,6 @@ pub struct Corruption {
     pub remedy: &'static str,
 }
 
-/// The name in release 0.1.0.
-pub use self::Corruption as Damage;
-
 impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Corruption { file, offset_bytes, reason, remedy, .. } = self;

@@ -2,9 +2,9 @@
 
 pub mod applied_hint;
 pub mod backup;
-pub mod bootstrap;
+pub(crate) mod bootstrap;
 pub(crate) mod contents;
-pub mod corruption;
+pub(crate) mod corruption;
 pub mod disk;
 pub(crate) mod engine;
 pub(crate) mod layout;

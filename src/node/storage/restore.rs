@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use super::backup::Progress;
-use super::bootstrap::{NewMember, draw, found_with};
+use super::bootstrap::{NewMember, create_member_with, random_ids};
 use super::disk::{Directory, create_directory_for_owner, sync_parent};
 use super::engine::SharedEngine;
 use super::layout::GROUPS;
@@ -66,7 +66,7 @@ impl Layout {
     /// Creates the data groups of the member `meta` below `path`, with the keys of a backup at `revision`. Then streams
     /// the snapshot of the meta group.
     ///
-    /// This is the `content` of [`found_with`] for the meta group. So it runs after the `member` file is written and
+    /// This is the `content` of [`create_member_with`] for the meta group. So it runs after the `member` file is written and
     /// before the log is, when no member can start from the directory.
     pub(crate) fn write(
         &self,
@@ -89,12 +89,12 @@ impl Layout {
                 identity: Identity { cluster: group_cluster(cluster, group), member },
                 members: self.map.groups[&group].founders.iter().copied().collect(),
                 state: &state,
-                drawn: draw()?,
+                drawn: random_ids()?,
                 segment_bytes: meta.segment_bytes,
             };
             let is_own = |key: &Key| slots.contains(slot_of(key));
             let mut progress = |at, size| progress(done * size + at, own.len() as u64 * size);
-            found_with(&Directory::take(&groups.join(group.to_string()))?, &replica, |put| {
+            create_member_with(&Directory::take(&groups.join(group.to_string()))?, &replica, |put| {
                 extract((&state, &is_own), &mut progress, put)
             })?;
         }

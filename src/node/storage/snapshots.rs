@@ -12,7 +12,7 @@ use std::io;
 
 use crate::codec::packet::{open_snapshot_file, snapshot_file};
 use crate::codec::{Crc32c, DecodeError};
-use crate::node::storage::corruption::{Damage, Kind, PUT_BACK};
+use crate::node::storage::corruption::{Corruption, Kind, PUT_BACK};
 use crate::node::storage::disk::{Disk, DiskFile, require_space};
 use crate::node::storage::layout::{image_end, is_snapshot, snapshot_name};
 use crate::raft::ready::Stage;
@@ -169,7 +169,7 @@ impl<D: Disk> Snapshots<D> {
     /// Reads a snapshot that the log has marked: `read` asks for the state machine's bytes, piece by piece.
     ///
     /// # Errors
-    /// The file is missing or damaged (a [`Damage`]), or cannot be read; or that of `read`.
+    /// The file is missing or damaged (a [`Corruption`]), or cannot be read; or that of `read`.
     pub fn load<T>(
         &self,
         snapshot: &SnapshotMeta,
@@ -206,7 +206,7 @@ impl<D: Disk> Snapshots<D> {
         let file = match self.disk.open(&name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let gone = damaged(name, 0, "the snapshot is missing, and the log starts after it");
-                return Err(Damage { kind: Kind::Missing, ..gone }.into());
+                return Err(Corruption { kind: Kind::Missing, ..gone }.into());
             }
             opened => opened?,
         };
@@ -275,8 +275,8 @@ fn piece(file: &impl DiskFile, at: u64, size_bytes: u64, bytes: &mut Vec<u8>) ->
 
 const WRONG_SUM: &str = "the snapshot's checksum does not match the one in the log";
 
-fn damaged(file: String, offset_bytes: u64, reason: impl Into<String>) -> Damage {
-    Damage { kind: Kind::Altered, file, offset_bytes, reason: reason.into(), remedy: PUT_BACK }
+fn damaged(file: String, offset_bytes: u64, reason: impl Into<String>) -> Corruption {
+    Corruption { kind: Kind::Altered, file, offset_bytes, reason: reason.into(), remedy: PUT_BACK }
 }
 
 /// The CRC-32C of a file.

@@ -125,7 +125,7 @@ impl<F: Fn(Outbox)> Gossip<F> {
         addresses: Publisher<u64, Advertised>,
         connect: F,
     ) -> Gossip<F> {
-        let (member, generation) = (client.standing().id.0, incarnation.generation);
+        let (member, generation) = (client.raft_status().id.0, incarnation.generation);
         let address = if advertised.len() <= ADDRESS_BYTES_MAX { advertised } else { "" }.to_owned();
         let (identity, random) = (
             Identity { member, generation, renewals: 0, address },

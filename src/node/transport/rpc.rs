@@ -362,7 +362,7 @@ pub(super) async fn withdraw(links: Links, address: Address, hello: Hello) -> io
 /// Forgets a refused incarnation. A leader that has counted its acknowledgements transfers leadership first. That puts
 /// those entries on another voter, and the new leader does not expect them in the member's true directory.
 async fn take_back(claim: Claim, own: NodeId, client: &Client, admission: &Sender<Command>) -> Option<()> {
-    let leads = || client.standing().leader == Some(own);
+    let leads = || client.raft_status().leader == Some(own);
     while leads() && ask(admission, |responder| Command::HasAdvanced(claim.clone(), responder)).await? {
         let voters = client.published.roster.latest().value.configuration.voters;
         let others: Vec<_> = voters.into_iter().filter(|voter| ![own, claim.from].contains(voter)).collect();

@@ -14,7 +14,7 @@ use super::trial::{SLICE_STEPS, Trial};
 use crate::cluster::random::Random;
 use crate::cluster::{Member, Shipped};
 use crate::node::disk::simulated::{Fault, SimulatedDisk};
-use crate::node::wal::{AppendError, OpenError, Wal};
+use crate::node::storage::wal::{AppendError, OpenError, Wal};
 use crate::raft::{Bytes, Durable, EntryId, NodeId, Write};
 use crate::sim::BriefSessions;
 use crate::sim::action::Action;

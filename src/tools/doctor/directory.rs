@@ -11,15 +11,15 @@ use serde::Serialize;
 
 use super::members::RunningCluster;
 use super::{Finding, Problem};
+use crate::host::admission::LogPosition;
 use crate::node::EngineKind;
-use crate::node::damage::{Damage, Kind, REPLACE};
 use crate::node::disk::{Directory, Disk, ETCD_DIRECTORY, ETCD_REMEDY, is_etcd_directory};
-use crate::node::founding::is_unused;
 use crate::node::member::{self, Identity, Record};
-use crate::node::roll::{Held, told};
+use crate::node::membership::admission::saved_positions;
+use crate::node::storage::bootstrap::is_unused;
 use crate::node::storage::contents::{Contents, contents};
-use crate::node::storage::corruption::system_remedy;
-use crate::node::wal::{OpenError, SEGMENT_BYTES};
+use crate::node::storage::corruption::{Corruption, Kind, REPLACE, system_remedy};
+use crate::node::storage::wal::{OpenError, SEGMENT_BYTES};
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, NodeId, Payload};
 use crate::tools::inspect::{self, Content, StoreState, read, retry_until_stable};
 use crate::tools::json::EntryJson;
@@ -44,9 +44,9 @@ pub(crate) struct DataDirectory {
     /// Whether the snapshot or the committed log ever lists this member.
     was_member: bool,
     /// This member's durable log position.
-    position: Held,
+    position: LogPosition,
     /// The highest log position that each peer has reported to this member.
-    peer_positions: BTreeMap<NodeId, Held>,
+    peer_positions: BTreeMap<NodeId, LogPosition>,
 }
 
 #[derive(Serialize)]
@@ -172,7 +172,7 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
                 find(Problem::TornTail, reason, "Nothing. The member ignores the batch at startup");
             }
         }
-        Err(OpenError::Damaged(Damage { kind, file, offset_bytes, reason, remedy })) => {
+        Err(OpenError::Damaged(Corruption { kind, file, offset_bytes, reason, remedy })) => {
             let problem = match kind {
                 Kind::Altered => Problem::DamagedBytes,
                 Kind::Missing => Problem::MissingSegment,
@@ -241,9 +241,10 @@ fn summarize(
 ) -> Option<DataDirectory> {
     let (engine, group) = (inspect::engine(disk).unwrap_or_default(), inspect::group_of(Path::new(place)));
     // An unreadable member file is already reported.
-    let (record, place, peer_positions) = (record.unwrap_or_default()?, place.to_owned(), told(disk));
+    let (record, place, peer_positions) =
+        (record.unwrap_or_default()?, place.to_owned(), saved_positions(disk));
     let Some((durable, committed)) = found else {
-        let (members, position) = (Configuration::default(), Held::default());
+        let (members, position) = (Configuration::default(), LogPosition::default());
         return Some(DataDirectory {
             place,
             group,
@@ -274,7 +275,7 @@ fn summarize(
         ends,
         members,
         was_member,
-        position: Held::by(&durable),
+        position: LogPosition::by(&durable),
         peer_positions,
     })
 }
@@ -346,7 +347,7 @@ pub(super) fn compare(all: &[DataDirectory], running: Option<&RunningCluster>, f
                 // The position of a corrupt log is unknown.
                 let reported =
                     peer_positions.get(&member).copied().filter(|_| ends.is_some()).unwrap_or_default();
-                Some((other, record.refused_after(known, reported, *position)?))
+                Some((other, record.refusal(known, reported, *position)?))
             });
         if let Some((other, reason)) = { refusal }.next() {
             findings.push(Finding::new(

@@ -1,6 +1,6 @@
 //! Reads the problems of etcd and of dkv 0.1.0, which lack `dkv.Diagnostics`.
 
-use crate::node::OTHER_CLUSTER;
+use crate::node::membership::admission::OTHER_CLUSTER;
 use crate::proto::StatusResponse;
 use crate::proto::dkv::{Problems, RefusalKind, RefusedPeer};
 use crate::proto::sentences::{NO_SPACE, read_refusal};

@@ -17,8 +17,8 @@ use super::levels::LevelReport;
 use super::{Finding, Problem, regions, repair};
 use crate::client::{self, Endpoints, NO_LEADER, Unreachable, call, call_with_metadata, is_denied};
 use crate::host::address::Address;
-use crate::node::damage::REPLACE;
 use crate::node::monitor::digest::is_too_large_to_hash;
+use crate::node::storage::corruption::REPLACE;
 use crate::proto::dkv::{ClusterReport, Problems, RefusalKind};
 use crate::proto::{
     HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusRequest,

@@ -159,7 +159,8 @@ impl Local {
     }
 
     pub(super) fn backup(&self) -> Result<(WriteBackup, Revision), Status> {
-        let (view, configuration) = (self.member.client.view(), self.member.client.standing().configuration);
+        let (view, configuration) =
+            (self.member.client.view(), self.member.client.raft_status().configuration.clone());
         caller::require(&view, Need::Root)?;
         let (cluster, revision) = (self.member.cluster, view.position().revision);
         let write = move |send: SendChunk<'_>| {

@@ -203,7 +203,8 @@ impl Sharded {
             caller: caller::current(),
             runtime: Handle::current(),
         };
-        let (member, configuration) = (Arc::clone(&self.member), self.member.client.standing().configuration);
+        let (member, configuration) =
+            (Arc::clone(&self.member), self.member.client.raft_status().configuration.clone());
         Box::new(move |send_chunk| {
             let meta = source.runtime.block_on(member.read())?;
             permits::<Shipped>(&meta, &source.caller, Need::Root)?;

@@ -41,7 +41,7 @@ impl Collector for GroupMetrics {
 
 impl GroupMetrics {
     fn consensus(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (status, metrics) = (self.client.standing(), self.client.metrics());
+        let (status, metrics) = (self.client.raft_status(), self.client.metrics());
         let (id, leader) = (status.id, status.leader);
         out.counter("dkv_lease_reads_total", "Reads served from the read lease.", metrics.lease_reads.get())?;
         out.counter("dkv_quorum_reads_total", "Other linearizable reads.", metrics.quorum_reads.get())?;
@@ -81,7 +81,7 @@ impl GroupMetrics {
         out.gauge(
             "dkv_disk_has_room",
             "Whether the disk has free space for writes.",
-            u64::from(client.has_room()),
+            u64::from(client.has_space()),
         )?;
         let failures = client.metrics().snapshot_faults.counts();
         out.family(
@@ -144,7 +144,7 @@ impl GroupMetrics {
     }
 
     fn peers(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (status, traffic) = (self.client.standing(), self.client.metrics().traffic());
+        let (status, traffic) = (self.client.raft_status(), self.client.metrics().traffic());
         out.family(
             MetricType::Counter,
             "etcd_network_peer_sent_bytes_total",

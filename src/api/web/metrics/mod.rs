@@ -37,7 +37,7 @@ use crate::api::watch::WatchStats;
 use crate::node::Liveness;
 use crate::node::client::Client;
 use crate::node::links::Links;
-use crate::node::metrics::{Counter, DROPPED_LOG_LINES, Times};
+use crate::node::metrics::{Counter, DROPPED_LOG_LINES, Histogram};
 use crate::node::shards::Shards;
 use crate::proto::ETCD_VERSION;
 use crate::raft::NodeId;
@@ -143,7 +143,7 @@ impl Exporter<'_> {
         self.family(MetricType::Gauge, name, help, vec![(labels, 1u64)])
     }
 
-    fn histograms(&mut self, name: &str, help: &str, samples: Vec<(Labels, &Times)>) -> fmt::Result {
+    fn histograms(&mut self, name: &str, help: &str, samples: Vec<(Labels, &Histogram)>) -> fmt::Result {
         let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
         let per_second = if name.ends_with("_milliseconds") { 1000 } else { 1 };
         samples.iter().try_for_each(|(labels, times)| {
@@ -182,7 +182,7 @@ impl Collector for MemberMetrics {
         self.quic(out)?;
         certificates::export(out)?;
         links::export(out, &self.client)?;
-        self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.standing().id))?;
+        self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.raft_status().id))?;
         self.grpc(out)?;
         self.probes.export(out)?;
         activity::of_calls(out, &self.calls)?;
@@ -192,7 +192,7 @@ impl Collector for MemberMetrics {
 
 impl MemberMetrics {
     fn identity(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let id = member_label("server_id", self.client.standing().id);
+        let id = member_label("server_id", self.client.raft_status().id);
         out.info("etcd_server_id", "The id of this member.", id)?;
         let version = vec![("server_version", ETCD_VERSION.into())];
         out.info("etcd_server_version", "The etcd API version that this member serves.", version)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::node::instruments::{Counter, Times};
+use crate::node::instruments::{Counter, Histogram};
 use crate::node::storage::pulse::Pulse;
 
 /// The shared state and the counters of a member's engine.
@@ -22,7 +22,7 @@ pub(crate) struct Monitor {
     pub(crate) packed_percent: AtomicU64,
     /// The hits and misses of the live store's cache.
     pub(crate) cache_reads: [AtomicU64; 2],
-    pub(crate) flushes: Times,
+    pub(crate) flushes: Histogram,
     /// How often entries waited for a flush.
     pub(crate) waits: Counter,
     pub(crate) rewrites: Counter,
@@ -39,7 +39,7 @@ impl Default for Monitor {
             disk_bytes: 0.into(),
             packed_percent: 0.into(),
             cache_reads: Default::default(),
-            flushes: Times::new(Duration::from_millis(1), 14),
+            flushes: Histogram::new(Duration::from_millis(1), 14),
             waits: Counter::default(),
             rewrites: Counter::default(),
             copied_bytes: Counter::default(),
