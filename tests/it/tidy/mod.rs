@@ -1,116 +1,68 @@
 //! Checks the repository's structure: module dependencies, file lengths, names and links in documents. The
-//! last test checks that these checks can fail.
+//! last tests check that these checks can fail.
+
+mod imports;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
-/// The modules of the crate that each module may use. The core depends on no higher layer.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("handoff", &["host"]),
-    ("tls", &[]),
-    ("proto", &[]),
-    ("raft", &[]),
-    ("kv", &["raft"]),
-    ("codec", &["raft", "kv", "replica"]),
-    ("replica", &["raft", "kv", "codec"]),
-    ("machine", &["raft", "kv", "codec"]),
-    ("shard", &["raft", "kv", "codec", "machine", "replica"]),
-    ("geo", &["raft", "kv", "codec", "machine"]),
-    ("auth", &["raft", "kv", "codec", "machine"]),
-    ("state_machine", &["raft", "kv", "codec", "machine", "shard", "geo", "auth"]),
-    ("engine", &["raft"]),
-    ("host", &["raft", "kv", "codec", "machine", "state_machine", "engine", "replica"]),
-    ("cluster", &["raft", "kv", "codec", "replica"]),
-    (
-        "sim",
-        &[
-            "raft",
-            "kv",
-            "codec",
-            "machine",
-            "state_machine",
-            "shard",
-            "geo",
-            "auth",
-            "replica",
-            "host",
-            "cluster",
-        ],
-    ),
-    ("recording", &["raft", "kv", "codec", "replica", "cluster"]),
+use self::imports::Graph;
+
+/// The modules of the crate that each module may use, besides `random`. The core depends on no higher layer.
+const ARROWS: &[(&str, &str)] = &[
+    ("random", ""),
+    ("handoff", "host"),
+    ("tls", ""),
+    ("proto", ""),
+    ("raft", ""),
+    ("kv", "raft"),
+    ("codec", "raft kv replica"),
+    ("replica", "raft kv codec"),
+    ("machine", "raft kv codec"),
+    ("shard", "raft kv codec machine replica"),
+    ("geo", "raft kv codec machine"),
+    ("auth", "raft kv codec machine"),
+    ("state_machine", "raft kv codec machine shard geo auth"),
+    ("checkpoint", "raft"),
+    ("host", "raft kv codec machine state_machine checkpoint replica"),
+    ("apply", "raft kv codec machine state_machine host"),
+    ("cluster", "raft kv codec replica"),
+    ("sim", "raft kv codec machine state_machine shard geo auth replica host apply cluster"),
+    ("recording", "raft kv codec replica cluster"),
     (
         "node",
-        &[
-            "raft",
-            "kv",
-            "codec",
-            "machine",
-            "state_machine",
-            "shard",
-            "geo",
-            "auth",
-            "engine",
-            "replica",
-            "host",
-            "recording",
-            "handoff",
-            "tls",
-            "proto",
-        ],
+        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply handoff tls proto",
     ),
-    (
-        "api",
-        &[
-            "raft",
-            "kv",
-            "codec",
-            "machine",
-            "state_machine",
-            "shard",
-            "geo",
-            "auth",
-            "replica",
-            "node",
-            "handoff",
-            "tls",
-            "proto",
-            "client",
-        ],
-    ),
-    ("client", &["tls", "proto"]),
-    ("embed", &["raft", "kv", "machine", "shard", "replica", "node", "api", "client", "tls"]),
+    ("api", "raft kv codec machine state_machine shard geo auth replica node handoff tls proto client"),
+    ("client", "tls proto"),
+    ("embed", "raft kv machine shard replica node api client tls"),
     (
         "tools",
-        &[
-            "embed", "raft", "kv", "codec", "machine", "engine", "replica", "host", "cluster", "sim", "node",
-            "api", "tls", "proto", "client", "shard", "geo", "auth",
-        ],
+        "embed raft kv codec machine checkpoint replica host cluster sim node api tls proto client shard geo auth",
     ),
     (
         "cli",
-        &[
-            "embed",
-            "raft",
-            "kv",
-            "codec",
-            "machine",
-            "state_machine",
-            "engine",
-            "replica",
-            "cluster",
-            "sim",
-            "recording",
-            "node",
-            "api",
-            "tls",
-            "proto",
-            "client",
-            "tools",
-            "shard",
-            "geo",
-            "auth",
-        ],
+        "embed raft kv codec machine state_machine checkpoint replica cluster sim recording node api tls proto client tools shard geo auth",
     ),
+];
+
+/// The folders whose parts form layers. The header of each `mod.rs` has the table of them, with the top layer first.
+const LAYERED: &[&str] = &["src/node/", "src/api/"];
+
+/// How many files may depend on each other in a circle.
+const CIRCLE_FILES_MAX: usize = 6;
+
+/// Released names whose use does not show as a dependency on a `compat.rs`.
+const FORWARDERS: &[&str] = &[
+    ".standing()",
+    ".filling()",
+    ".has_room()",
+    "client.hand_over(",
+    "Standing",
+    "Filling",
+    "Denial",
+    "Newcomer",
 ];
 
 /// The code that may use clocks, files, sockets and threads.
@@ -171,29 +123,111 @@ fn files(folders: &[&str], extension: &str) -> Vec<(String, String)> {
 
 /// The modules of the crate that a file of `module` names where it may not. Tests within a module may
 /// look anywhere.
-fn forbidden_uses(module: &str, text: &str) -> Vec<String> {
-    let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == module) else { return Vec::new() };
-    let shipped = text.split("#[cfg(test)]").next().unwrap_or_default();
-    let code = shipped.lines().filter(|line| !line.trim_start().starts_with("//"));
-    let mut forbidden = Vec::new();
-    for line in code {
-        for (other, _) in ARROWS.iter().filter(|(other, _)| *other != module && !allowed.contains(other)) {
-            if line.contains(&format!("crate::{other}::")) || line.contains(&format!("crate::{other};")) {
-                forbidden.push((*other).to_string());
-            }
-        }
-    }
-    forbidden
+fn forbidden_uses<'a>(module: &str, text: &'a str) -> Vec<&'a str> {
+    let row = ARROWS.iter().find(|(name, _)| *name == module);
+    let (_, allowed) = row.unwrap_or_else(|| panic!("{module} has no row in ARROWS"));
+    let allowed: Vec<_> = allowed.split_whitespace().chain([module, "random"]).collect();
+    imports::top_level_names(text).into_iter().filter(|name| !allowed.contains(name)).collect()
 }
+
+/// The first component of a file's path below `folder`, without an extension.
+fn part_of<'a>(file: &'a str, folder: &str) -> Option<&'a str> {
+    file.strip_prefix(folder)?.split(['/', '.']).next()
+}
+
+/// The files of a library, without its binary, its build script and its files of unit tests.
+fn library(folder: &str) -> Vec<(String, String)> {
+    let mut sources = files(&[folder], "rs");
+    sources.retain(|(name, _)| {
+        !["src/main.rs", "src/build.rs", "/tests.rs"].iter().any(|end| name.ends_with(end))
+    });
+    sources
+}
+
+static DEPENDENCIES: LazyLock<Graph> = LazyLock::new(|| imports::graph(&library("src")));
 
 #[test]
 fn modules_only_use_what_lies_below_them() {
+    let mut violations = Vec::new();
     for (name, text) in files(&["src"], "rs") {
-        let mut parts = name.split('/').skip(1);
-        let module = parts.next().unwrap_or_default().trim_end_matches(".rs");
-        let forbidden = forbidden_uses(module, &text);
-        assert!(forbidden.is_empty(), "{name} must not use {forbidden:?}");
+        let module = part_of(&name, "src/").expect("the file is in src");
+        if !["lib", "main", "build"].contains(&module) {
+            violations.extend(
+                forbidden_uses(module, &text).iter().map(|used| format!("{name} must not use {used}")),
+            );
+        }
     }
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// The quoted names in the first column of the first table in a module's header, row by row.
+fn layers(text: &str) -> Vec<Vec<&str>> {
+    let table = text.lines().skip_while(|line| !line.starts_with("//! |-")).skip(1);
+    let cells = table.map_while(|line| line.strip_prefix("//! |")?.split('|').next());
+    cells.map(|cell| cell.split('`').skip(1).step_by(2).collect()).collect()
+}
+
+/// Where the files of `folder` disagree with its layers. The folder's own `mod.rs` is above all layers.
+fn layer_violations(graph: &Graph, folder: &str, layers: &[Vec<&str>]) -> Vec<String> {
+    let row = |part: &str| layers.iter().position(|layer| layer.contains(&part));
+    let mut violations = Vec::new();
+    for (file, used) in graph {
+        let Some(part) = part_of(file, folder).filter(|part| *part != "mod") else { continue };
+        if row(part).is_none() {
+            violations.push(format!("{file} is in no layer"));
+        }
+        let is_forbidden = |other: &str| other != part && row(other) <= row(part);
+        let forbidden = used.iter().filter(|used| part_of(used, folder).is_some_and(is_forbidden));
+        violations.extend(forbidden.map(|used| format!("{file} must not use {used}")));
+    }
+    for part in layers.iter().flatten() {
+        if !graph.keys().any(|file| part_of(file, folder) == Some(part)) {
+            violations.push(format!("{folder}{part} does not exist"));
+        }
+    }
+    violations
+}
+
+#[test]
+fn parts_only_use_the_layers_below_them() {
+    let mut violations = Vec::new();
+    for folder in LAYERED {
+        let header = fs::read_to_string(root().join(folder).join("mod.rs")).expect("the module is there");
+        violations.extend(layer_violations(&DEPENDENCIES, folder, &layers(&header)));
+    }
+    assert!(violations.is_empty(), "see the table of layers in the module's header: {violations:#?}");
+}
+
+fn large_circles(graph: &Graph) -> Vec<Vec<&str>> {
+    imports::circles(graph).into_iter().filter(|circle| circle.len() > CIRCLE_FILES_MAX).collect()
+}
+
+#[test]
+fn import_circles_are_small() {
+    for graph in [&*DEPENDENCIES, &imports::graph(&library("models/src"))] {
+        let circles = large_circles(graph);
+        assert!(circles.is_empty(), "move what these files share into a file below them: {circles:#?}");
+    }
+}
+
+/// The files that use a released forwarder, each with the forwarder's name or file.
+fn forwarder_uses(sources: &[(String, String)], graph: &Graph) -> Vec<String> {
+    let mut uses = Vec::new();
+    for (name, text) in sources.iter().filter(|(name, _)| !name.ends_with("/compat.rs")) {
+        let code = || {
+            text.lines().filter(|line| !line.trim_start().starts_with("//") && !line.starts_with("pub use"))
+        };
+        let names = FORWARDERS.iter().copied().filter(|word| code().any(|line| line.contains(word)));
+        let files = graph[name].iter().map(String::as_str).filter(|used| used.ends_with("/compat.rs"));
+        uses.extend(names.chain(files).map(|used| format!("{name} uses {used}")));
+    }
+    uses
+}
+
+#[test]
+fn dkv_calls_no_released_forwarder() {
+    let uses = forwarder_uses(&library("src"), &DEPENDENCIES);
+    assert!(uses.is_empty(), "use the current names: {uses:#?}");
 }
 
 #[test]
@@ -238,7 +272,7 @@ fn names_say_what_they_hold() {
         for part in name.trim_end_matches(".rs").split('/') {
             assert!(!BANNED_NAMES.contains(&part), "{name}: {part:?} says nothing");
         }
-        if name == "tests/it/tidy.rs" {
+        if name == "tests/it/tidy/mod.rs" {
             continue;
         }
         for word in BANNED_TEXT {
@@ -380,6 +414,7 @@ fn mutants_are_of_what_exists() {
 
 #[test]
 fn the_checks_can_fail() {
+    assert_eq!(forbidden_uses("node", "use crate::{raft::Node, recording};"), ["recording"]);
     assert_eq!(forbidden_uses("raft", "use crate::kv::Store;"), ["kv"]);
     assert_eq!(forbidden_uses("kv", "use crate::raft::EntryId;"), Vec::<String>::new());
     assert_eq!(forbidden_uses("raft", "// crate::kv:: in a comment"), Vec::<String>::new());
@@ -396,5 +431,62 @@ fn the_checks_can_fail() {
     assert_eq!(
         broken_links(&root(), "# A\n[1](#a) [2](#b) [3](README.md) [4](README.md#no-such) [5](no-such.md#a)"),
         ["#b", "README.md#no-such", "no-such.md"]
+    );
+}
+
+/// A crate with one layered folder, whose lowest file has this text.
+fn layered_crate(low: &str) -> Vec<(String, String)> {
+    let sources = [
+        ("src/lib.rs", "mod n;"),
+        ("src/n/mod.rs", "pub use self::high::{Top as Renamed, *}; pub use self::compat::Old;"),
+        ("src/n/compat.rs", "pub use super::high::Top as Old;"),
+        ("src/n/high.rs", "use super::low; pub struct Top;"),
+        ("src/n/low.rs", low),
+    ];
+    sources.map(|(name, text)| (name.to_owned(), text.to_owned())).into()
+}
+
+#[test]
+fn the_checks_can_fail_on_layers() {
+    let table =
+        layers("//! | part | job |\n//! |---|---|\n//! | `compat`, [`high`] | `x` |\n//! | `low` | y |\n");
+    assert_eq!(table, [vec!["compat", "high"], vec!["low"]]);
+    let check =
+        |low, table: &[Vec<&str>]| layer_violations(&imports::graph(&layered_crate(low)), "src/n/", table);
+    for upward in [
+        "use crate::n::high::Top;",
+        "use super::{low, high::{self as other},};",
+        "use self::super::Renamed;",
+        "use super::Top;",
+        "mod inner { use super::super::high; }",
+        "fn f() { g('\"', \"//\", crate::n::Renamed::new()) }",
+        "#[cfg(test)] mod tests; use super::high::*;",
+    ] {
+        assert_eq!(check(upward, &table), ["src/n/low.rs must not use src/n/high.rs"], "{upward}");
+    }
+    for harmless in
+        ["// super::high", "f(r#\"\" super::high\"#);", "#[cfg(test)] mod t { use crate::n::high; }"]
+    {
+        assert!(check(harmless, &table).is_empty(), "{harmless}");
+    }
+    assert_eq!(check("", &[table.concat()]), ["src/n/high.rs must not use src/n/low.rs"]);
+    assert_eq!(
+        check("", &[vec!["high"], vec!["low", "gone"]]),
+        ["src/n/compat.rs is in no layer", "src/n/gone does not exist"]
+    );
+}
+
+#[test]
+fn the_checks_can_fail_on_circles_and_forwarders() {
+    let ring = |length: usize| {
+        let file = |at| (format!("src/f{at}.rs"), format!("use crate::f{};", (at + 1) % length));
+        imports::graph(&(0..length).map(file).collect::<Vec<_>>())
+    };
+    assert_eq!([6, 7].map(|length| large_circles(&ring(length)).len()), [0, 1]);
+
+    let sources = layered_crate("fn f(old: super::Old) { old.standing(); }");
+    assert_eq!(
+        forwarder_uses(&sources, &imports::graph(&sources)),
+        ["src/n/low.rs uses .standing()", "src/n/low.rs uses src/n/compat.rs"]
     );
 }
