@@ -37,8 +37,8 @@ use super::client::Client;
 use super::metrics::Counter;
 use super::transport::links::Links;
 use crate::auth::Caller;
-use crate::kv::{Delete, KeyRange, Range};
-use crate::machine::{Op, Txn, for_each_op};
+use crate::kv::KeyRange;
+use crate::machine::{KeyUse, Txn, for_each_op};
 use crate::raft::Refusal;
 use crate::random::Random;
 use crate::replica::Failure;
@@ -112,7 +112,7 @@ impl<T: Send + 'static> Drop for Detaching<T> {
 fn has_ranges(txn: &Txn) -> bool {
     let mut has_ranges = false;
     for_each_op(txn, &mut |op| {
-        if let Op::Range(Range { keys, .. }, _) | Op::Delete(Delete { keys, .. }) = op {
+        if let KeyUse::Reads(keys) | KeyUse::Deletes(keys) = op.key_use() {
             has_ranges |= !matches!(keys, KeyRange::One(_));
         }
     });

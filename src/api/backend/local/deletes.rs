@@ -13,7 +13,7 @@ use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::walk::Walk;
 use crate::kv::{EngineError, KeyRange, KeyValue, LeaseId, View};
-use crate::machine::{Lease, Op, Tables, Txn, Usage, for_each_op};
+use crate::machine::{KeyUse, Lease, Tables, Txn, Usage, for_each_op};
 
 /// The limit is the size of the cache, but at least this.
 const LIMIT_BYTES_MIN: u64 = 64 << 20;
@@ -28,10 +28,10 @@ impl Deletion {
     /// Counts both branches. A put counts because it replaces a value.
     pub(super) fn of_txn(txn: &Txn) -> Deletion {
         let mut ranges = Vec::new();
-        for_each_op(txn, &mut |op| match op {
-            Op::Delete(delete) => ranges.push(delete.keys.clone()),
-            Op::Put(put) => ranges.push(KeyRange::One(put.key.clone())),
-            Op::Range(..) | Op::Txn(_) => {}
+        for_each_op(txn, &mut |op| match op.key_use() {
+            KeyUse::Deletes(keys) => ranges.push(keys.clone()),
+            KeyUse::Sets(key) => ranges.push(KeyRange::One(key.clone())),
+            KeyUse::Reads(_) | KeyUse::Nested(_) => {}
         });
         Deletion::Ranges(ranges)
     }

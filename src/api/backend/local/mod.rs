@@ -29,7 +29,7 @@ use crate::api::member::{Member, caller};
 use crate::auth::Need;
 use crate::kv::{self, Delete, KeyRange, LeaseId, Put, Revision, View};
 use crate::machine::{
-    Command, Level, Op, OpOutcome, Outcome, Response, Txn, TxnOutcome, evaluate_txn, for_each_op,
+    Command, KeyUse, Level, Op, OpOutcome, Outcome, Response, Txn, TxnOutcome, evaluate_txn, for_each_op,
 };
 use crate::node::{SharedEngine, backup};
 use crate::proto::{CompactionRequest, ResponseHeader};
@@ -108,10 +108,10 @@ impl Local {
         encode: impl Fn(TxnOutcome, ResponseHeader) -> Reply + Send + 'static,
     ) -> Result<Reply, Status> {
         let (mut writes, mut is_deep) = (false, false);
-        for_each_op(&txn, &mut |op| match op {
-            Op::Range(..) => {}
-            Op::Put(_) | Op::Delete(_) => writes = true,
-            Op::Txn(nested) => is_deep |= operations(nested).any(|op| matches!(op, Op::Txn(_))),
+        for_each_op(&txn, &mut |op| match op.key_use() {
+            KeyUse::Reads(_) => {}
+            KeyUse::Sets(_) | KeyUse::Deletes(_) => writes = true,
+            KeyUse::Nested(nested) => is_deep |= operations(nested).any(|op| matches!(op, Op::Txn(_))),
         });
         if is_deep {
             self.member.require_history("a transaction that is nested more than one level deep").await?;

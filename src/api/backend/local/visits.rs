@@ -16,7 +16,7 @@ use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::limits::{EXTRA_VISITS_MAX, FREE_VISITS};
 use crate::kv::{KeyRange, Revision, View};
-use crate::machine::{Op, Tables, Txn, for_each_op, visits_at};
+use crate::machine::{KeyUse, Op, Tables, Txn, for_each_op, visits_at};
 use crate::raft::Bytes;
 
 /// The disjoint intervals that more than [`FREE_VISITS`] ranges cover, each with the number of extra ranges.
@@ -31,11 +31,10 @@ fn overlaps(txn: &Txn) -> Vec<(KeyRange, usize)> {
         KeyRange::One(_) | KeyRange::Between(..) => {}
     };
     txn.compares.iter().for_each(|compare| add(&compare.keys));
-    for_each_op(txn, &mut |op| match op {
-        Op::Range(range, _) => add(&range.keys),
-        Op::Delete(delete) => add(&delete.keys),
-        Op::Txn(nested) => nested.compares.iter().for_each(|compare| add(&compare.keys)),
-        Op::Put(_) => {}
+    for_each_op(txn, &mut |op| match op.key_use() {
+        KeyUse::Reads(keys) | KeyUse::Deletes(keys) => add(keys),
+        KeyUse::Nested(nested) => nested.compares.iter().for_each(|compare| add(&compare.keys)),
+        KeyUse::Sets(_) => {}
     });
     edges.sort_unstable();
 
@@ -84,7 +83,7 @@ impl Local {
         }
         let (mut puts, mut walks_history) = (Vec::new(), false);
         for_each_op(txn, &mut |op| match op {
-            Op::Put(put) => puts.push(put.key.clone()),
+            _ if let KeyUse::Sets(key) = op.key_use() => puts.push(key.clone()),
             Op::Range(range, Some(_)) => walks_history |= !matches!(range.keys, KeyRange::One(_)),
             _ => {}
         });
