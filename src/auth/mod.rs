@@ -22,6 +22,7 @@
 mod accounts;
 mod change;
 mod codec;
+mod compat;
 mod evaluate;
 mod permits;
 mod rights;
@@ -34,6 +35,7 @@ pub use self::accounts::{
 pub use self::change::Change;
 pub(crate) use self::codec::has_caller;
 pub use self::codec::is_command;
+pub use self::compat::apply_entry;
 pub use self::evaluate::Command;
 pub(crate) use self::evaluate::evaluate;
 pub use self::permits::{Need, permits};

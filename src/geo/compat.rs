@@ -4,6 +4,7 @@ use super::message::Reply;
 use super::stamp::Stamp;
 use crate::codec::from_bytes;
 use crate::machine::{Outcome, Response};
+pub use crate::state_machine::compat::geo_apply_entry as apply_entry;
 
 impl Reply {
     /// The reply in the response to a command. A `Write` that changed no replicated key has none.

@@ -53,7 +53,7 @@ mod tidy;
 
 pub use self::codec::is_command;
 pub(crate) use self::codec::is_write;
-pub use self::compat::unwrap;
+pub use self::compat::{apply_entry, unwrap};
 pub use self::evaluate::detach;
 pub(crate) use self::evaluate::{evaluate, stamp_changes};
 pub use self::message::{Batch, Change, Command, Conflict, Cursor, Pull, Refusal, Reply};

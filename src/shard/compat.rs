@@ -6,6 +6,7 @@ use super::rules::Rules;
 use crate::kv::EngineError;
 use crate::machine::{self, Machine, TableEngine};
 use crate::raft::EntryId;
+pub use crate::state_machine::compat::shard_apply_entry as apply_entry;
 
 /// Applies a command as entry `id`, without checking permissions.
 pub fn apply<R: Rules, E: TableEngine, M: machine::Rules>(

@@ -61,7 +61,7 @@ mod tests;
 mod transfer;
 
 pub use self::codec::is_command;
-pub use self::compat::apply;
+pub use self::compat::{apply, apply_entry};
 pub use self::coordinator::{Answer, Coordinator, TxnError};
 pub(crate) use self::evaluate::evaluate;
 pub use self::locks::{Footprint, LOCKS_MAX};

@@ -22,6 +22,7 @@
 
 mod authorize;
 mod command;
+pub(crate) mod compat;
 mod proposal;
 mod response;
 mod rules;

@@ -151,7 +151,8 @@ fn modules_only_use_what_lies_below_them() {
     let mut violations = Vec::new();
     for (name, text) in files(&["src"], "rs") {
         let module = part_of(&name, "src/").expect("the file is in src");
-        if !["lib", "main", "build"].contains(&module) {
+        // A released path may forward to a higher layer. No other file may use it.
+        if !["lib", "main", "build"].contains(&module) && !name.ends_with("/compat.rs") {
             violations.extend(
                 forbidden_uses(module, &text).iter().map(|used| format!("{name} must not use {used}")),
             );
