@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For each file, the other files that it depends on.
-pub type Graph = BTreeMap<String, BTreeSet<String>>;
+pub(super) type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The segments of a path. The path of a module starts below `crate`.
 type Path<'a> = Vec<&'a str>;
@@ -32,7 +32,7 @@ struct Crate<'a> {
 }
 
 /// The dependencies among `sources`, which are the names and texts of the files below one `src` folder.
-pub fn graph(sources: &[(String, String)]) -> Graph {
+pub(super) fn graph(sources: &[(String, String)]) -> Graph {
     let mut krate = Crate::default();
     for (file, text) in sources {
         let below_src = file.trim_end_matches(".rs").split('/').skip_while(|part| *part != "src").skip(1);
@@ -50,7 +50,7 @@ pub fn graph(sources: &[(String, String)]) -> Graph {
 }
 
 /// The names that follow `crate::` in a file. Re-exports count here, and are not followed.
-pub fn top_level_names(text: &str) -> BTreeSet<&str> {
+pub(super) fn top_level_names(text: &str) -> BTreeSet<&str> {
     let mut krate = Crate::default();
     krate.read_module("", Vec::new(), &tokens(text));
     let modules = krate.modules.values();
@@ -62,7 +62,7 @@ pub fn top_level_names(text: &str) -> BTreeSet<&str> {
 ///
 /// The use that a `mod.rs` makes of the files in its own folder does not count. It assembles them, and they commonly add
 /// methods to its types.
-pub fn circles(graph: &Graph) -> BTreeSet<Vec<&str>> {
+pub(super) fn circles(graph: &Graph) -> BTreeSet<Vec<&str>> {
     let reach: BTreeMap<_, _> = graph.keys().map(|file| (file.as_str(), reachable(graph, file))).collect();
     let circle =
         |file: &str| reach[file].iter().copied().filter(|other| reach[other].contains(file)).collect();

@@ -180,33 +180,24 @@ fn fill_in(txn: &Txn, view: &SharedEngine, outcome: &mut TxnOutcome) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::kv::translate::transaction;
-    use crate::kv::Shipped;
     use crate::kv::fixture::{Log, put};
-    use crate::proto::{Compare, PutRequest, Request, RequestOp, TxnRequest};
-
-    fn step(request: Request) -> RequestOp {
-        RequestOp { request: Some(request) }
-    }
-
-    fn put_step(key: &str, lease: i64) -> RequestOp {
-        step(Request::Put(PutRequest { key: key.into(), lease, ..PutRequest::default() }))
-    }
+    use crate::kv::{Compare, Relation, Shipped, Target};
 
     /// Puts `key` if `guard` does not exist, and otherwise puts it with a lease.
-    fn unless_exists(guard: &str, key: &str) -> TxnRequest {
-        let compare = vec![Compare { key: guard.into(), ..Compare::default() }];
-        TxnRequest { compare, success: vec![put_step(key, 0)], failure: vec![put_step(key, 5)] }
+    fn unless_exists(guard: &str, key: &str) -> Txn {
+        let put = |lease| vec![Op::Put(Put { lease: LeaseId(lease), ..Put::new(key, "") })];
+        let keys = KeyRange::One(guard.into());
+        let compares = vec![Compare { keys, relation: Relation::Equal, target: Target::Version(0) }];
+        Txn { compares, then: put(0), otherwise: put(5) }
     }
 
     #[test]
     fn the_store_aborts_a_failing_branch_that_is_taken_only_in_the_log() {
-        let nested =
-            [("x", "a"), ("y", "b")].map(|(guard, key)| step(Request::Txn(unless_exists(guard, key))));
-        let nested = TxnRequest { success: nested.into(), ..TxnRequest::default() };
+        let nested = [("x", "a"), ("y", "b")].map(|(guard, key)| Op::Txn(unless_exists(guard, key)));
+        let nested = Txn { compares: Vec::new(), then: nested.into(), otherwise: Vec::new() };
         for (request, guard) in [(unless_exists("x", "a"), "x"), (nested.clone(), "x"), (nested, "y")] {
             let mut lowering = Lowering::new(Revision::FIRST);
-            let txn = lowering.txn(&transaction(request, kv::TXN_OPS_MAX).expect("it is well-formed").0);
+            let txn = lowering.txn(&request);
             assert_eq!(lowering.refusal, Some(Refusal::LeaseNotFound));
             let mut log = Log::<Shipped>::new(100);
             log.run(put(guard, ""));
