@@ -25,7 +25,7 @@ use crate::proto::RangeRequest;
 /// A chunk ends at this many keys, or once it has [`SHORT_BYTES`].
 const CHUNK_KEYS: usize = 256;
 
-/// The field number of the response in [`RangeStreamResponse`](crate::api::proto::RangeStreamResponse).
+/// The field number of the response in [`RangeStreamResponse`](crate::proto::RangeStreamResponse).
 const RANGE_RESPONSE: u8 = 1;
 
 impl KvService {
