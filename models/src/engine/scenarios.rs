@@ -99,7 +99,7 @@ const fn deep(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scena
 
 /// All scenarios.
 pub static SCENARIOS: &[Scenario] = &[
-    quick("engine-overlay", (67_313, 185_852), OVERLAY),
+    quick("engine-overlay", (44_962, 119_806), OVERLAY),
     quick("engine-crash", (4_689, 15_286), CRASH),
     quick("engine-switch", (67_518, 238_175), SWITCH),
     quick("copy-writes", (25_331, 51_362), WRITES),
