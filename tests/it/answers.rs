@@ -5,8 +5,9 @@ use dkv::api::messages::{
 };
 use tonic::transport::{Channel, Endpoint};
 
+use crate::doctor::Cluster;
 use crate::etcd::call;
-use crate::server::Up;
+use crate::watch::client::Connection;
 
 /// More than members send each other in one packet otherwise.
 const KEYS: usize = 20;
@@ -22,8 +23,12 @@ async fn put_all(member: &Channel) {
 
 #[tokio::test]
 async fn what_a_deletion_returns_comes_through_every_member() {
-    let up = Up::start("answers");
-    for endpoint in &up.endpoints {
+    let cluster = Cluster::new("answers");
+    // A busy machine must not cause an election, which would leave the outcome of a write unknown.
+    let start = |member| cluster.start(member, &[0, 1, 2], &["--election-timeout=5000"]);
+    let members = [0, 1, 2].map(|member| start(member).expect("the member starts"));
+    Connection::to(&members[0]).await.put("elected", "").await;
+    for endpoint in members.iter().map(|member| &member.clients) {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("it is an address");
         let member = endpoint.connect().await.expect("it serves");
         put_all(&member).await;
