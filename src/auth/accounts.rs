@@ -14,7 +14,7 @@ use core::fmt;
 
 use crate::codec::{DecodeError, Wire, from_bytes, to_bytes};
 use crate::kv::{EngineError, Key};
-use crate::machine::{Row, RowChange, Table, TableEngine, Tables, commit_rows};
+use crate::machine::{Row, RowChange, Sizes, Table, TableEngine, Tables, commit_rows};
 use crate::raft::Bytes;
 
 const SUMMARY: &[u8] = b"state/auth";
@@ -28,7 +28,7 @@ pub const ROOT: &str = "root";
 pub const NAME_BYTES_MAX: usize = 256;
 
 /// The encoded size of all users and roles. A copy for a data group must fit into one entry.
-pub const ACCOUNTS_BYTES_MAX: usize = 1 << 20;
+pub const ACCOUNTS_BYTES_MAX: usize = Sizes::PRODUCTION.accounts_bytes_max;
 
 /// Bytes that `Debug` does not show.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::AuthError;
-use super::accounts::{ACCOUNTS_BYTES_MAX, Accounts, NAME_BYTES_MAX, Permission, ROOT, Secret, User};
+use super::accounts::{Accounts, NAME_BYTES_MAX, Permission, ROOT, Secret, User};
 use crate::codec::to_bytes;
 use crate::raft::Bytes;
 
@@ -46,14 +46,14 @@ fn check_name(name: &str, if_empty: AuthError) -> Result<(), AuthError> {
 
 impl Accounts {
     /// The accounts after a change.
-    pub(super) fn changed(&self, change: &Change) -> Result<Accounts, AuthError> {
+    pub(super) fn changed(&self, change: &Change, bytes_max: usize) -> Result<Accounts, AuthError> {
         let mut next = self.clone();
         next.summary.version += 1;
         let counts_in_etcd = next.apply(change)?;
         next.summary.revision += u64::from(counts_in_etcd);
         // Accounts from etcd may exceed the limit. They can still shrink and get new passwords.
         let size_bytes = to_bytes(&next).len();
-        let fits = size_bytes <= ACCOUNTS_BYTES_MAX
+        let fits = size_bytes <= bytes_max
             || size_bytes <= to_bytes(self).len()
             || matches!(change, Change::SetPassword { .. });
         require(fits, AuthError::TooLarge).map(|()| next)

@@ -41,7 +41,7 @@ pub(crate) fn evaluate<R: Rules>(
         Command::Change(caller, change) => {
             permits::<R>(view, &caller, Need::Root)?;
             let old = Accounts::of(view)?;
-            old.changed(&change)?.rows_over(&old)
+            old.changed(&change, view.sizes().accounts_bytes_max)?.rows_over(&old)
         }
         Command::TokenKey(token_key) => {
             let old = Summary::of(view)?;

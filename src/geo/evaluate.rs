@@ -63,7 +63,9 @@ fn execute<R: Rules>(view: &impl Tables, command: &Command) -> Result<(Reply, Ef
             reply = Reply::Id(state.id);
         }
         Command::Link { .. } if state.id == 0 => return Err(Refusal::Busy.into()),
-        Command::Link { peer, prefixes } => state.link(peer, prefixes, view.position().applied.term)?,
+        Command::Link { peer, prefixes } => {
+            state.link(peer, prefixes, view.position().applied.term, &view.sizes())?
+        }
         Command::Unlink { name, prefix } => state.unlink(name, prefix.as_ref())?,
         Command::Forget(prefix) => state.forget(prefix)?,
         Command::Merge(batch) => (reply, effects) = merge::<R>(view, &mut state, batch)?,
@@ -97,7 +99,8 @@ pub(crate) fn stamp_changes<R: Rules>(
         let mut issued = None;
         for &(key, record) in &changed {
             if space.stamps(key) {
-                let stamp = *issued.get_or_insert_with(|| space.next_stamp(clock, term));
+                let stamp =
+                    *issued.get_or_insert_with(|| space.next_stamp(clock, term, view.sizes().gaps_max));
                 let update =
                     Update { key: key.clone(), stamp, is_deleted: record.is_none(), sender: NO_SENDER };
                 space.record(update, Stamped::get(view, key)?, &mut rows);

@@ -12,9 +12,6 @@ use super::state::{Space, State};
 use crate::kv::{Delete, EngineError, Key, KeyRange, Put};
 use crate::machine::{self, Effects, Evaluation, Meta, Op, Tables};
 
-/// How many conflicts a reply lists. The link counts all.
-const LISTED_CONFLICTS_MAX: usize = 8;
-
 /// The source's version of each key. `None` means that it has neither a value nor a tombstone.
 type RemoteVersions<'a> = BTreeMap<Key, Option<&'a Version>>;
 
@@ -45,7 +42,7 @@ pub(super) fn merge<R: Rules>(
     if space.is_rolled_back || batch.gaps.iter().any(|gap| gap.contradicts(&space.frontier)) {
         return Ok((Reply::Refused(Refusal::RolledBack), Effects::of_rows(view, [])));
     }
-    let (remote_versions, cursor) = remote_versions::<R>(view, batch)?;
+    let (remote_versions, cursor) = remote_versions(view, batch)?;
     let Plan { steps, mut conflicts, is_partial } = plan::<R>(view, space, batch, remote_versions)?;
     if R::clock_follows_merges() {
         space.clock = space.clock.max(batch.clock);
@@ -62,7 +59,7 @@ pub(super) fn merge<R: Rules>(
             merged += 1;
         }
         if R::restamps_merged_writes() {
-            update.stamp = space.next_stamp(0, space.term);
+            update.stamp = space.next_stamp(0, space.term, view.sizes().gaps_max);
         }
         space.record(update, old, &mut rows);
     }
@@ -81,7 +78,7 @@ pub(super) fn merge<R: Rules>(
     link.merged += merged;
     link.conflicts += conflicts.len() as u64;
     link.overwritten += conflicts.iter().filter(|conflict| conflict.is_overwritten).count() as u64;
-    conflicts.truncate(LISTED_CONFLICTS_MAX);
+    conflicts.truncate(view.sizes().listed_conflicts_max);
     let mut effects = evaluation.finish();
     effects.rows.append(&mut rows);
     Ok((Reply::Merged(conflicts), effects))
@@ -95,7 +92,7 @@ fn plan<R: Rules>(
 ) -> Result<Plan, EngineError> {
     let (mut plan, mut replaced_bytes) = (Plan::default(), 0);
     for (key, remote) in remote_versions {
-        if replaced_bytes >= R::replaced_bytes_per_merge() {
+        if replaced_bytes >= view.sizes().replaced_bytes_per_merge {
             return Ok(Plan { is_partial: true, ..plan });
         }
         let old = Stamped::get(view, &key)?;
@@ -131,7 +128,7 @@ fn check<R: Rules>(state: &State, batch: &Batch) -> Result<(), Refusal> {
 
 /// The keys to merge, and the cursor after them. A merge of whole states includes the local keys that the batch lacks. It
 /// ends early if there are too many.
-fn remote_versions<'a, R: Rules>(
+fn remote_versions<'a>(
     view: &impl Tables,
     batch: &'a Batch,
 ) -> Result<(RemoteVersions<'a>, Cursor), EngineError> {
@@ -143,7 +140,7 @@ fn remote_versions<'a, R: Rules>(
         let (key, _) = found?;
         if batch.next.copying.as_ref().is_some_and(|until| key >= *until) {
             break;
-        } else if versions.len() >= batch.changes.len() + R::keys_per_step() {
+        } else if versions.len() >= batch.changes.len() + view.sizes().keys_per_step {
             versions.split_off(&key);
             cursor.copying = Some(key);
             break;

@@ -35,12 +35,11 @@ pub(crate) fn revisit<R: Rules>(
         let change = Change { key: listed.key, version: loser.clone() };
         if listed.sequence > space.swept {
             break;
-        } else if visited == R::keys_per_step() || !fits(&change, &mut size_bytes) {
+        } else if visited == view.sizes().keys_per_step || !fits(view, &change, &mut size_bytes) {
             next = listed.sequence - 1;
             break;
         } else if listed.is_deleted
-            && Stamped::get(view, &change.key)?
-                .is_some_and(|found| space.frontier.covers_all(&found.unsettled))
+            && Stamped::get(view, &change.key)?.is_some_and(|found| space.is_settled::<R>(&found))
         {
             changes.push(change);
         }

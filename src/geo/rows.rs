@@ -8,6 +8,7 @@
 use alloc::vec::Vec;
 
 use super::message::Change;
+use super::rules::Rules;
 use super::stamp::{Frontier, Stamp, Version};
 use super::state::Space;
 use crate::codec::{from_bytes, to_bytes};
@@ -126,6 +127,11 @@ impl Space {
         let bytes = if unsettled.stamps.is_empty() { Bytes::default() } else { to_bytes(&unsettled).into() };
         let stamped = Row { words: [stamp.time, stamp.origin, self.sequence, is_deleted.into()], bytes };
         rows.push(RowChange { table: Table::Stamps, key, row: Some(stamped) });
+    }
+
+    /// Whether the frontier covers every value that a tombstone has replaced.
+    pub(super) fn is_settled<R: Rules>(&self, tombstone: &Stamped) -> bool {
+        self.frontier.covers_all(&tombstone.unsettled) || !R::keeps_unsettled_tombstones()
     }
 
     /// Removes both rows of a key.

@@ -68,16 +68,6 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
     fn restore_changes_origin() -> bool {
         true
     }
-
-    /// A merge ends once it has replaced this many bytes of values. A member on disk holds them in memory.
-    fn replaced_bytes_per_merge() -> usize {
-        16 << 20
-    }
-
-    /// How many keys a batch or a step of tidying visits. Models lower it.
-    fn keys_per_step() -> usize {
-        1024
-    }
 }
 
 /// The rules that ship.

@@ -9,9 +9,6 @@ use super::state::{Phase, Space, State};
 use crate::kv::{EngineError, Key};
 use crate::machine::Tables;
 
-/// A batch ends before the key that would take it beyond this size, unless that key is its first.
-const BATCH_BYTES: usize = 512 << 10;
-
 /// Answers a pull from a view. A cursor that the feed cannot continue starts a merge of whole states.
 pub fn read_batch<R: Rules>(view: &impl Tables, pull: &Pull) -> Result<Result<Batch, Refusal>, EngineError> {
     let state = State::of(view)?;
@@ -61,10 +58,10 @@ fn empty_batch<'a, R: Rules>(state: &'a State, pull: &Pull) -> Result<(&'a Space
 }
 
 /// Adds a change to `size_bytes`, and returns whether it fits into the batch.
-pub(super) fn fits(change: &Change, size_bytes: &mut usize) -> bool {
+pub(super) fn fits(view: &impl Tables, change: &Change, size_bytes: &mut usize) -> bool {
     let is_first = *size_bytes == 0;
     *size_bytes += change.key.len() + change.version.value.as_ref().map_or(0, |value| value.len());
-    is_first || *size_bytes <= BATCH_BYTES
+    is_first || *size_bytes <= view.sizes().batch_bytes
 }
 
 fn copy_keys<R: Rules>(view: &impl Tables, from: Key, batch: &mut Batch) -> Result<(), EngineError> {
@@ -72,7 +69,7 @@ fn copy_keys<R: Rules>(view: &impl Tables, from: Key, batch: &mut Batch) -> Resu
     batch.copied_from = Some(from.clone());
     for (visited, change) in versions(view, batch.pull.prefix.clone(), from).enumerate() {
         let change = change?;
-        if visited == R::keys_per_step() || !fits(&change, &mut size_bytes) {
+        if visited == view.sizes().keys_per_step || !fits(view, &change, &mut size_bytes) {
             batch.next.copying = Some(change.key);
             break;
         } else if change.version.value.is_some() || R::copies_tombstones() {
@@ -86,14 +83,14 @@ fn follow_feed<R: Rules>(view: &impl Tables, space: &Space, batch: &mut Batch) -
     let mut size_bytes = 0;
     for (visited, listed) in feed(view, space.first_origin, batch.next.sequence).enumerate() {
         let listed = listed?;
-        if visited == R::keys_per_step() {
+        if visited == view.sizes().keys_per_step {
             return Ok(());
         }
         if listed.sender != batch.pull.target_origin
             && let Some(stamped) = Stamped::get(view, &listed.key)?
         {
             let change = Change { version: stamped.version(view, &listed.key)?, key: listed.key };
-            if !fits(&change, &mut size_bytes) {
+            if !fits(view, &change, &mut size_bytes) {
                 return Ok(());
             }
             batch.changes.push(change);

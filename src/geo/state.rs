@@ -9,21 +9,18 @@ use super::rules::Rules;
 use super::stamp::{Frontier, Gap, Stamp};
 use crate::codec::{from_bytes, to_bytes};
 use crate::kv::{EngineError, Key, LeaseId, Put};
-use crate::machine::{self, Op, Row, RowChange, Table, Tables, for_each_op};
+use crate::machine::{self, Op, Row, RowChange, Sizes, Table, Tables, for_each_op};
 use crate::raft::Term;
 use crate::random::Random;
 
 const KEY: &[u8] = b"state/geo";
 
 /// How many prefixes a cluster can replicate.
-pub const PREFIXES_MAX: usize = 16;
+pub const PREFIXES_MAX: usize = Sizes::PRODUCTION.prefixes_max;
 /// The longest replicated prefix.
 pub const PREFIX_BYTES_MAX: usize = 256;
 /// How many clusters a cluster can be linked to.
-pub const LINKS_MAX: usize = 8;
-
-/// For how many terms a cluster can still find out that it has lost writes.
-const GAPS_MAX: usize = 8;
+pub const LINKS_MAX: usize = Sizes::PRODUCTION.links_max;
 
 /// The time of the keys that existed before their prefix was replicated. Every write outranks them.
 pub(super) const EXISTING_TIME: u64 = 1;
@@ -155,12 +152,12 @@ impl Space {
     }
 
     /// Issues the stamp of a local write whose proposer's clock showed `clock`.
-    pub(super) fn next_stamp(&mut self, clock: u64, term: Term) -> Stamp {
+    pub(super) fn next_stamp(&mut self, clock: u64, term: Term, gaps_max: usize) -> Stamp {
         self.clock = clock.max(self.clock.saturating_add(1));
         let stamp = Stamp { time: self.clock, origin: self.origin };
         if core::mem::replace(&mut self.term, term) != term {
             self.gaps.insert(0, Gap { after: self.frontier.time_of(self.origin), before: stamp });
-            self.gaps.truncate(GAPS_MAX);
+            self.gaps.truncate(gaps_max);
             // A cluster that has started from an old copy must not reuse places in the feed that others have passed.
             self.sequence = self.sequence.max(clock);
         }
@@ -283,7 +280,13 @@ impl State {
         self.id.wrapping_add(self.origins).max(1)
     }
 
-    pub(super) fn link(&mut self, peer: &Peer, prefixes: &[Key], term: Term) -> Result<(), Refusal> {
+    pub(super) fn link(
+        &mut self,
+        peer: &Peer,
+        prefixes: &[Key],
+        term: Term,
+        sizes: &Sizes,
+    ) -> Result<(), Refusal> {
         if peer.id == self.id {
             return Err(Refusal::Itself);
         } else if let Some(other) = self.peers.iter().find(|it| it.id == peer.id && it.name != peer.name) {
@@ -304,23 +307,23 @@ impl State {
             None => self.peers.push(peer.clone()),
         }
         for prefix in prefixes {
-            let space = self.space_for(prefix, term)?;
+            let space = self.space_for(prefix, term, sizes)?;
             if space.link(peer.id).is_none() {
                 space.links.push(Link { peer: peer.id, ..Link::default() });
             }
         }
         self.drop_unused_peers();
-        if self.peers.len() > LINKS_MAX { Err(Refusal::TooLarge) } else { Ok(()) }
+        if self.peers.len() > sizes.links_max { Err(Refusal::TooLarge) } else { Ok(()) }
     }
 
     /// The space of a prefix, which is created if it is new.
-    fn space_for(&mut self, prefix: &Key, term: Term) -> Result<&mut Space, Refusal> {
+    fn space_for(&mut self, prefix: &Key, term: Term, sizes: &Sizes) -> Result<&mut Space, Refusal> {
         let overlaps = |space: &&Space| space.prefix.starts_with(prefix) || prefix.starts_with(&space.prefix);
         match self.spaces.iter().find(overlaps) {
             Some(space) if space.phase == Phase::Forgetting => return Err(Refusal::Busy),
             Some(space) if space.prefix != *prefix => return Err(Refusal::Overlaps(space.prefix.clone())),
             Some(_) => {}
-            None if self.spaces.len() >= PREFIXES_MAX || prefix.len() > PREFIX_BYTES_MAX => {
+            None if self.spaces.len() >= sizes.prefixes_max || prefix.len() > PREFIX_BYTES_MAX => {
                 return Err(Refusal::TooLarge);
             }
             None => {

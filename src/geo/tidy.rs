@@ -14,11 +14,11 @@ pub(super) fn tidy<R: Rules>(view: &impl Tables, state: &mut State) -> Result<Ve
     let mut rows = Vec::new();
     for mut space in core::mem::take(&mut state.spaces) {
         match space.phase.clone() {
-            Phase::Stamping(from) => space.phase = stamp_existing::<R>(view, &mut space, &from, &mut rows)?,
+            Phase::Stamping(from) => space.phase = stamp_existing(view, &mut space, &from, &mut rows)?,
             Phase::Active if space.is_tidy_due::<R>() => collect::<R>(view, &mut space, &mut rows)?,
             Phase::Active => {}
             Phase::Forgetting => {
-                if erase_stamps::<R>(view, &mut space, &mut rows)? {
+                if erase_stamps(view, &mut space, &mut rows)? {
                     continue;
                 }
             }
@@ -29,7 +29,7 @@ pub(super) fn tidy<R: Rules>(view: &impl Tables, state: &mut State) -> Result<Ve
 }
 
 /// Returns the next phase. The stamp does not depend on when this runs, so a restored cluster repeats it exactly.
-fn stamp_existing<R: Rules>(
+fn stamp_existing(
     view: &impl Tables,
     space: &mut Space,
     from: &Key,
@@ -40,7 +40,7 @@ fn stamp_existing<R: Rules>(
         let key = found?.key;
         if !key.starts_with(&space.prefix) {
             break;
-        } else if visited == R::keys_per_step() {
+        } else if visited == view.sizes().keys_per_step {
             return Ok(Phase::Stamping(key));
         } else if Stamped::get(view, &key)?.is_none() {
             space.record(Update { key, stamp, is_deleted: false, sender: NO_SENDER }, None, rows);
@@ -60,13 +60,13 @@ fn collect<R: Rules>(
         let listed = listed?;
         if listed.sequence > end {
             break;
-        } else if visited == R::keys_per_step() {
+        } else if visited == view.sizes().keys_per_step {
             return Ok(());
         }
         space.swept = listed.sequence;
         if listed.is_deleted
             && let Some(tombstone) = Stamped::get(view, &listed.key)?
-            && (space.frontier.covers_all(&tombstone.unsettled) || !R::keeps_unsettled_tombstones())
+            && space.is_settled::<R>(&tombstone)
         {
             space.erase(listed.key, &tombstone, rows);
             space.collected = listed.sequence;
@@ -77,13 +77,13 @@ fn collect<R: Rules>(
 }
 
 /// Returns whether no stamp remains.
-fn erase_stamps<R: Rules>(
+fn erase_stamps(
     view: &impl Tables,
     space: &mut Space,
     rows: &mut Vec<RowChange>,
 ) -> Result<bool, EngineError> {
     let mut remaining = stamps(view, space.prefix.clone(), space.prefix.clone()).fuse();
-    for found in remaining.by_ref().take(R::keys_per_step()) {
+    for found in remaining.by_ref().take(view.sizes().keys_per_step) {
         let (key, stamped) = found?;
         space.erase(key, &stamped, rows);
     }

@@ -20,9 +20,6 @@ use super::tables::{Row, RowChange, Table, Tables, after_prefix};
 use crate::kv::{EngineError, Key, KeyRange, KeyValue, Range, RangeOutcome, Record, Revision};
 use crate::raft::Bytes;
 
-/// After this many rows of one key, a seek is cheaper than further steps.
-const STEPS_MAX: usize = 8;
-
 /// Identifies a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ChangeId {
@@ -215,7 +212,7 @@ fn replaced_after(
                 let split = found.as_ref().map(|(row_key, _)| ChangeId::split(row_key));
                 split.is_ok_and(|(key, id)| key == escaped && id.revision < end)
             };
-            if (0..STEPS_MAX).all(|_| rows.next_if(precedes).is_some()) {
+            if (0..view.sizes().steps_before_seek).all(|_| rows.next_if(precedes).is_some()) {
                 rows = seek(escaped.to_vec(), end);
             }
             match rows.peek() {

@@ -15,6 +15,7 @@
 //! | `meta`, `settings`, `region`, `history`, `leases` | the content of the tables |
 //! | `replay` | builds a store from the revisions of an etcd snapshot |
 //! | [`watch`] | delivers events to watchers; it reads views and is not replicated |
+//! | `sizes` | the size limits, which a checker lowers |
 //! | `rules` | the decisions that a checker overrides one at a time |
 //!
 //! # Invariants
@@ -42,6 +43,7 @@ mod region;
 mod replay;
 mod rules;
 mod settings;
+mod sizes;
 mod snapshot;
 mod tables;
 pub mod watch;
@@ -73,6 +75,7 @@ pub(crate) use self::replay::Replay;
 pub use self::rules::{Rules, Shipped};
 pub(crate) use self::settings::READ_LEASE_MAX;
 pub use self::settings::{Setting, Settings};
+pub use self::sizes::Sizes;
 #[cfg(feature = "std")]
 pub(crate) use self::snapshot::{
     Item, read_items,

@@ -1,8 +1,10 @@
 //! The plainest engine with tables. The models run it, and the simulation compares the server's engine with it.
 
 use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::sizes::Sizes;
 use super::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
 use crate::kv::{
     BTreeEngine, Batch, Change, Engine, EngineError, Key, KeyRange, KeyValue, Members, Position,
@@ -15,11 +17,22 @@ use crate::raft::EntryId;
 pub struct ReferenceEngine {
     keys: BTreeEngine,
     rows: BTreeMap<(Table, Key), Row>,
+    /// `None` stands for the production sizes. The models copy and hash millions of engines.
+    sizes: Option<Arc<Sizes>>,
+}
+
+impl ReferenceEngine {
+    /// An empty engine with these sizes. A restore keeps them.
+    #[must_use]
+    pub fn with_sizes(sizes: Sizes) -> ReferenceEngine {
+        let sizes = (sizes != Sizes::PRODUCTION).then(|| Arc::new(sizes));
+        ReferenceEngine { keys: BTreeEngine::new(SESSION_TTL_ENTRIES), rows: BTreeMap::new(), sizes }
+    }
 }
 
 impl Default for ReferenceEngine {
     fn default() -> ReferenceEngine {
-        ReferenceEngine { keys: BTreeEngine::new(SESSION_TTL_ENTRIES), rows: BTreeMap::new() }
+        ReferenceEngine::with_sizes(Sizes::PRODUCTION)
     }
 }
 
@@ -85,6 +98,10 @@ impl Tables for ReferenceEngine {
             usage.replace_row(*table, key.len(), None, Some(row.bytes.len()));
         }
         usage
+    }
+
+    fn sizes(&self) -> Sizes {
+        self.sizes.as_deref().copied().unwrap_or_default()
     }
 }
 

@@ -104,11 +104,6 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
     fn progress_reaches(revision: Revision, next: Revision) -> bool {
         revision.next() >= next
     }
-
-    /// How many changes one pass of the watchers reads, before it stops at the end of a revision. Models lower it.
-    fn changes_per_pass() -> usize {
-        4096
-    }
 }
 
 /// The rules that ship.

@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use super::sizes::Sizes;
 use crate::kv::{Batch, Change, Engine, EngineError, Key, KeyRange, LeaseId, Record, Revision, View};
 use crate::raft::Bytes;
 
@@ -130,6 +131,11 @@ pub trait Tables: View {
 
     /// The memory of this state.
     fn usage(&self) -> Usage;
+
+    /// The size limits. All members of a group must have equal sizes, and a view that wraps another must forward them.
+    fn sizes(&self) -> Sizes {
+        Sizes::PRODUCTION
+    }
 
     /// The number of live keys in a range. An engine for large stores overrides this with [`Counts`](super::Counts).
     fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {

@@ -42,7 +42,7 @@ fn execute<R: Rules>(view: &impl Tables, id: EntryId, command: &Command) -> Appl
         Command::Import { epoch, page } => transfer::import::<R>(view, *epoch, page),
         Command::Freeze { epoch, slots } => transfer::freeze::<R>(view, *epoch, slots),
         Command::Release(epoch) => transfer::release(view, *epoch),
-        Command::Purge => transfer::purge::<R>(view),
+        Command::Purge => transfer::purge(view),
         Command::Compact(revision) => {
             let mut evaluation = Evaluation::<_, Shipped>::new(view, Meta::of(view)?);
             evaluation.command(id, &machine::Command::Compact(*revision))?;

@@ -8,11 +8,11 @@ use super::rules::Rules;
 use super::slots::Slots;
 use super::state;
 use crate::kv::{EngineError, KeyRange};
-use crate::machine::{KeyUse, Op, Tables, Txn};
+use crate::machine::{KeyUse, Op, Sizes, Tables, Txn};
 use crate::raft::Index;
 
 /// How many transactions may hold a lock in one group. Every write is checked against each of them.
-pub const LOCKS_MAX: usize = 256;
+pub const LOCKS_MAX: usize = Sizes::PRODUCTION.locks_max;
 
 /// The keys that a transaction may read and write, in any of its branches. Each list is sorted by its first keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

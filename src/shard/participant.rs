@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::evaluate::Applied;
-use super::locks::{Footprint, LOCKS_MAX, Lock, is_locked};
+use super::locks::{Footprint, Lock, is_locked};
 use super::message::{Part, Reply, Scope, TxnId, Verdict, Vote};
 use super::rules::Rules;
 use super::scope::{Scoped, Stop};
@@ -63,7 +63,8 @@ pub(super) fn prepare<R: Rules>(
     if held.is_none() {
         if view.ownership.outgoing.as_ref().is_some_and(|outgoing| outgoing.slots.intersects(slots)) {
             return Err(Reply::NotOwner.into());
-        } else if is_blocked && !is_read_only || state::rows_of(&view, LOCK).count() >= LOCKS_MAX {
+        } else if is_blocked && !is_read_only || state::rows_of(&view, LOCK).count() >= view.sizes().locks_max
+        {
             return Err(Reply::Conflict.into());
         }
     }

@@ -12,12 +12,6 @@ use super::{participant, transfer};
 use crate::kv::{EngineError, KeyRange, Record, Revision, View};
 use crate::machine::{ChangeId, Event, Meta, Tables, changes};
 
-/// How many changes a query reads. A list of events goes on to the end of its last revision.
-const CHANGES_MAX: usize = 4096;
-
-/// A list of events also ends with the revision that takes it beyond this many bytes.
-const EVENT_BYTES: usize = 1 << 20;
-
 /// Answers a query.
 pub fn answer<R: Rules>(view: &impl Tables, query: &Query) -> Result<Reply, EngineError> {
     let answered = match query {
@@ -73,7 +67,7 @@ fn may_have_changed(
         return Ok(true);
     }
     for (visited, change) in changes(view, ChangeId::first_of(since.next())).enumerate() {
-        if visited == CHANGES_MAX || part.footprint.reads_key(&change?.key) {
+        if visited == view.sizes().changes_per_query || part.footprint.reads_key(&change?.key) {
             return Ok(true);
         }
     }
@@ -94,10 +88,10 @@ fn events<R: Rules>(
     if from < first {
         return Ok(Reply::Compacted(first));
     }
-    let (mut events, mut bytes) = (Vec::new(), 0);
+    let (sizes, mut events, mut bytes) = (view.sizes(), Vec::new(), 0);
     for (visited, change) in changes(view, ChangeId::first_of(from)).enumerate() {
         let change = change?;
-        if change.id.sequence == 0 && (visited >= CHANGES_MAX || bytes >= EVENT_BYTES) {
+        if change.id.sequence == 0 && (visited >= sizes.changes_per_query || bytes >= sizes.event_bytes) {
             next = change.id.revision;
             break;
         }

@@ -103,11 +103,6 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
         true
     }
 
-    /// How many keys or changes one step of a move visits. Models lower it.
-    fn visits_per_page() -> usize {
-        2048
-    }
-
     /// How often a read fails before it takes locks. Models lower it.
     fn reads_before_locking() -> u32 {
         3

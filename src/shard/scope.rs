@@ -9,7 +9,7 @@ use super::rules::Rules;
 use super::slots::{Slots, slot_of, slot_of_range};
 use super::state::Ownership;
 use crate::kv::{Compare, EngineError, Key, KeyRange, KeyValue, Members, Position, Range, Sessions, View};
-use crate::machine::{Halt, Meta, Op, Refusal, Row, Table, Tables, Txn, Usage, for_each_op, range_at};
+use crate::machine::{Halt, Meta, Op, Refusal, Row, Sizes, Table, Tables, Txn, Usage, for_each_op, range_at};
 
 /// Why a request ends early.
 pub(super) enum Stop {
@@ -174,6 +174,10 @@ impl<V: Tables> Tables for Scoped<'_, V> {
 
     fn usage(&self) -> Usage {
         self.base.usage()
+    }
+
+    fn sizes(&self) -> Sizes {
+        self.base.sizes()
     }
 
     fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {

@@ -8,17 +8,13 @@ use alloc::vec::Vec;
 use super::*;
 use crate::codec::{from_bytes, to_bytes};
 use crate::kv::{Compare, Delete, KeyRange, Put, Range, Relation, Revision, Target, View};
-use crate::machine::{self, Machine, Op, OpOutcome, Snapshot, Txn, TxnOutcome};
+use crate::machine::{self, Machine, Op, OpOutcome, ReferenceEngine, Sizes, Snapshot, Txn, TxnOutcome};
 use crate::raft::{EntryId, NodeId, Term};
 use crate::random::Random;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct SmallPages;
-
-impl Rules for SmallPages {
-    fn visits_per_page() -> usize {
-        3
-    }
+/// A group in which a move takes several pages.
+fn new_group() -> Machine {
+    Machine::open(ReferenceEngine::with_sizes(Sizes { visits_per_page: 3, ..Sizes::PRODUCTION }))
 }
 
 fn members(count: u64) -> Vec<NodeId> {
@@ -44,13 +40,11 @@ impl Groups {
 
     /// Answers a request. Both it and its reply pass through their encoding.
     fn call(&mut self, (group, request): Call) -> Reply {
-        let machine = self.0.entry(group).or_default();
+        let machine = self.0.entry(group).or_insert_with(new_group);
         let reply = match from_bytes(&to_bytes(&request)).expect("it decodes") {
-            Request::Propose(command) => apply::<SmallPages, _, _>(machine, next_entry(machine), &command),
+            Request::Propose(command) => apply::<Shipped, _, _>(machine, next_entry(machine), &command),
             Request::Entry(_) => unreachable!("no procedure sends one"),
-            Request::Read(query) | Request::StaleRead(query) => {
-                answer::<SmallPages>(machine.engine(), &query)
-            }
+            Request::Read(query) | Request::StaleRead(query) => answer::<Shipped>(machine.engine(), &query),
         };
         from_bytes(&to_bytes(&reply.expect("it is in memory"))).expect("it decodes")
     }

@@ -13,10 +13,7 @@ use super::scope::Stop;
 use super::slots::{Slots, slot_of};
 use super::state::{self, Arrival, Incoming, Outgoing, Ownership};
 use crate::kv::{EngineError, Key, KeyRange, KeyValue, Revision};
-use crate::machine::{ChangeId, Effects, Meta, Tables, changes};
-
-/// A page ends once it has this many bytes of keys and values.
-const PAGE_BYTES: usize = 512 << 10;
+use crate::machine::{ChangeId, Effects, Meta, Sizes, Tables, changes};
 
 fn ownership(view: &impl Tables) -> Result<Ownership, Stop> {
     Ok(Ownership::of(view)?.ok_or(Reply::NotOwner)?)
@@ -28,6 +25,12 @@ fn store(view: &impl Tables, reply: Reply, ownership: &Ownership) -> (Reply, Eff
 
 fn keys_from(key: &Key) -> KeyRange {
     KeyRange::From(key.as_slice().into())
+}
+
+/// Whether a step ends after so many keys or changes, with so many bytes.
+fn is_full(view: &impl Tables, visited: usize, bytes: usize) -> bool {
+    let Sizes { visits_per_page, page_bytes, .. } = view.sizes();
+    visited == visits_per_page || bytes >= page_bytes
 }
 
 /// What a target that is not complete needs next.
@@ -68,11 +71,11 @@ pub(super) fn export<R: Rules>(
         is_last: false,
     };
     match *from {
-        Cursor::Start => scan::<R>(view, slots, (&Key::from(""), revision), &mut page)?,
-        Cursor::Scan { ref next, since } => scan::<R>(view, slots, (next, since), &mut page)?,
+        Cursor::Start => scan(view, slots, (&Key::from(""), revision), &mut page)?,
+        Cursor::Scan { ref next, since } => scan(view, slots, (next, since), &mut page)?,
         Cursor::Follow { revision, .. } if revision < Meta::of(view)?.first_event => {}
         Cursor::Follow { revision, sequence } => {
-            follow::<R>(view, slots, ChangeId { revision, sequence }, &mut page)?
+            follow(view, slots, ChangeId { revision, sequence }, &mut page)?
         }
     }
     let is_frozen = ownership.outgoing.is_some_and(|out| out.epoch == epoch && out.frozen_at.is_some());
@@ -80,7 +83,7 @@ pub(super) fn export<R: Rules>(
     Ok(Reply::Page(page))
 }
 
-fn scan<R: Rules>(
+fn scan(
     view: &impl Tables,
     slots: &Slots,
     (next, since): (&Key, Revision),
@@ -89,7 +92,7 @@ fn scan<R: Rules>(
     let (keys, mut bytes) = (keys_from(next), 0);
     for (visited, kv) in view.range(&keys).enumerate() {
         let kv = kv?;
-        if visited == R::visits_per_page() || bytes >= PAGE_BYTES {
+        if is_full(view, visited, bytes) {
             page.to = Cursor::Scan { next: kv.key, since };
             return Ok(());
         }
@@ -103,16 +106,11 @@ fn scan<R: Rules>(
     Ok(())
 }
 
-fn follow<R: Rules>(
-    view: &impl Tables,
-    slots: &Slots,
-    from: ChangeId,
-    page: &mut Page,
-) -> Result<(), EngineError> {
+fn follow(view: &impl Tables, slots: &Slots, from: ChangeId, page: &mut Page) -> Result<(), EngineError> {
     let (mut records, mut bytes, mut rest) = (BTreeMap::new(), 0, None);
     for (visited, change) in changes(view, from).enumerate() {
         let change = change?;
-        if visited == R::visits_per_page() || bytes >= PAGE_BYTES {
+        if is_full(view, visited, bytes) {
             rest = Some(change.id);
             break;
         }
@@ -202,13 +200,13 @@ pub(super) fn release(view: &impl Tables, epoch: u64) -> Applied {
     Ok((Reply::Done, Effects::of_rows(view, [meta.to_change(), ownership.to_change()])))
 }
 
-pub(super) fn purge<R: Rules>(view: &impl Tables) -> Applied {
+pub(super) fn purge(view: &impl Tables) -> Applied {
     let mut ownership = ownership(view)?;
     let keys = keys_from(&ownership.purge.take().ok_or(Reply::Done)?);
     let (mut effects, mut bytes) = (Effects::of_rows(view, []), 0);
     for (visited, kv) in view.range(&keys).enumerate() {
         let KeyValue { key, record } = kv?;
-        if visited == R::visits_per_page() || bytes >= 8 * PAGE_BYTES {
+        if is_full(view, visited, bytes / 8) {
             ownership.purge = Some(key);
             break;
         }

@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, Options, Outcome};
 use crate::codec::kv::ApplyError;
 use crate::host::{ApplyWork, Input, ReplicaInput};
 use crate::kv::EngineError;
-use crate::machine::{self, Meta, ReferenceEngine, Snapshot};
+use crate::machine::{self, Meta, ReferenceEngine, Sizes, Snapshot};
 use crate::raft::{
     Bytes, Configuration, Entry, EntryId, Index, NodeId, Payload, Refusal, RequestId, SnapshotMeta,
 };
@@ -35,8 +35,20 @@ pub(super) const IN_MEMORY: &str = "an engine in memory does not fail";
 type GroupRules<R> = RuleSet<machine::Shipped, auth::Shipped, SmallBatches, R>;
 
 /// The apply loop of one replica. The cluster takes the place of the host, and asks for snapshots directly.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct GroupMachine<R: Rules>(ApplyLoop<ReferenceEngine, GroupRules<R>>);
+
+/// A few keys already take several pages or batches.
+pub(super) const SIZES: Sizes =
+    Sizes { visits_per_page: 12, keys_per_step: 2, replaced_bytes_per_merge: 4, ..Sizes::PRODUCTION };
+
+impl<R: Rules> Default for GroupMachine<R> {
+    fn default() -> Self {
+        let mut apply = ApplyLoop::default();
+        *apply.engine_mut() = ReferenceEngine::with_sizes(SIZES);
+        GroupMachine(apply)
+    }
+}
 
 /// The executor of one item of work.
 #[derive(Default)]
@@ -109,7 +121,7 @@ impl<R: Rules> replica::StateMachine for GroupMachine<R> {
     fn restore(&mut self, bytes: &[u8]) -> Result<(), ApplyError> {
         let invalid =
             |error| ApplyError::Engine(EngineError { reason: format!("invalid snapshot: {error:?}") });
-        let mut restored: StateMachine = StateMachine::default();
+        let mut restored: StateMachine = StateMachine::open(ReferenceEngine::with_sizes(SIZES));
         restored.restore(Snapshot::from_bytes(bytes).map_err(invalid)?).expect(IN_MEMORY);
         self.0.push(ApplyWork::Load(SnapshotMeta { last: restored.applied(), ..SnapshotMeta::default() }));
         self.0.run(&mut Applier { snapshot: Some(restored.engine().clone()), response: None }).map(drop)

@@ -50,7 +50,7 @@ bugs! {
 
 active_bug!(GeoBug);
 
-/// The rules that ship, except for the active bug and batches of one key.
+/// The rules that ship, except for the active bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Injected;
 
@@ -115,13 +115,5 @@ impl Rules for Injected {
 
     fn restore_changes_origin() -> bool {
         !is(GeoBug::RestoreKeepsOrigin) && Shipped::restore_changes_origin()
-    }
-
-    fn replaced_bytes_per_merge() -> usize {
-        Shipped::replaced_bytes_per_merge()
-    }
-
-    fn keys_per_step() -> usize {
-        1
     }
 }

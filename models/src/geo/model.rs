@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dkv::geo::{Batch, Command};
+use dkv::machine::Sizes;
 use dkv::sim::isolation::Anomaly;
 use dkv::sim::links::{PREFIX, Region, Writes, check_convergence, unlink, write};
 use stateright::{Model, Property};
@@ -200,7 +201,10 @@ impl Model for GeoModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let (regions, writes) = (std::array::from_fn(|_| Region::raised().into()), Writes::new().into());
+        let mut sizes = Sizes::PRODUCTION;
+        sizes.keys_per_step = 1;
+        let (regions, writes) =
+            (std::array::from_fn(|_| Region::raised_with_sizes(sizes).into()), Writes::new().into());
         let state = State {
             regions,
             lagging: None,

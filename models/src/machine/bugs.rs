@@ -1,12 +1,10 @@
 //! Injected bugs of the state machine. Each replaces one of its [`Rules`], and a scenario must find it. The
 //! [host model](crate::host) injects the bugs of lease expiry and of raising the level.
 
-use std::cell::Cell;
-
 use dkv::kv::Revision;
 use dkv::machine::{Rules, Shipped, Table};
 
-use crate::checker::injection::bugs;
+use crate::checker::injection::{active_bug, bugs};
 
 bugs! {
     /// A bug of the state machine or of the watchers. Numbers name issues of etcd.
@@ -61,25 +59,9 @@ bugs! {
         in "watch-reconnect", breaks progress_never_goes_back;
 }
 
-thread_local! {
-    static ACTIVE: Cell<Option<MachineBug>> = const { Cell::new(None) };
-    static CHANGES_PER_PASS: Cell<usize> = const { Cell::new(1) };
-}
+active_bug!(MachineBug);
 
-/// Runs `body` in this thread with this bug, and with passes of the watchers that read so many changes.
-pub(super) fn with_rules<T>(bug: Option<MachineBug>, changes_per_pass: usize, body: impl FnOnce() -> T) -> T {
-    let outer = (ACTIVE.replace(bug), CHANGES_PER_PASS.replace(changes_per_pass));
-    let result = body();
-    ACTIVE.set(outer.0);
-    CHANGES_PER_PASS.set(outer.1);
-    result
-}
-
-fn is(bug: MachineBug) -> bool {
-    ACTIVE.get() == Some(bug)
-}
-
-/// The rules that ship, except for the active bug and the length of a pass.
+/// The rules that ship, except for the active bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Injected;
 
@@ -148,9 +130,5 @@ impl Rules for Injected {
 
     fn progress_reaches(revision: Revision, next: Revision) -> bool {
         is(MachineBug::ProgressGoesBack) || Shipped::progress_reaches(revision, next)
-    }
-
-    fn changes_per_pass() -> usize {
-        CHANGES_PER_PASS.get()
     }
 }

@@ -8,7 +8,7 @@ use dkv::machine::Counts;
 use dkv::raft::Bytes;
 use stateright::{Model, Property};
 
-use super::bugs::{Injected, MachineBug, with_rules};
+use super::bugs::{Injected, MachineBug, with_bug};
 use crate::checker::exhaust::{Counters, Explored};
 
 const BUCKET_KEYS_MAX: u32 = 4;
@@ -62,7 +62,7 @@ impl Model for CountsModel {
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let State { mut keys, mut counts } = state.clone();
         self.counters.count(usize::from(matches!(action, Action::Remove(_))));
-        with_rules(self.bug, 1, || match action {
+        with_bug(self.bug, || match action {
             Action::Insert(letter) => {
                 keys.insert([letter][..].into());
                 counts.insert(&[letter], |from| keys_from(&keys, from));

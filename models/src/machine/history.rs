@@ -9,7 +9,7 @@ use dkv::machine::{Level, Snapshot, Table, Tables};
 use stateright::{Model, Property};
 
 use super::audit::audit;
-use super::bugs::{Injected, MachineBug, with_rules};
+use super::bugs::{Injected, MachineBug, with_bug};
 use super::reference::{IN_MEMORY, Reference};
 use super::script::{self, Member};
 use super::subscriber::{Violation, require};
@@ -118,7 +118,7 @@ pub(super) struct HistoryModel {
 impl HistoryModel {
     fn perform(&self, state: &mut State, action: Action) {
         if state.violation.is_none() {
-            state.violation = with_rules(self.bug, 1, || state.perform(action)).err();
+            state.violation = with_bug(self.bug, || state.perform(action)).err();
         }
     }
 }
@@ -131,8 +131,7 @@ impl Model for HistoryModel {
         let (reference, members) = (Reference::new(), Default::default());
         let mut state = State { reference, members, commands_left: self.logs.length, violation: None };
         state.violation =
-            with_rules(self.bug, 1, || audit::<Injected>(state.members[0].engine(), &state.reference, &[]))
-                .err();
+            with_bug(self.bug, || audit::<Injected>(state.members[0].engine(), &state.reference, &[])).err();
         self.logs.prefix.iter().for_each(|text| self.perform(&mut state, Action::Apply(text)));
         vec![state]
     }

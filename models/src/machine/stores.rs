@@ -5,7 +5,7 @@
 use std::fmt;
 
 use dkv::kv::{Revision, View};
-use dkv::machine::{Meta, Snapshot};
+use dkv::machine::{Meta, ReferenceEngine, Sizes, Snapshot};
 
 use super::reference::IN_MEMORY;
 use super::script::{self, Member};
@@ -37,8 +37,8 @@ pub(super) struct Store {
 }
 
 /// The first store has applied `prefix`. The others have gone on with `log`.
-pub(super) fn reachable(prefix: &[&str], log: &[&'static str]) -> Vec<Store> {
-    let mut leader = Member::default();
+pub(super) fn reachable(prefix: &[&str], log: &[&'static str], sizes: Sizes) -> Vec<Store> {
+    let mut leader = Member::open(ReferenceEngine::with_sizes(sizes));
     prefix.iter().for_each(|text| drop(script::apply(&mut leader, text)));
     let (mut machines, mut stores) = (vec![leader.clone()], Vec::new());
     let snapshot_after = |text: &&str| {

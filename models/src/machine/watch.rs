@@ -16,11 +16,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use dkv::kv::Revision;
+use dkv::machine::Sizes;
 use dkv::machine::watch::{Body, Create, Message, StreamId, WatchId, Watchers};
 use dkv::machine::{Event, Meta};
 use stateright::{Model, Property};
 
-use super::bugs::{Injected, MachineBug, with_rules};
+use super::bugs::{Injected, MachineBug, with_bug};
 use super::reference::{IN_MEMORY, Reference};
 use super::stores::{self, Step, Store};
 use super::subscriber::{Phase, Subscriber, Violation, require};
@@ -137,7 +138,9 @@ impl WatchModel {
             let (id, command) = script::entry(text, log.store.applied());
             log.apply(id, &command);
         }
-        let stores = with_rules(bug, 1, || stores::reachable(setup.prefix, setup.log));
+        let mut sizes = Sizes::PRODUCTION;
+        sizes.changes_per_pass = setup.changes_per_pass;
+        let stores = with_bug(bug, || stores::reachable(setup.prefix, setup.log, sizes));
         WatchModel { setup, bug, stores, log, counters: Counters::default() }
     }
 
@@ -235,7 +238,7 @@ impl WatchModel {
         state.members.iter().any(|Member { store, watchers, .. }| {
             let (Store { machine, meta, .. }, mut out) = (&self.stores[*store], Vec::new());
             let advance = || Watchers::clone(watchers).advance(machine.engine(), &mut out);
-            with_rules(self.bug, self.setup.changes_per_pass, advance).expect(IN_MEMORY);
+            with_bug(self.bug, advance).expect(IN_MEMORY);
             out.iter().any(|message| is_such(message, meta))
         })
     }
@@ -363,8 +366,7 @@ impl Model for WatchModel {
             _ => 2,
         });
         let mut next = state.clone();
-        next.violation =
-            with_rules(self.bug, self.setup.changes_per_pass, || self.perform(&mut next, action)).err();
+        next.violation = with_bug(self.bug, || self.perform(&mut next, action)).err();
         Some(next)
     }
 

@@ -79,7 +79,7 @@ bugs! {
 
 active_bug!(ShardBug);
 
-/// The rules that ship, except for the active bug and two lower limits.
+/// The rules that ship, except for the active bug and a lower limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Injected;
 
@@ -173,10 +173,6 @@ impl Rules for Injected {
 
     fn raises_revision() -> bool {
         !is(ShardBug::RevisionNotRaised) && Shipped::raises_revision()
-    }
-
-    fn visits_per_page() -> usize {
-        1
     }
 
     fn reads_before_locking() -> u32 {

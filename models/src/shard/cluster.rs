@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dkv::kv::{Key, KeyRange, KeyValue, Revision, View};
-use dkv::machine::{ReferenceEngine, Snapshot, Table, Tables, Txn};
+use dkv::machine::{ReferenceEngine, Sizes, Snapshot, Table, Tables, Txn};
 use dkv::raft::{Entry, EntryId, Index, NodeId, Payload, Term};
 use dkv::shard::{
     self, Call, Change, Command, Coordinator, GroupId, Map, Mover, Next, Procedure, Recovery, Reply, Request,
@@ -46,6 +46,10 @@ pub(super) struct Group {
 }
 
 impl Group {
+    fn new(sizes: Sizes) -> Group {
+        Group { machine: StateMachine::open(ReferenceEngine::with_sizes(sizes)), ..Group::default() }
+    }
+
     pub(super) fn revision(&self) -> Revision {
         self.machine.engine().position().revision
     }
@@ -94,7 +98,7 @@ impl Group {
 
     fn restarted(&self) -> Group {
         let snapshot = Snapshot::from_bytes(&self.machine.snapshot().expect(IN_MEMORY));
-        let mut next = Group { machine: StateMachine::default(), ..self.clone() };
+        let mut next = Group { machine: Group::new(self.machine.engine().sizes()).machine, ..self.clone() };
         next.machine.restore(snapshot.expect("a snapshot is valid")).expect(IN_MEMORY);
         next.observe();
         next
@@ -122,7 +126,9 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(prefix: &[Txn], steps: &Steps) -> Cluster {
-        let groups = [(); 3].map(|()| Group::default().into());
+        let mut sizes = Sizes::PRODUCTION;
+        sizes.visits_per_page = 1;
+        let groups = [(); 3].map(|()| Group::new(sizes).into());
         let mut cluster = Cluster { groups, newest: BTreeMap::new().into() };
         let found = Change::Found { groups: DATA_GROUPS.len() as u16, members: vec![NodeId(1)] };
         cluster.propose(GroupId::META, Command::Map(found), steps);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use dkv::shard::Rules;
 use dkv::sim::isolation::{Access, Status, Transaction, check};
-use dkv::sim::shards::{Report, Run, SmallPages};
+use dkv::sim::shards::{Report, Run};
 use serde_json::{Value, json};
 
 fn append(key: u64, read: &[u64], appended: &[u64]) -> Access {
@@ -152,10 +152,6 @@ impl Rules for Injected {
 
     fn read_checks_locks() -> bool {
         BUG.get() != "read_checks_locks"
-    }
-
-    fn visits_per_page() -> usize {
-        SmallPages::visits_per_page()
     }
 }
 

@@ -3,7 +3,7 @@
 use dkv::cluster::random::Random;
 use dkv::codec::{from_bytes, to_bytes};
 use dkv::geo::{Command, LINKS_MAX, PREFIX_BYTES_MAX, Peer, Refusal, Reply};
-use dkv::machine::{Table, Tables};
+use dkv::machine::{Sizes, Table, Tables};
 use dkv::sim::links::{PREFIX, Region, Run, SmallBatches, Writes, check_convergence, unlink, write};
 
 struct Regions {
@@ -15,8 +15,10 @@ struct Regions {
 
 impl Regions {
     fn new(seed: u64) -> Regions {
+        let mut sizes = Sizes::PRODUCTION;
+        (sizes.keys_per_step, sizes.replaced_bytes_per_merge) = (2, 4);
         Regions {
-            all: [(); 3].map(|()| Region::raised()),
+            all: [(); 3].map(|()| Region::raised_with_sizes(sizes)),
             writes: Writes::new(),
             random: Random::new(seed),
             seed,

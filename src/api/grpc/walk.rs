@@ -13,7 +13,7 @@ use tonic::Status;
 use super::budget::Share;
 use crate::api::limits::{SHORT_BYTES, SHORT_KEYS};
 use crate::kv::{EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
-use crate::machine::{Row, Table, Tables, Usage};
+use crate::machine::{Row, Sizes, Table, Tables, Usage};
 use crate::node::SharedEngine;
 
 /// The rows that a walk may read on a worker thread. A short page at an old revision needs several for each key.
@@ -122,6 +122,10 @@ impl Tables for Walk<'_> {
 
     fn usage(&self) -> Usage {
         self.view.usage()
+    }
+
+    fn sizes(&self) -> Sizes {
+        self.view.sizes()
     }
 
     fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {

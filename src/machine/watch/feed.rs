@@ -11,6 +11,7 @@
 //!
 //! Each watcher is in exactly one of three states: its fetch is due, its fetch is under way, or it is starved.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -21,13 +22,7 @@ use super::message::{Body, Create, Fetch, Message, Page, Rejection, StreamId, Wa
 use super::pass::{Selection, passes_filter};
 use super::{Stream, Watcher, Watchers, before, send};
 use crate::kv::Revision;
-use crate::machine::Rules;
-
-/// The most watchers of a member that feeds them. Each keeps a fetch waiting on a connection that other requests share.
-pub(super) const FED_WATCHERS_MAX: usize = 4096;
-
-/// How many starved watchers of a stream fetch at once.
-const TURNS_MAX: usize = 4;
+use crate::machine::{Rules, Sizes};
 
 /// How often a watcher with `progress_notify` is told of a new revision. A move of slots compacts its source, and a client
 /// that resumes from an older revision would fail.
@@ -41,6 +36,7 @@ pub(super) struct Feed {
     starved: BTreeMap<u64, WatchId>,
     turns: BTreeSet<WatchId>,
     last_ticket: u64,
+    sizes: Sizes,
 }
 
 /// What a fed watcher remembers besides its position.
@@ -65,7 +61,7 @@ impl Feed {
 
     /// Gives a free turn to the watcher that has been starved for longest.
     pub(super) fn next_turn(&mut self) -> Option<WatchId> {
-        let id = self.starved.first_entry().filter(|_| self.turns.len() < TURNS_MAX)?.remove();
+        let id = self.starved.first_entry().filter(|_| self.turns.len() < self.sizes.turns_max)?.remove();
         assert!(self.turns.insert(id), "a starved watcher has no turn");
         Some(id)
     }
@@ -74,7 +70,12 @@ impl Feed {
 impl<R: Rules> Watchers<R> {
     /// Opens a stream whose watchers are fed with pages. Create them with [`create_fed`](Watchers::create_fed).
     pub fn open_fed(&mut self, stream: StreamId, credit: usize) {
-        let feed = Some(Default::default());
+        self.open_fed_with_sizes(stream, credit, Sizes::PRODUCTION);
+    }
+
+    /// As [`open_fed`](Watchers::open_fed), with other limits. A fed stream has no view that could state them.
+    pub fn open_fed_with_sizes(&mut self, stream: StreamId, credit: usize, sizes: Sizes) {
+        let feed = Some(Box::new(Feed { sizes, ..Feed::default() }));
         self.streams.insert(stream, Stream { credit: credit as i64, feed, ..Stream::default() });
     }
 
@@ -86,7 +87,9 @@ impl<R: Rules> Watchers<R> {
         latest: Result<Revision, Rejection>,
         out: &mut Vec<Message>,
     ) {
-        let Some((id, watcher)) = self.admit(stream, create, latest, out) else { return };
+        let Some(open) = self.streams.get(&stream) else { return };
+        let sizes = open.feed.as_ref().expect("the stream is fed").sizes;
+        let Some((id, watcher)) = self.admit(stream, create, latest, &sizes, out) else { return };
         let Stream { watchers, feed, .. } = self.streams.get_mut(&stream).expect("it is open");
         let cursor = Cursor { reported: watcher.next, ..Cursor::default() };
         feed.as_mut().expect("the stream is fed").cursors.insert(id, cursor);

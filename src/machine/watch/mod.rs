@@ -33,17 +33,14 @@ pub use self::message::{
 };
 use self::pass::{Pass, Selection};
 use super::history::first_unswept;
-use super::{AuthError, Meta, Rules, Shipped, Tables};
+use super::{AuthError, Meta, Rules, Shipped, Sizes, Tables};
 use crate::kv::{EngineError, KeyRange, Revision};
 
 /// The most watchers of one member.
-pub const WATCHERS_MAX: usize = 500_000;
+pub const WATCHERS_MAX: usize = Sizes::PRODUCTION.watchers_max;
 
 /// The most bytes in the keys of all watchers of one member.
-pub const WATCHED_KEY_BYTES_MAX: usize = 64 << 20;
-
-/// How many streams read from history in one [`advance`](Watchers::advance).
-const STREAMS_PER_ADVANCE: usize = 4;
+pub const WATCHED_KEY_BYTES_MAX: usize = Sizes::PRODUCTION.watched_key_bytes_max;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Watcher {
@@ -185,7 +182,7 @@ impl<R: Rules> Watchers<R> {
         out: &mut Vec<Message>,
     ) -> Result<(), EngineError> {
         let (latest, first_event) = (view.position().revision, Meta::of(view)?.first_event);
-        let Some((id, watcher)) = self.admit(stream, create, Ok(latest.max(seen)), out) else {
+        let Some((id, watcher)) = self.admit(stream, create, Ok(latest.max(seen)), &view.sizes(), out) else {
             return Ok(());
         };
         let open = self.streams.get_mut(&stream).expect("it is open");
@@ -210,6 +207,7 @@ impl<R: Rules> Watchers<R> {
         stream: StreamId,
         Create { id, selector, start, progress_notify, fragment }: Create,
         latest: Result<Revision, Rejection>,
+        sizes: &Sizes,
         out: &mut Vec<Message>,
     ) -> Option<(WatchId, Watcher)> {
         let (now, bytes) = (latest.unwrap_or_default(), key_bytes(&selector.keys));
@@ -219,8 +217,8 @@ impl<R: Rules> Watchers<R> {
         } else if id.is_some_and(|id| open.watchers.contains_key(&id)) {
             Some(Rejection::DuplicateId)
         } else {
-            let count_max = if open.feed.is_some() { feed::FED_WATCHERS_MAX } else { WATCHERS_MAX };
-            let is_full = self.count >= count_max || self.key_bytes + bytes > WATCHED_KEY_BYTES_MAX;
+            let count_max = if open.feed.is_some() { sizes.fed_watchers_max } else { sizes.watchers_max };
+            let is_full = self.count >= count_max || self.key_bytes + bytes > sizes.watched_key_bytes_max;
             latest.err().or(is_full.then_some(Rejection::TooMany))
         };
         if let Some(rejection) = rejection {
@@ -319,7 +317,7 @@ impl<R: Rules> Watchers<R> {
     pub fn advance(&mut self, view: &impl Tables, out: &mut Vec<Message>) -> Result<bool, EngineError> {
         let (meta, end) = (Meta::of(view)?, view.position().revision.next());
         self.advance_synced(view, &meta, out)?;
-        for _ in 0..STREAMS_PER_ADVANCE.min(self.runnable.len()) {
+        for _ in 0..view.sizes().streams_per_advance.min(self.runnable.len()) {
             let Some(&stream) = self.runnable.range(self.turn..).next().or(self.runnable.first()) else {
                 break;
             };

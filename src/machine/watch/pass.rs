@@ -10,9 +10,6 @@ use crate::kv::{EngineError, KeyRange, Revision};
 use crate::machine::history::{ChangeId, Kind, changes};
 use crate::machine::{Event, Rules, Tables};
 
-/// A pass stops at the end of a revision once its events have this size. Some clients accept no message above 4 MiB.
-const PASS_BYTES: usize = 256 << 10;
-
 /// The events of a pass that some watcher wants.
 pub(super) struct Pass<'a> {
     /// The first revision after the pass.
@@ -51,14 +48,14 @@ impl<'a> Pass<'a> {
         compacted: Option<Revision>,
     ) -> Result<Pass<'a>, EngineError> {
         let (mut groups, mut events, mut end) = (BTreeMap::new(), Vec::new(), revisions.end);
-        let (mut work, mut bytes) = (0, 0);
+        let (sizes, mut work, mut bytes) = (view.sizes(), 0, 0);
         for change in changes(view, ChangeId::first_of(revisions.start)) {
             let change = change?;
             let ChangeId { revision, sequence } = change.id;
             if revision >= revisions.end {
                 break;
             }
-            if (work >= R::changes_per_pass() || bytes >= PASS_BYTES)
+            if (work >= sizes.changes_per_pass || bytes >= sizes.pass_bytes)
                 && (sequence == 0 || R::splits_revisions())
             {
                 end = if sequence == 0 { revision } else { revision.next() };

@@ -47,15 +47,7 @@ const RECOVERY_MS: u64 = 60_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SmallBatches;
 
-impl geo::Rules for SmallBatches {
-    fn replaced_bytes_per_merge() -> usize {
-        4
-    }
-
-    fn keys_per_step() -> usize {
-        2
-    }
-}
+impl geo::Rules for SmallBatches {}
 
 /// All pairs of a source and a target.
 fn pairs() -> impl Iterator<Item = (usize, usize)> {
@@ -92,7 +84,7 @@ impl Run {
             has_faults: false,
             is_strict: !seed.is_multiple_of(3),
             groups: core::array::from_fn(|_| Group::new(&mut random)),
-            regions: Default::default(),
+            regions: core::array::from_fn(|_| Region::with_sizes(super::group::SIZES)),
             skews_ms: [0; REGIONS],
             cuts: BTreeMap::new(),
             batches: BTreeSet::new(),

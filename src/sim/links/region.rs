@@ -11,7 +11,7 @@ use crate::auth;
 use crate::codec::to_bytes;
 use crate::geo::{self, Batch, Change, Command, Peer, Pull, Reply, Rules, State, Version};
 use crate::kv::{self, Delete, Key, KeyRange, Members, Put, View};
-use crate::machine::{self, Level, Table, Tables, members_digest};
+use crate::machine::{self, Level, ReferenceEngine, Sizes, Table, Tables, members_digest};
 use crate::raft::{Bytes, Entry, EntryId, Payload, Term};
 use crate::sim::group::IN_MEMORY;
 use crate::sim::isolation::Anomaly;
@@ -82,10 +82,22 @@ impl Region {
         (to_bytes(&state), self.values(), self.held.clone(), [Table::Stamps, Table::Feed].map(rows))
     }
 
+    /// An empty cluster with these sizes. It must have those of the cluster whose log it follows.
+    #[must_use]
+    pub fn with_sizes(sizes: Sizes) -> Region {
+        Region { machine: StateMachine::open(ReferenceEngine::with_sizes(sizes)), held: BTreeSet::new() }
+    }
+
     /// A cluster at feature level 2.
     #[must_use]
     pub fn raised() -> Region {
-        let mut region = Region::default();
+        Region::raised_with_sizes(Sizes::PRODUCTION)
+    }
+
+    /// A cluster at feature level 2 with these sizes.
+    #[must_use]
+    pub fn raised_with_sizes(sizes: Sizes) -> Region {
+        let mut region = Region::with_sizes(sizes);
         region
             .machine
             .apply(&Entry { id: region.next_id(), payload: Payload::Command(raise()) })
@@ -153,7 +165,8 @@ impl Region {
     #[must_use]
     pub fn restored(&self) -> Region {
         let backup = machine::Snapshot::from_bytes(&self.machine.snapshot().expect(IN_MEMORY));
-        let mut restored = Region { held: self.held.clone(), ..Region::default() };
+        let mut restored =
+            Region { held: self.held.clone(), ..Region::with_sizes(self.machine.engine().sizes()) };
         restored.machine.restore(backup.expect("a snapshot decodes")).expect(IN_MEMORY);
         geo::detach(restored.machine.engine_mut()).expect(IN_MEMORY);
         restored

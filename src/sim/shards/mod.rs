@@ -50,11 +50,7 @@ const GROUPS_MAX: usize = 4;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SmallPages;
 
-impl Rules for SmallPages {
-    fn visits_per_page() -> usize {
-        12
-    }
-}
+impl Rules for SmallPages {}
 
 /// The probabilities of faults, in permille.
 #[derive(Clone, Copy, Debug, Default)]

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dkv::kv::{self, KeyRange, Put, Revision};
+use dkv::kv::{self, EngineError, Key, KeyRange, KeyValue, Put, Revision, View};
 use dkv::machine::watch::{
     Body, Create, Message, Rejection, StreamId, WATCHED_KEY_BYTES_MAX, WatchId, Watchers,
 };
-use dkv::machine::{Command, Machine, Meta, Rules};
-use dkv::node::SharedEngine;
+use dkv::machine::{Command, Machine, Meta, Row, Sizes, Table, Tables, Usage};
+use dkv::node::{SharedEngine, StoredEngine};
 use dkv::raft::{Bytes, EntryId};
 use proptest::collection::vec;
 use proptest::option;
@@ -22,12 +22,57 @@ use crate::engines::Stored;
 /// More streams than one `advance` serves.
 const STREAMS: usize = 6;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct ShortPasses;
+/// A view in which a pass reads only a few changes.
+struct ShortPasses<'a>(&'a StoredEngine);
 
-impl Rules for ShortPasses {
-    fn changes_per_pass() -> usize {
-        5
+impl View for ShortPasses<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
+        self.0.get(key)
+    }
+
+    fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
+        self.0.range(keys)
+    }
+
+    fn sessions(&self) -> &kv::Sessions {
+        self.0.sessions()
+    }
+
+    fn members(&self) -> &kv::Members {
+        self.0.members()
+    }
+
+    fn position(&self) -> kv::Position {
+        self.0.position()
+    }
+}
+
+impl Tables for ShortPasses<'_> {
+    fn row(&self, table: Table, key: &[u8]) -> Result<Option<Row>, EngineError> {
+        self.0.row(table, key)
+    }
+
+    fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.0.rows(table, from)
+    }
+
+    fn rows_before(
+        &self,
+        table: Table,
+        from: Key,
+        until: Option<Key>,
+    ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.0.rows_before(table, from, until)
+    }
+
+    fn usage(&self) -> Usage {
+        self.0.usage()
+    }
+
+    fn sizes(&self) -> Sizes {
+        let mut sizes = Sizes::PRODUCTION;
+        sizes.changes_per_pass = 5;
+        sizes
     }
 }
 
@@ -88,7 +133,7 @@ struct Client {
 struct Run {
     reference: Reference,
     server: Stored,
-    watchers: Watchers<ShortPasses>,
+    watchers: Watchers,
     clients: [Client; STREAMS],
 }
 
@@ -107,7 +152,9 @@ impl Run {
             Step::Sweep => _ = machine.sweep(reference.compacted.unwrap_or(Revision(0)), 3).expect(IN_MEMORY),
             Step::Restore => server.restore(snapshot_of(&server.machine)),
             Step::Reopen => server.reopen(),
-            Step::Advance => is_busy = watchers.advance(machine.engine(), &mut out).expect(IN_MEMORY),
+            Step::Advance => {
+                is_busy = watchers.advance(&ShortPasses(machine.engine()), &mut out).expect(IN_MEMORY)
+            }
             Step::ProgressTimeout => watchers.notify_progress(&mut out),
             Step::Create(client, mut create) => {
                 let Client { stream, watches, .. } = &mut clients[client];
