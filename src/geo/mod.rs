@@ -11,6 +11,7 @@
 //! | `message`, `codec` | commands, replies, batches and their encodings |
 //! | `evaluate` | evaluates commands, and stamps local writes |
 //! | `source`, `merge` | reads a batch, and merges one |
+//! | `puller` | decides what the leader pulls, holds back and proposes |
 //! | `tidy` | stamps existing keys, collects tombstones, and forgets a prefix |
 //! | `revisit` | returns to the tombstones that a collection had to keep |
 //! | `rules` | the decisions that a checker overrides one at a time |
@@ -43,6 +44,7 @@ mod compat;
 mod evaluate;
 mod merge;
 mod message;
+pub(crate) mod puller;
 mod revisit;
 mod rows;
 mod rules;

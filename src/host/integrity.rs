@@ -2,63 +2,21 @@
 //!
 //! A member checks only itself, and only a majority of the voters can find it corrupt. A peer that is down, lags, has
 //! compacted the revision or runs an older release gives no evidence. So such a peer can delay a verdict, but cannot
-//! cause an alarm.
+//! cause an alarm. A [`Sample`](crate::state_machine::sample::Sample) provides the points, the hashes and the answers.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::kv::Revision;
-use crate::raft::Index;
+use crate::raft::{Configuration, Index, NodeId};
+use crate::state_machine::sample::{Evidence, Point};
 
 /// The pause after a check without a verdict. It doubles up to the maximum.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// The state of a store at which a member wants to compare.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Point {
-    pub(crate) applied: Index,
-    pub(crate) revision: Revision,
-    /// A digest of what decides the hashed keys besides the revision: the feature level, and a data group's slots.
-    pub(crate) scope: u64,
-}
-
-/// What a peer can say about another member's [`Point`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Comparison {
-    /// The hashes at the point's revision must be equal.
-    ByHash,
-    /// The same entries have led to another revision.
-    OtherRevision,
-    Impossible,
-}
-
-impl Point {
-    /// How a store at this point, which can read the revisions from `oldest` on, compares with the point `asked`.
-    pub(crate) fn compare(self, oldest: Revision, asked: Point) -> Comparison {
-        // A member that has applied nothing has not yet received the state from which a restored cluster began.
-        if asked.applied == Index::ZERO || self.applied < asked.applied || self.scope != asked.scope {
-            Comparison::Impossible
-        } else if self.revision == asked.revision {
-            Comparison::ByHash
-        } else if self.revision < asked.revision || self.applied == asked.applied {
-            Comparison::OtherRevision
-        } else if oldest <= asked.revision {
-            Comparison::ByHash
-        } else {
-            Comparison::Impossible
-        }
-    }
-}
-
-/// A peer's answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Evidence {
-    Hash(u64),
-    OtherRevision,
-}
-
 /// The result of one check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Verdict {
     /// A majority of the voters has this member's keys.
     Agrees,
@@ -71,7 +29,7 @@ pub(crate) enum Verdict {
 }
 
 /// Checks a member with the hash `own`. `evidence` has at most one item from each other voter.
-pub(crate) fn verdict(own: u64, is_voter: bool, voters: usize, evidence: &[Evidence]) -> Verdict {
+fn verdict(own: u64, is_voter: bool, voters: usize, evidence: &[Evidence]) -> Verdict {
     let count = |wanted: Evidence| evidence.iter().filter(|found| **found == wanted).count();
     let agreeing = count(Evidence::Hash(own));
     if agreeing + usize::from(is_voter) > voters / 2 {
@@ -85,8 +43,62 @@ pub(crate) fn verdict(own: u64, is_voter: bool, voters: usize, evidence: &[Evide
     }
 }
 
+/// One comparison of a replica with the other voters of its group.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Check {
+    is_voter: bool,
+    voters: usize,
+    /// Whether the point covers the whole log. After a restart, the entries that are not yet applied may be the damaged
+    /// ones.
+    is_current: bool,
+    awaited: Vec<NodeId>,
+    evidence: Vec<Evidence>,
+}
+
+impl Check {
+    /// Begins the check of member `id` at `point`. `listed` are the members whose addresses it knows. Its log ended at
+    /// `last` when the check became due, and the driver should give it time to apply that entry.
+    pub(crate) fn new(
+        id: NodeId,
+        configuration: &Configuration,
+        listed: impl IntoIterator<Item = NodeId>,
+        point: Point,
+        last: Index,
+    ) -> Check {
+        Check {
+            is_voter: configuration.is_voter(id),
+            voters: configuration.members().filter(|member| configuration.is_voter(*member)).count(),
+            is_current: point.applied >= last,
+            awaited: listed.into_iter().filter(|peer| *peer != id && configuration.is_voter(*peer)).collect(),
+            evidence: Vec::new(),
+        }
+    }
+
+    /// The peers that have not answered. The driver asks each of them once about the point.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
+        self.awaited.iter().copied()
+    }
+
+    /// Takes the answer of an awaited peer. `None` means that the peer has no evidence, or cannot be reached.
+    pub(crate) fn take_answer(&mut self, peer: NodeId, evidence: Option<Evidence>) {
+        assert!(self.awaited.contains(&peer), "a check takes one answer from each peer that it has asked");
+        self.awaited.retain(|awaited| *awaited != peer);
+        self.evidence.extend(evidence);
+    }
+
+    /// The verdict, or `None` while a further answer may change it. `own` is this member's hash at the point's
+    /// revision. Its value does not matter if there was no peer to ask.
+    pub(crate) fn verdict(&self, own: u64) -> Option<Verdict> {
+        match verdict(own, self.is_voter, self.voters, &self.evidence) {
+            Verdict::Unknown | Verdict::Disputed if !self.awaited.is_empty() => None,
+            Verdict::Agrees if !self.is_current => Some(Verdict::Unknown),
+            verdict => Some(verdict),
+        }
+    }
+}
+
 /// The checks that the operator has enabled.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Checks {
     /// Whether client requests wait for the first check.
     pub(crate) initial: bool,
@@ -97,7 +109,7 @@ pub(crate) struct Checks {
 }
 
 /// When one replica is checked next. The first check is due at once, because an alarm does not survive a restart.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Schedule {
     checked_at: Duration,
     compacted: Option<Revision>,
@@ -124,8 +136,6 @@ impl Schedule {
 
 #[cfg(test)]
 mod tests {
-    use alloc::vec::Vec;
-
     use super::Evidence::{Hash, OtherRevision};
     use super::*;
 
@@ -156,18 +166,26 @@ mod tests {
     }
 
     #[test]
-    fn lag_compaction_and_moves_give_no_evidence() {
-        let at =
-            |applied, revision| Point { applied: Index(applied), revision: Revision(revision), scope: 0 };
-        let compare = |own: Point, oldest| own.compare(Revision(oldest), at(10, 5));
-        assert_eq!(compare(at(9, 4), 0), Comparison::Impossible);
-        assert_eq!(compare(at(20, 9), 6), Comparison::Impossible);
-        assert_eq!(compare(Point { scope: 1, ..at(11, 5) }, 0), Comparison::Impossible);
-        assert_eq!(at(9, 4).compare(Revision(0), at(0, 1)), Comparison::Impossible);
-        assert_eq!(compare(at(20, 9), 5), Comparison::ByHash);
-        assert_eq!(compare(at(20, 5), 6), Comparison::ByHash);
-        assert_eq!(compare(at(10, 6), 0), Comparison::OtherRevision);
-        assert_eq!(compare(at(11, 4), 0), Comparison::OtherRevision);
+    fn a_check_asks_the_other_voters_until_it_has_a_verdict() {
+        let [voters, learners] = [0..3, 3..4].map(|ids| ids.map(NodeId).collect());
+        let configuration = Configuration { voters, learners, ..Configuration::default() };
+        let point = Point { applied: Index(10), revision: Revision(5), scope: 0 };
+        let check = |last| Check::new(NodeId(0), &configuration, (0..4).map(NodeId), point, Index(last));
+        assert!(check(10).awaited().eq([NodeId(1), NodeId(2)]));
+        for (last, answers, verdict) in [
+            (10, &[Some(Hash(1))][..], Verdict::Agrees),
+            (11, &[Some(Hash(1))], Verdict::Unknown),
+            (11, &[Some(Hash(2)), Some(Hash(2))], Verdict::Corrupt),
+            (10, &[Some(Hash(2)), None], Verdict::Disputed),
+            (10, &[None, None], Verdict::Unknown),
+        ] {
+            let mut check = check(last);
+            for (peer, answer) in (1..).zip(answers) {
+                assert_eq!(check.verdict(1), None);
+                check.take_answer(NodeId(peer), *answer);
+            }
+            assert_eq!(check.verdict(1), Some(verdict));
+        }
     }
 
     #[test]

@@ -28,6 +28,8 @@
 //! | how a leader proposes entries for those three | `chores` |
 //! | what those timers carry over a restart | `saved` |
 //! | whether a peer's data directory is stale, or of another cluster | [`admission`] |
+//! | which reads of a turn share a ticket, and which acknowledgements are omitted | `turn` |
+//! | which keep-alives share an entry, and when it is repeated | `renewals` |
 //! | whether a member's keys are corrupt | `integrity` |
 //! | with which members a cluster starts, given only their addresses | [`seeds`] |
 //!
@@ -53,7 +55,6 @@ mod effects;
 mod forwards;
 mod full_disk;
 mod ids;
-#[cfg(feature = "std")]
 pub(crate) mod integrity;
 mod leases;
 mod levels;
@@ -64,6 +65,7 @@ mod read_batches;
 mod read_lease;
 mod reads;
 mod recorded;
+pub(crate) mod renewals;
 mod requests;
 mod retention;
 mod rules;
@@ -72,6 +74,7 @@ pub mod seeds;
 mod snapshots;
 mod steward;
 mod transfers;
+pub(crate) mod turn;
 mod watchdog;
 
 use alloc::collections::BTreeMap;

@@ -15,6 +15,7 @@
 //! | `meta`, `settings`, `region`, `history`, `leases` | the content of the tables |
 //! | `replay` | builds a store from the revisions of an etcd snapshot |
 //! | [`watch`] | delivers events to watchers; it reads views and is not replicated |
+//! | `lock`, `lowering` | what a member proposes for locks and elections, and for a transaction at level 1; they are not replicated either |
 //! | `sizes` | the size limits, which a checker lowers |
 //! | `rules` | the decisions that a checker overrides one at a time |
 //!
@@ -36,6 +37,8 @@ mod history;
 mod journal;
 mod leases;
 mod level_1;
+pub(crate) mod lock;
+pub(crate) mod lowering;
 mod meta;
 mod reference;
 mod region;
@@ -63,7 +66,6 @@ pub(crate) use self::evaluate::{Effects, Evaluation};
 pub use self::evaluate::{Halt, evaluate_txn};
 pub(crate) use self::history::{ChangeId, changes};
 pub use self::history::{Event, count_at, range_at, read_at};
-#[cfg(feature = "std")]
 pub(crate) use self::history::{Visit, visits_at};
 pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
 use self::level_1::DryRun;

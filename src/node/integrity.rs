@@ -9,12 +9,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::host::admission::Identity;
 pub(crate) use crate::host::integrity::Checks;
-use crate::host::integrity::{Schedule, Verdict, verdict};
+use crate::host::integrity::{Check, Schedule, Verdict};
 use crate::kv::Revision;
 use crate::machine::Meta;
 use crate::node::client::Client;
 use crate::node::metrics::integrity::{Corrupt, REMEDY, in_group};
-use crate::node::monitor::sample::Sample;
 use crate::node::shards::Shards;
 use crate::node::storage::member_file::group_cluster;
 use crate::node::transport::hashes;
@@ -29,29 +28,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Compares one replica with the other voters of its group.
 async fn check(client: &Client, links: &Links, cluster: u64) -> Option<(Verdict, Revision)> {
-    // After a restart, the entries that are not yet applied may be the damaged ones.
     let last = client.raft_status().last;
-    let is_current = client.await_applied(last).await;
-    let (sample, own) = (Sample::of(client)?, client.raft_status());
-    let (point, is_voter, mut others) = (sample.point, own.configuration.is_voter(own.id), client.members());
-    others.retain(|member| member.id != own.id && own.configuration.is_voter(member.id));
-    let voters = own.configuration.members().filter(|id| own.configuration.is_voter(*id)).count();
-    let mut answers: JoinSet<_> = others
-        .into_iter()
-        .map(|peer| {
-            hashes::ask(links.clone(), peer.note.peer_urls, Identity { cluster, member: peer.id }, point)
-        })
-        .collect();
-    // The hash of the only voter would be compared with nothing.
-    let hash = if answers.is_empty() { 0 } else { sample.hash(client, point.revision).await? };
-    let mut evidence = Vec::new();
-    while matches!(verdict(hash, is_voter, voters, &evidence), Verdict::Unknown | Verdict::Disputed)
-        && let Some(answer) = answers.join_next().await
-    {
-        evidence.extend(answer.ok().flatten());
+    let (sample, view) = client.sample_after(last).await?;
+    let (point, own, mut peers) = (sample.point, client.raft_status(), client.members());
+    let mut check = Check::new(own.id, &own.configuration, peers.iter().map(|peer| peer.id), point, last);
+    peers.retain(|peer| check.awaited().any(|awaited| awaited == peer.id));
+    let mut answers = JoinSet::new();
+    for peer in peers {
+        let answer =
+            hashes::ask(links.clone(), peer.note.peer_urls, Identity { cluster, member: peer.id }, point);
+        answers.spawn(async move { (peer.id, answer.await) });
     }
-    let verdict = verdict(hash, is_voter, voters, &evidence);
-    (is_current || verdict != Verdict::Agrees).then_some((verdict, point.revision))
+    // The hash of the only voter would be compared with nothing.
+    let hash = if answers.is_empty() { 0 } else { client.hash_sample(sample, view, point.revision).await? };
+    loop {
+        if let Some(verdict) = check.verdict(hash) {
+            return Some((verdict, point.revision));
+        }
+        let (peer, evidence) = answers.join_next().await?.ok()?;
+        check.take_answer(peer, evidence);
+    }
 }
 
 /// Gives up leadership whenever this replica gains it, because a leader answers forwarded writes and sends snapshots.

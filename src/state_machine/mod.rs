@@ -26,6 +26,7 @@ pub(crate) mod compat;
 mod proposal;
 mod response;
 mod rules;
+pub(crate) mod sample;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

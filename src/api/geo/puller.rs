@@ -1,8 +1,6 @@
-//! Pulls one prefix from one cluster, and proposes the merges.
-//!
-//! The batches that arrive during one commit are proposed together, so a slow commit does not limit the throughput. If
-//! one of them is lost, the later ones are refused, and the stream is opened again at the stored cursor.
+//! Drives the [puller](crate::geo::puller) of one prefix and one cluster, and reports its progress.
 
+use std::collections::VecDeque;
 use std::future::ready;
 use std::mem;
 use std::sync::Arc;
@@ -14,23 +12,13 @@ use tonic::Streaming;
 use super::remote::{LinkAccess, Remote, RemoteError, in_time};
 use crate::api::errors;
 use crate::codec::{DecodeError, from_bytes, to_bytes};
-use crate::geo::{Batch, CLOCK_AHEAD_MAX, Command, Conflict, Peer, Refusal, Reply};
+use crate::geo::puller::{self, Backoff, Conditions, Hold, Next, RoundLimits};
+use crate::geo::{Batch, CLOCK_AHEAD_MAX, Conflict, Peer, Refusal};
 use crate::kv::Key;
 use crate::node::client::{Client, clock_micros};
 use crate::node::metrics::pullers::{Activity, SharedProgress};
 use crate::proto::dkv::{PullRequest, Pulled};
 use crate::replica::Failure;
-
-/// The pause after a failure. It doubles each time that all URLs have failed.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
-
-/// The pause after a batch that is held back.
-const HOLD: Duration = Duration::from_secs(1);
-
-/// No further batch joins a round of this size.
-const ROUND_BYTES: usize = 1 << 20;
-const ROUND_BATCHES: usize = 256;
 
 /// The least time between two log lines about lost writes, and how much of a key they show.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,112 +45,74 @@ pub(super) struct Puller {
     peer: Peer,
     prefix: Key,
     progress: Arc<SharedProgress>,
-    /// The failures since the last batch.
-    failures: usize,
     next_log: Instant,
 }
 
 impl Puller {
     pub(super) fn new(client: Client, access: LinkAccess, peer: Peer, prefix: Key) -> Puller {
         let progress = client.metrics().pullers.register(peer.id, prefix.clone());
-        Puller { client, access, peer, prefix, progress, failures: 0, next_log: Instant::now() }
+        Puller { client, access, peer, prefix, progress, next_log: Instant::now() }
     }
 
-    /// Tries the URLs in turn, until the link is removed.
+    /// Runs until the link is removed.
     pub(super) async fn run(mut self) {
-        let urls = self.peer.urls.clone();
-        for url in urls.iter().cycle() {
-            let Err(error) = self.pull_from(url).await else { return };
-            self.failures += 1;
-            let rounds = u32::try_from(self.failures / urls.len()).unwrap_or(u32::MAX);
-            self.publish(if rounds == 0 {
-                Activity::Connecting
-            } else {
+        let mut puller = puller::Puller::new(self.peer.id, self.prefix.clone(), self.peer.urls.len());
+        loop {
+            let url = self.peer.urls.get(puller.url()).cloned().unwrap_or_default();
+            let Err(error) = self.pull_from(&url, &mut puller).await else { return };
+            let Backoff { pause, is_broken } = puller.fail();
+            self.publish(if is_broken {
                 Activity::Broken(format!("{url}: {error}"))
+            } else {
+                Activity::Connecting
             });
-            sleep((BACKOFF_MIN * 2u32.saturating_pow(rounds)).min(BACKOFF_MAX)).await;
+            sleep(pause).await;
         }
     }
 
-    async fn pull_from(&mut self, url: &str) -> Result<(), PullError> {
-        if self.client.geo().space(&self.prefix).is_some_and(|space| space.is_rolled_back) {
-            return Err(PullError::Refused(Refusal::RolledBack));
-        }
-        let mut remote = Remote::connect(url, &self.access).await?;
-        while let Some(mut expected) = self.client.geo().pull(self.peer.id, &self.prefix) {
-            let mut stream = remote.pull(PullRequest { pull: to_bytes(&expected) }).await?;
-            while self.client.geo().pull(self.peer.id, &self.prefix).as_ref() == Some(&expected) {
-                let mut round = Vec::new();
-                for Pulled { batch, clock } in receive(&mut stream).await? {
-                    let batch: Batch = from_bytes(&batch).map_err(PullError::Undecodable)?;
-                    if mem::replace(&mut expected, batch.next_pull()) != batch.pull {
-                        return Err(PullError::Refused(Refusal::Stale));
-                    }
-                    round.push((batch, clock));
+    /// Steps the puller until it stops or fails.
+    async fn pull_from(&mut self, url: &str, puller: &mut puller::Puller) -> Result<(), PullError> {
+        let (mut remote, mut stream, mut replies) = (None, None, VecDeque::new());
+        loop {
+            match puller.step(|| self.client.geo()).map_err(PullError::Refused)? {
+                Next::Connect => remote = Some(Remote::connect(url, &self.access).await?),
+                Next::Open(pull) => {
+                    drop(stream.take());
+                    let remote = remote.as_mut().expect("the puller has connected");
+                    stream = Some(remote.pull(PullRequest { pull: to_bytes(&pull) }).await?);
                 }
-                let held = round
-                    .iter()
-                    .enumerate()
-                    .find_map(|(at, (batch, _))| Some((at, self.reason_to_hold(batch)?)));
-                round.truncate(held.as_ref().map_or(usize::MAX, |(at, _)| *at));
-                self.merge(round).await?;
-                self.failures = 0;
-                if let Some((_, reason)) = held {
-                    // The batch is pulled again, because the other cluster may remove the cause.
-                    drop(stream);
-                    self.publish(Activity::Held(reason));
-                    sleep(HOLD).await;
-                    break;
+                Next::Receive => {
+                    let round = receive(stream.as_mut().expect("the puller has opened a stream")).await?;
+                    let conditions = Conditions {
+                        now_micros: clock_micros(),
+                        used_bytes: self.client.used_bytes(&self.client.view()),
+                        quota_bytes: self.client.quota_bytes(),
+                    };
+                    let merges = puller
+                        .take_round(round, &self.client.geo(), conditions)
+                        .map_err(PullError::Refused)?;
+                    replies = merges.into_iter().map(|merge| self.client.submit_in_order(&merge)).collect();
                 }
+                Next::AwaitReply => {
+                    let reply = replies.pop_front().expect("the merge is proposed");
+                    let reply = reply.await.map_err(PullError::NotCommitted)?;
+                    let conflicts = puller.take_reply(reply).map_err(PullError::Refused)?;
+                    conflicts.iter().for_each(|conflict| self.log(conflict));
+                }
+                Next::Progress(None) => self.publish(Activity::Syncing),
+                Next::Progress(Some(read_at)) => {
+                    let age = Duration::from_micros(clock_micros().saturating_sub(read_at));
+                    self.progress.lock().caught_up = Some((Instant::now(), age));
+                    self.publish(Activity::Streaming);
+                }
+                Next::Hold(reason, pause) => {
+                    stream = None;
+                    self.publish(Activity::Held(explain(reason)));
+                    sleep(pause).await;
+                }
+                Next::Stop => return Ok(()),
             }
         }
-        Ok(())
-    }
-
-    /// Merges consecutive batches. Each comes with the time at which the other cluster read it.
-    async fn merge(&mut self, round: Vec<(Batch, u64)>) -> Result<(), PullError> {
-        let (state, mut proposed) = (self.client.geo(), Vec::new());
-        for (batch, clock) in round {
-            let complete_at = batch.is_complete.then_some(clock);
-            proposed.push((
-                state.has_news(&batch).then(|| self.client.submit_in_order(&Command::Merge(batch))),
-                complete_at,
-            ));
-        }
-        for (reply, complete_at) in proposed {
-            if let Some(reply) = reply {
-                match reply.await.map_err(PullError::NotCommitted)? {
-                    Reply::Merged(conflicts) => conflicts.iter().for_each(|conflict| self.log(conflict)),
-                    Reply::Refused(refusal @ (Refusal::Malformed | Refusal::RolledBack)) => {
-                        return Err(PullError::Refused(refusal));
-                    }
-                    // The cursor has moved, or the link is gone.
-                    _ => break,
-                }
-            }
-            if let Some(clock) = complete_at {
-                let age = Duration::from_micros(clock_micros().saturating_sub(clock));
-                self.progress.lock().caught_up = Some((Instant::now(), age));
-            }
-            self.publish(if complete_at.is_some() { Activity::Streaming } else { Activity::Syncing });
-        }
-        Ok(())
-    }
-
-    /// Merges may exceed the quota by a quarter, so that two clusters that are full can still exchange their deletes.
-    fn reason_to_hold(&self, batch: &Batch) -> Option<String> {
-        let (now, quota) = (clock_micros(), self.client.quota_bytes());
-        if batch.is_too_far_ahead(now) {
-            let ahead = Duration::from_micros(batch.clock - now);
-            return Some(format!(
-                "the other cluster's stamps are {ahead:.1?} ahead of this member's clock, and the limit is \
-                 {CLOCK_AHEAD_MAX:?}: synchronize the clocks"
-            ));
-        }
-        let is_full = self.client.used_bytes(&self.client.view()) >= quota.saturating_add(quota / 4);
-        (is_full && batch.changes.iter().any(|change| change.version.value.is_some())).then(|| {
-            "this cluster exceeds --quota-backend-bytes by a quarter: delete keys here, or raise the quota".to_owned()
-        })
     }
 
     /// Logs when a problem begins or ends.
@@ -188,11 +138,24 @@ impl Puller {
     }
 }
 
-/// Waits for a message, and adds those that have arrived behind it.
-async fn receive(stream: &mut Streaming<Pulled>) -> Result<Vec<Pulled>, PullError> {
+fn explain(reason: Hold) -> String {
+    match reason {
+        Hold::Ahead(ahead) => format!(
+            "the other cluster's stamps are {ahead:.1?} ahead of this member's clock, and the limit is \
+             {CLOCK_AHEAD_MAX:?}: synchronize the clocks"
+        ),
+        Hold::Quota => {
+            "this cluster exceeds --quota-backend-bytes by a quarter: delete keys here, or raise the quota"
+                .to_owned()
+        }
+    }
+}
+
+/// Waits for a batch, and adds those that have arrived behind it. Each comes with the time at which it was read.
+async fn receive(stream: &mut Streaming<Pulled>) -> Result<Vec<(Batch, u64)>, PullError> {
     let first = in_time(stream.message()).await?.ok_or(PullError::Ended)?;
     let (mut size_bytes, mut round) = (first.batch.len(), vec![first]);
-    while size_bytes < ROUND_BYTES && round.len() < ROUND_BATCHES {
+    while RoundLimits::default().admits_more(round.len(), size_bytes) {
         let next = tokio::select! {
             biased;
             next = stream.message() => next.map_err(RemoteError::from)?,
@@ -202,5 +165,6 @@ async fn receive(stream: &mut Streaming<Pulled>) -> Result<Vec<Pulled>, PullErro
         size_bytes += next.batch.len();
         round.push(next);
     }
-    Ok(round)
+    let decode = |Pulled { batch, clock }| Ok((from_bytes(&batch).map_err(PullError::Undecodable)?, clock));
+    round.into_iter().map(decode).collect()
 }

@@ -5,16 +5,19 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
-use super::queue::{candidates, guarded, lowest, watcher};
+use super::queue::candidates;
 use super::{FEATURE, LockService, as_in_etcd, one_key};
 use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::{Field, Reply};
 use crate::api::grpc::stream::Writer;
+use crate::api::grpc::walk::Walk;
+use crate::api::member::caller;
+use crate::auth::Need;
 use crate::client::needs_login;
-use crate::kv::{Delete, KeyRange, KeyValue, Put, Revision, Target, View};
-use crate::machine::watch::Create;
-use crate::machine::{Op, Outcome};
+use crate::kv::{KeyValue, Put, Revision, View};
+use crate::machine::Outcome;
+use crate::machine::lock::{self, Observation, Observer};
 use crate::proto::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
@@ -30,13 +33,13 @@ impl LockService {
         memory: OwnedSemaphorePermit,
         writer: Writer,
     ) -> Result<(), Status> {
-        let mut candidate = self.join(&name, lease, value, memory).await?;
-        let revision = candidate.turn(writer.share()).await?;
+        let mut call = self.join(&name, lease, value, memory).await?;
+        let revision = call.turn(writer.share()).await?;
         let revision = revision.ok_or_else(|| Status::unknown("election: session is expired"))?;
-        let (key, rev) = (candidate.key.to_vec(), candidate.created.0.cast_signed());
-        let leader = Some(LeaderKey { name, key, rev, lease: candidate.lease.0 });
+        let (key, rev) = (call.candidate.key.to_vec(), call.candidate.created.0.cast_signed());
+        let leader = Some(LeaderKey { name, key, rev, lease: call.lease.0 });
         writer.send(&CampaignResponse { header: Some(self.member.header(revision)), leader }).await?;
-        candidate.keep();
+        call.keep();
         Ok(())
     }
 
@@ -46,9 +49,9 @@ impl LockService {
     ) -> Result<ProclaimResponse, Status> {
         self.member.require_history(FEATURE).await?;
         let leader = request.leader.ok_or_else(missing_leader)?;
-        let (key, lease) = (one_key(&leader.key)?, self.lease_or_new(leader.lease).await?);
-        let put = Op::Put(Put { lease, ..Put::new(leader.key, request.value) });
-        let command = guarded(key, Target::CreateRevision(leader.rev), put);
+        one_key(&leader.key)?;
+        let lease = self.lease_or_new(leader.lease).await?;
+        let command = lock::proclaim(Put { lease, ..Put::new(leader.key, request.value) }, leader.rev);
         let response = self.member.submit(&command).await.map_err(as_in_etcd)?;
         if !matches!(response.outcome, Outcome::Txn(txn) if txn.succeeded) {
             return Err(Status::unknown("election: not leader"));
@@ -60,8 +63,8 @@ impl LockService {
     pub(in crate::api) async fn resign(&self, request: ResignRequest) -> Result<ResignResponse, Status> {
         self.member.require_history(FEATURE).await?;
         let leader = request.leader.ok_or_else(missing_leader)?;
-        let key = one_key(&leader.key)?;
-        let command = guarded(key.clone(), Target::CreateRevision(leader.rev), Op::Delete(Delete::new(key)));
+        one_key(&leader.key)?;
+        let command = lock::resign(leader.key.into(), leader.rev);
         Ok(ResignResponse { header: Some(self.member.header(self.member.submit(&command).await?.revision)) })
     }
 
@@ -74,7 +77,8 @@ impl LockService {
         self.member.require_history(FEATURE).await?;
         let view = self.member.read().await?;
         let revision = view.position().revision;
-        let leader = lowest(view, &candidates, &share, Some).await?;
+        caller::require(&view, Need::Read(&candidates))?;
+        let leader = share.walk(&view, true, move |view| Ok(lock::holder(view, &candidates)?)).await?;
         Ok(self.leader_reply(revision, leader.ok_or_else(|| Status::unknown("election: no leader"))?))
     }
 
@@ -89,32 +93,27 @@ impl LockService {
         drop(memory);
         self.member.require_history(FEATURE).await?;
         self.member.read().await?;
-        let mut reported = None;
+        let resumable = |error: Status| if needs_login(&error) { errors::login_outdated() } else { error };
+        let mut observer = Observer::default();
         loop {
-            let view = self.member.client.view();
-            let revision = view.position().revision;
-            let mut leader = match lowest(view, &candidates, writer.share(), Some).await? {
-                Some(leader) => Some((revision, leader)),
-                None => self.next_put(watcher(candidates.clone(), revision)).await?,
+            let (view, candidates) = (self.member.client.view(), candidates.clone());
+            caller::require(&view, Need::Read(&candidates))?;
+            let look = move |view: &Walk<'_>| {
+                let mut observer = observer.clone();
+                Ok((Some(observer.take_view(view, &candidates)?), observer))
             };
-            while let Some((revision, kv)) = leader {
-                let next = watcher(KeyRange::One(kv.key.as_slice().into()), revision);
-                // After a compaction the same leader may be found again.
-                if reported.replace(kv.record.mod_revision) != Some(kv.record.mod_revision) {
-                    writer.send_reply(self.leader_reply(revision, kv)).await?;
+            let mut next;
+            (next, observer) = writer.share().walk(&view, true, look).await?;
+            // An old view would keep replaced values alive.
+            drop(view);
+            while let Some(Observation { leader, watcher }) = next {
+                if let Some((revision, leader)) = leader {
+                    writer.send_reply(self.leader_reply(revision, leader)).await?;
                 }
-                leader = self.next_put(next).await?;
+                let event = self.watches.first_event(vec![watcher]).await.map_err(resumable)?;
+                next = event.and_then(|event| observer.take_event(&event));
             }
         }
-    }
-
-    /// Waits for the next event. Returns `None` for a delete or a compaction.
-    async fn next_put(&self, watcher: Create) -> Result<Option<(Revision, KeyValue)>, Status> {
-        let resumable = |error: Status| if needs_login(&error) { errors::login_outdated() } else { error };
-        let Some(event) = self.watches.first_event(vec![watcher]).await.map_err(resumable)? else {
-            return Ok(None);
-        };
-        Ok(event.record.clone().map(|record| (event.revision, KeyValue { key: event.key.clone(), record })))
     }
 
     fn leader_reply(&self, revision: Revision, leader: KeyValue) -> Reply {

@@ -47,13 +47,16 @@ impl LockService {
         memory: OwnedSemaphorePermit,
         writer: Writer,
     ) -> Result<(), Status> {
-        let mut candidate = self.join(&request.name, request.lease, Vec::new(), memory).await?;
-        let revision = candidate.turn(writer.share()).await?;
+        let mut call = self.join(&request.name, request.lease, Vec::new(), memory).await?;
+        let revision = call.turn(writer.share()).await?;
         let revision = revision.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
         writer
-            .send(&LockResponse { header: Some(self.member.header(revision)), key: candidate.key.to_vec() })
+            .send(&LockResponse {
+                header: Some(self.member.header(revision)),
+                key: call.candidate.key.to_vec(),
+            })
             .await?;
-        candidate.keep();
+        call.keep();
         Ok(())
     }
 

@@ -31,6 +31,7 @@ use crate::geo;
 use crate::handoff::{Refused, Responder, Sender, answer};
 use crate::host::admission::PEERS_MAX;
 use crate::host::metadata::Metadata;
+pub(crate) use crate::host::renewals;
 use crate::host::{Input, Outcome, Reply, Request, Timeouts};
 use crate::kv::LeaseId;
 use crate::machine::{Level, Meta};

@@ -18,7 +18,6 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
 use super::Running;
-use super::acknowledgements::is_superseded;
 use super::backlog::Backlog;
 use super::clock::Clock;
 use super::snapshot_worker::Job;
@@ -26,12 +25,13 @@ use super::timers::TimerFile;
 use crate::handoff::{Publisher, Receiver, Sender, Wakeups, Watch, answer};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
+use crate::host::turn::{Waiters, drain_effects};
 use crate::host::{
     ApplyWork, CopyWork, Effect, Host, Input, Output, Packet, Repair, Request, SnapshotWork, Thread, Ticket,
 };
 use crate::machine::Level;
 use crate::node::client::RaftStatus;
-use crate::node::client::calls::{Call, Waiters};
+use crate::node::client::calls::{Call, Waiter};
 use crate::node::membership::admission;
 use crate::node::membership::liveness::SharedVerdicts;
 use crate::node::metrics::Metrics;
@@ -91,7 +91,7 @@ pub(crate) struct Driver<R> {
     channels: Channels,
     recorder: Recorder,
     metrics: Arc<Metrics>,
-    waiters: Waiters,
+    waiters: Waiters<Waiter>,
     /// The thread of the transport.
     transport: Home,
     /// Effects whose answers come from the transport or the admission thread.
@@ -243,8 +243,11 @@ impl<R: Rules> Driver<R> {
             return;
         }
         self.swept_at = Instant::now();
-        let tickets: Vec<Ticket> =
-            self.host.cancellable().filter(|ticket| self.waiters.forget_if_abandoned(*ticket)).collect();
+        let tickets: Vec<Ticket> = self
+            .host
+            .cancellable()
+            .filter(|ticket| self.waiters.forget_if_abandoned(*ticket, Waiter::has_gone))
+            .collect();
         if !tickets.is_empty() {
             self.step(Input::Cancel(tickets));
         }
@@ -267,25 +270,18 @@ impl<R: Rules> Driver<R> {
     }
 
     fn submit(&mut self, calls: &mut Vec<Call>) {
-        let (mut requests, mut readers) = (Vec::new(), Vec::new());
         for call in calls.drain(..) {
             match call {
                 Call::Request(Request::Propose(_), waiter) if self.backlog.is_full() => {
                     drop(waiter.answer(Err(Failure::Refused(Refusal::Busy))));
                 }
                 Call::Input(input) => self.step(input),
-                Call::Request(Request::Read, waiter) => readers.push(waiter),
-                Call::Request(request, waiter) => {
-                    requests.push((self.waiters.add(waiter, Vec::new()), request))
-                }
+                Call::Request(request, waiter) => self.waiters.add(request, waiter),
                 Call::Status(responder) => responder.answer(Status::of(self.host.replica().node())),
             }
         }
-        if let Some(reader) = readers.pop() {
-            requests.push((self.waiters.add(reader, readers), Request::Read));
-        }
-        if !requests.is_empty() {
-            self.step(Input::Requests(requests));
+        if let Some(batch) = self.waiters.take_batch() {
+            self.step(batch);
         }
     }
 
@@ -296,11 +292,7 @@ impl<R: Rules> Driver<R> {
         let mut sends = Wakeups::default();
         // Whether the lease served the read whose reply comes next.
         let mut by_lease = None;
-        let mut remaining = effects.drain(..);
-        while let Some(effect) = remaining.next() {
-            if remaining.as_slice().first().is_some_and(|next| is_superseded(&effect, next)) {
-                continue;
-            }
+        for effect in drain_effects(&mut effects) {
             let Channels { log, apply, snapshots, copy, peers, heartbeat, .. } = &mut self.channels;
             match effect {
                 Effect::Write(write) => log.push_quietly(write).into_iter().for_each(|it| wakeups.add(it)),
@@ -343,7 +335,9 @@ impl<R: Rules> Driver<R> {
                     self.channels.process.report(Event::Warning(line.to_owned()));
                 }
                 Effect::Reply(ticket, outcome) => {
-                    let count = self.waiters.answer(ticket, outcome, &mut wakeups);
+                    let count = self
+                        .waiters
+                        .answer(ticket, outcome, |waiter, outcome| wakeups.add(waiter.answer(outcome)));
                     match by_lease.take() {
                         Some(true) => self.metrics.lease_reads.add(count),
                         Some(false) => self.metrics.quorum_reads.add(count),
@@ -383,7 +377,7 @@ impl<R: Rules> Driver<R> {
                 }
             }
         }
-        drop((remaining, sends, wakeups));
+        drop((sends, wakeups));
         self.output.effects = effects;
     }
 

@@ -14,7 +14,6 @@
 //!
 //! Everything here exists once per group. What a process has once is in [`Process`].
 
-mod acknowledgements;
 mod apply;
 mod backlog;
 mod clock;

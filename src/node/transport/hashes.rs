@@ -14,9 +14,9 @@ use super::rpc::{Request, call};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::host::address::Address;
 use crate::host::admission::Identity;
-use crate::host::integrity::{Evidence, Point};
 use crate::kv::Revision;
 use crate::raft::{Index, NodeId};
+use crate::state_machine::sample::{Evidence, Point};
 
 /// A peer ends every RPC after this time.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);

@@ -40,7 +40,6 @@ use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
 use crate::handoff::Sender;
 use crate::host::address::Address;
 use crate::host::admission::{Claim, Identity};
-use crate::host::integrity::Point;
 use crate::host::metadata::Metadata;
 use crate::host::{self, MembershipError, Outcome, Reply};
 use crate::node::client::Client;
@@ -49,6 +48,7 @@ use crate::node::monitor::report::Reporter;
 use crate::node::storage::engine::copy::{Fetch, PIECE_BYTES_MAX, decode_fetch, encode_fetch};
 use crate::raft::{Bytes, MemberChange, NodeId, Refusal};
 use crate::replica::Failure;
+use crate::state_machine::sample::Point;
 
 const MAGIC: &[u8; 8] = b"DKVASKS1";
 const VERSION: u32 = 1;
