@@ -62,7 +62,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [tests, coverage, widen, random-walks, simulation-conformance, etcd, auth, disturbances, patroni, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, migration, upgrade, package, example, large, planted, mutants]
+        step: [tests, coverage, widen, random-walks, simulation-conformance, etcd, auth, disturbances, patroni, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, migration, upgrade, package, example, large, planted, mutants, reach, mutant-sample]
     env:
       DKV_SEED: ${{ needs.seed.outputs.seed }}
     steps:

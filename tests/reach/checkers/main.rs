@@ -1,0 +1,147 @@
+//! The checkers that `tests/reach/coverage` and `tests/reach/mutants` measure.
+//!
+//! | command | effect |
+//! |---|---|
+//! | `dkv-checkers` | prints the name of each checker, and the modules that it aims at |
+//! | `dkv-checkers NAME [SECONDS]` | runs one checker on one thread, and stops a search after this much CPU time |
+//!
+//! A run ends with a line that holds the verdict, the CPU time in seconds and a detail. The verdict is `passed`,
+//! `violated`, `panic`, `witness` or `count`. `DKV_CHECKERS` limits the list to the names with one of its prefixes.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{env, fs, panic, process, thread};
+
+use dkv::host::Shipped;
+use dkv::machine::ReferenceEngine;
+use dkv::sim::{links, servers, shards};
+use dkv_models::checker::report::{Report, Verdict};
+use dkv_models::properties::NO_PANIC;
+use dkv_models::search::progress::Watch;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// One checker for each scenario of a model, except for the deep ones.
+macro_rules! model {
+    ($model:ident, $modules:literal $(, $is_deep:ident)?) => {
+        dkv_models::$model::SCENARIOS.iter()$(.filter(|scenario| !scenario.$is_deep))?.map(|scenario| {
+            search(stringify!($model), scenario.name, $modules, |watch| scenario.check(None, watch))
+        })
+    };
+}
+
+/// All checkers. A mutant meets the checkers that name its module earlier than the others.
+fn checkers() -> Vec<Checker> {
+    let mut all = Vec::new();
+    all.extend(model!(host, "host"));
+    all.extend(model!(machine, "machine", is_deep));
+    all.extend(model!(engine, "checkpoint apply", is_deep));
+    all.extend(model!(shard, "shard", is_deep));
+    all.extend(model!(geo, "geo", is_deep));
+    all.extend(model!(auth, "auth state_machine"));
+    all.extend(simulation("sim-servers", "host apply state_machine machine", 0..100, 20, simulate_servers));
+    all.extend(simulation("sim-shards", "shard", 0..10, 5, simulate_shards));
+    all.extend(simulation("sim-links", "geo", 0..10, 5, simulate_links));
+    all
+}
+
+fn simulate_servers(seed: u64) -> Option<&'static str> {
+    let mut run = servers::Run::<_, Shipped>::new(seed, ReferenceEngine::default());
+    while run.report().steps < 2000 && run.round() {}
+    run.report().violation.as_ref().map(|violation| violation.property.name())
+}
+
+fn simulate_shards(seed: u64) -> Option<&'static str> {
+    shards::Run::<shards::SmallPages>::new(seed, false).run().violations.first().map(|anomaly| anomaly.name)
+}
+
+fn simulate_links(seed: u64) -> Option<&'static str> {
+    links::Run::new(seed, false).run().violations.first().map(|anomaly| anomaly.name)
+}
+
+/// A verdict and its detail.
+type Outcome = (&'static str, String);
+
+struct Checker {
+    name: String,
+    modules: &'static str,
+    run: Box<dyn Fn(&Watch) -> Outcome>,
+}
+
+/// A checker that exhausts one scenario of a model.
+fn search(
+    model: &str,
+    scenario: &str,
+    modules: &'static str,
+    check: impl Fn(&Watch) -> Report + 'static,
+) -> Checker {
+    let run = move |watch: &Watch| match check(watch).verdict {
+        Verdict::Holds => ("passed", String::new()),
+        Verdict::Violated { broken, .. } if broken.property == NO_PANIC => ("panic", broken.detail),
+        Verdict::Violated { broken, .. } => ("violated", broken.property.to_owned()),
+        Verdict::Vacuous(unseen) => ("witness", unseen.join(", ")),
+        Verdict::Changed { .. } => ("count", "other counts than the pinned ones".to_owned()),
+        Verdict::Truncated => ("count", "too many states for the time limit".to_owned()),
+    };
+    Checker { name: format!("{model}:{scenario}"), modules, run: Box::new(run) }
+}
+
+/// One checker for each batch of seeds. `simulate` returns the property that a seed violates.
+fn simulation(
+    name: &'static str,
+    modules: &'static str,
+    seeds: Range<u64>,
+    batch: usize,
+    simulate: fn(u64) -> Option<&'static str>,
+) -> impl Iterator<Item = Checker> {
+    seeds.clone().step_by(batch).map(move |first| {
+        let end = seeds.end.min(first + batch as u64);
+        let run = move |_: &Watch| {
+            let found = (first..end).find_map(|seed| Some(format!("{} at seed {seed}", simulate(seed)?)));
+            found.map_or(("passed", String::new()), |detail| ("violated", detail))
+        };
+        Checker { name: format!("{name}:{first}-{}", end - 1), modules, run: Box::new(run) }
+    })
+}
+
+/// The user and system time of this process. Unlike wall-clock time, it does not depend on the machine's load.
+fn cpu_seconds() -> f64 {
+    let stat = fs::read_to_string("/proc/self/stat").expect("Linux has this file");
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
+}
+
+fn finish((verdict, detail): Outcome) -> ! {
+    println!("{verdict} {:.2} {}", cpu_seconds(), detail.replace('\n', " "));
+    process::exit(i32::from(verdict != "passed"))
+}
+
+fn main() {
+    let Some(name) = env::args().nth(1) else {
+        let prefixes = env::var("DKV_CHECKERS").unwrap_or_default();
+        for Checker { name, modules, .. } in checkers() {
+            if prefixes.is_empty() || prefixes.split_whitespace().any(|prefix| name.starts_with(prefix)) {
+                println!("{name} {modules}");
+            }
+        }
+        return;
+    };
+    let Some(checker) = checkers().into_iter().find(|checker| checker.name == name) else {
+        eprintln!("there is no checker named {name}; run without arguments for the list");
+        process::exit(2)
+    };
+    let watch = Arc::new(Watch::default());
+    if let Some(limit) = env::args().nth(2) {
+        let (limit, watch) = (limit.parse().expect("the limit is a number of seconds"), watch.clone());
+        thread::spawn(move || {
+            while cpu_seconds() < limit {
+                thread::sleep(Duration::from_millis(200));
+            }
+            watch.stop();
+        });
+    }
+    panic::set_hook(Box::new(|panic| finish(("panic", panic.to_string()))));
+    finish((checker.run)(&watch))
+}
