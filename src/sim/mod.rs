@@ -47,6 +47,8 @@ pub mod links;
 mod nemesis;
 mod oracle;
 mod patience;
+#[doc(hidden)]
+pub mod permissions;
 pub mod plan;
 pub mod replay;
 mod requests;
@@ -59,6 +61,8 @@ mod shapes;
 pub mod shards;
 pub mod shrink;
 pub mod split;
+#[doc(hidden)]
+pub mod variants;
 pub mod world;
 
 /// The name in release 0.1.1.
