@@ -1,19 +1,20 @@
 //! One linked cluster as a single state machine, with the checks that the simulation and the model share.
 
+mod checks;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 use core::mem;
 
+use self::checks::{IN_MEMORY, Observation, Transition, check_tables, require};
 use crate::auth;
 use crate::codec::to_bytes;
 use crate::geo::{self, Batch, Change, Command, Peer, Pull, Reply, Rules, State, Version};
 use crate::kv::{self, Delete, Key, KeyRange, Members, Put, View};
 use crate::machine::{self, Level, ReferenceEngine, Sizes, Table, Tables, members_digest};
 use crate::raft::{Bytes, Entry, EntryId, Payload, Term};
-use crate::sim::group::IN_MEMORY;
 use crate::sim::isolation::Anomaly;
 use crate::state_machine::{Proposal, RuleSet, StateMachine};
 
@@ -46,10 +47,6 @@ pub fn unlink(number: usize) -> Command {
     Command::Unlink { name: format!("r{number}"), prefix: None }
 }
 
-fn require(holds: bool, name: &'static str, witness: impl FnOnce() -> String) -> Result<(), Anomaly> {
-    if holds { Ok(()) } else { Err(Anomaly { name, witness: witness() }) }
-}
-
 /// A cluster's state machine, and the versions that it has ever held.
 #[derive(Clone, Debug, Default)]
 pub struct Region {
@@ -71,6 +68,7 @@ impl Hash for Region {
 
 impl Region {
     /// All but the log's position, the revisions, the history and the links' counters. No merge depends on those.
+    /// Of leases, accounts and compactions it has only enough to tell the steps of a script apart.
     fn essence(&self) -> impl PartialEq + Hash + use<> {
         let mut state = self.state();
         for link in state.spaces.iter_mut().flat_map(|space| &mut space.links) {
@@ -79,7 +77,16 @@ impl Region {
         let rows = |table| {
             Vec::from_iter(self.machine.engine().rows(table, "".into()).map(|row| row.expect(IN_MEMORY)))
         };
-        (to_bytes(&state), self.values(), self.held.clone(), [Table::Stamps, Table::Feed].map(rows))
+        let (view, term) = (self.machine.engine(), self.machine.applied().term);
+        let is_compacted = machine::Meta::of(view).expect(IN_MEMORY).compacted.is_some();
+        let others = (
+            term,
+            is_compacted,
+            rows(Table::Leases).len(),
+            auth::Summary::of(view).expect(IN_MEMORY).version,
+        );
+        let tables = [Table::Stamps, Table::Feed, Table::Leased].map(rows);
+        (to_bytes(&state), self.values(), self.held.clone(), tables, others)
     }
 
     /// An empty cluster with these sizes. It must have those of the cluster whose log it follows.
@@ -125,9 +132,10 @@ impl Region {
         found.map(|found| (found.key, found.record.value)).collect()
     }
 
-    fn versions(&self) -> BTreeSet<Change> {
-        let versions = geo::versions(self.machine.engine(), PREFIX.into(), PREFIX.into());
-        versions.collect::<Result<_, _>>().expect(IN_MEMORY)
+    /// Whether the cluster has ever held this version, since it last forgot the prefix.
+    #[must_use]
+    pub fn has_held(&self, change: &Change) -> bool {
+        self.held.contains(change)
     }
 
     /// The command that links another region to this one, which has this number.
@@ -146,19 +154,34 @@ impl Region {
     /// The next batch from `source`, if the two are linked and it has news.
     #[must_use]
     pub fn news<R: Rules>(&self, source: &Region) -> Option<Batch> {
+        self.news_of::<R>(source, PREFIX)
+    }
+
+    /// As [`news`](Region::news), for any prefix.
+    #[must_use]
+    pub fn news_of<R: Rules>(&self, source: &Region, prefix: &str) -> Option<Batch> {
         let state = self.state();
         source
-            .answer::<R>(&state.pull(source.state().id, PREFIX.as_bytes())?)
+            .answer::<R>(&state.pull(source.state().id, prefix.as_bytes())?)
             .filter(|batch| state.has_news(batch))
     }
 
     /// What a leader proposes during one search for the tombstones that collections had to keep.
     #[must_use]
     pub fn revisits<R: Rules>(&self) -> Vec<Command> {
-        let step =
-            |after| geo::revisit::<R>(self.machine.engine(), PREFIX.as_bytes(), after).expect(IN_MEMORY);
-        let steps = core::iter::successors(Some(step(0)), |(_, next)| (*next > 0).then(|| step(*next)));
-        steps.filter_map(|(command, _)| command).collect()
+        let mut commands = Vec::new();
+        for space in self.state().spaces {
+            let step =
+                |after| geo::revisit::<R>(self.machine.engine(), &space.prefix, after).expect(IN_MEMORY);
+            let (mut after, mut is_first) = (0, true);
+            while mem::take(&mut is_first) || after > 0 {
+                let (command, next) = step(after);
+                assert!(next == 0 || next > after, "the search for tombstones does not advance");
+                commands.extend(command);
+                after = next;
+            }
+        }
+        commands
     }
 
     /// The cluster that a restore makes of a backup of this one.
@@ -189,17 +212,25 @@ impl Region {
         command: &Command,
         writes: &mut Writes,
     ) -> Result<Option<Reply>, Anomaly> {
-        let payload = Payload::Command(command.to_entry().into());
-        self.apply::<R>(&Entry { id: self.next_id(), payload }, writes)
+        self.execute_bytes::<R>(&command.to_entry(), writes)
     }
 
-    /// Applies an entry, checks its changes, and adds those that no merge has made to `writes`.
+    /// As [`execute`](Region::execute), for an encoded command of any kind.
+    pub fn execute_bytes<R: Rules>(
+        &mut self,
+        command: &[u8],
+        writes: &mut Writes,
+    ) -> Result<Option<Reply>, Anomaly> {
+        self.apply::<R>(&Entry { id: self.next_id(), payload: Payload::Command(command.into()) }, writes)
+    }
+
+    /// Applies an entry of any kind, checks its changes, and adds those that no merge has made to `writes`.
     pub fn apply<R: Rules>(
         &mut self,
         entry: &Entry<Bytes>,
         writes: &mut Writes,
     ) -> Result<Option<Reply>, Anomaly> {
-        let before = self.versions();
+        let before = Observation::of(self.machine.engine());
         // The rules belong to this call, so the engine is lent to a state machine that has them.
         let engine = self.machine.engine_mut();
         let mut machine =
@@ -207,7 +238,8 @@ impl Region {
         let response = machine.apply(entry).expect("the entry is valid");
         mem::swap(engine, machine.engine_mut());
         let reply = response.and_then(Command::reply);
-        for change in self.versions().difference(&before) {
+        let (view, after) = (self.machine.engine(), Observation::of(self.machine.engine()));
+        for change in after.versions.difference(&before.versions) {
             if let Some(Reply::Merged(_)) = reply {
                 let returns = change.version.value.is_some() && self.held.contains(change);
                 require(!returns, "no_value_returns", || format!("{change:?} was replaced, and is back"))?;
@@ -222,22 +254,35 @@ impl Region {
             }
             self.held.insert(change.clone());
         }
-        Ok(reply)
+        // A prefix that is linked again starts with the lowest stamps.
+        for space in after.state.spaces.iter().filter(|space| space.phase == geo::Phase::Forgetting) {
+            self.held.retain(|held| !held.key.starts_with(&space.prefix));
+        }
+        if let Payload::Command(bytes) = &entry.payload {
+            Transition { view, before: &before, after: &after, reply: reply.as_ref() }.check(bytes)?;
+        }
+        check_tables(view, &after.state).map(|()| reply)
     }
 
     /// Checks the keys against the frontier. `is_strict` says that every write was made under the present links.
     pub fn check(&self, writes: &Writes, is_strict: bool) -> Result<(), Anomaly> {
-        let (state, versions, winners) = (self.state(), self.versions(), winners(writes));
-        let Some(space) = state.space(PREFIX.as_bytes()).filter(|it| it.phase == geo::Phase::Active) else {
-            return Ok(());
+        let Observation { state, versions, .. } = Observation::of(self.machine.engine());
+        let winners = winners(writes);
+        let space_of = |key: &Key| {
+            state
+                .spaces
+                .iter()
+                .find(|space| space.phase == geo::Phase::Active && key.starts_with(&space.prefix))
         };
         let mut live = BTreeMap::new();
         for change in versions.iter().filter(|change| change.version.value.is_some()) {
             require(writes.contains(change), "only_clients_write", || format!("no client wrote {change:?}"))?;
             live.insert(&change.key, &change.version);
         }
-        let is_seen =
-            |write: &&Change| space.frontier.covers(write.version.stamp) || self.held.contains(write);
+        let is_seen = |write: &&Change| {
+            space_of(&write.key)
+                .is_some_and(|space| space.frontier.covers(write.version.stamp) || self.held.contains(write))
+        };
         for Change { key, version } in writes.iter().filter(is_seen) {
             let found = live.get(key).copied();
             let witness = || format!("the cluster has seen {version:?} of {key:?}, and holds {found:?}");
@@ -255,13 +300,27 @@ fn winners(writes: &Writes) -> BTreeMap<&Key, &Version> {
     writes.iter().map(|write| (&write.key, &write.version)).collect()
 }
 
-/// Checks connected regions among which no batch has news and no tidying is due.
+/// Checks connected regions among which no batch has news and no tidying is due. It compares the keys of [`PREFIX`], and
+/// those of each other prefix that all regions pull.
 pub fn check_convergence(regions: &[&Region], writes: &Writes, is_strict: bool) -> Result<(), Anomaly> {
+    let states = Vec::from_iter(regions.iter().map(|region| region.state()));
+    let pulls = |state: &State, key: &Key| {
+        state.spaces.iter().any(|space| key.starts_with(&space.prefix) && !space.links.is_empty())
+    };
+    let shared = |mut values: BTreeMap<Key, Bytes>| {
+        values.retain(|key, _| {
+            key.starts_with(PREFIX.as_bytes()) || states.iter().all(|state| pulls(state, key))
+        });
+        values
+    };
     let live = |(key, version): (&Key, &Version)| Some((key.clone(), version.value.clone()?));
-    let expected =
-        if is_strict { winners(writes).into_iter().filter_map(live).collect() } else { regions[0].values() };
+    let expected = shared(if is_strict {
+        winners(writes).into_iter().filter_map(live).collect()
+    } else {
+        regions[0].values()
+    });
     regions.iter().try_for_each(|region| {
-        let found = region.values();
+        let found = shared(region.values());
         require(found == expected, "healed_regions_converge", || format!("found {found:?}, not {expected:?}"))
     })
 }
