@@ -1,4 +1,4 @@
-//! The states, actions and properties of the model.
+//! The states, actions and properties of the model of requests that race with changes of the accounts.
 
 use dkv::auth::{self, Access, Caller, ROOT, Summary, WatchGuard};
 use dkv::codec::to_bytes;
@@ -12,12 +12,25 @@ use stateright::{Model, Property};
 
 use super::bugs::{AuthBug, Injected, with_bug};
 use super::requests::{Admin, LEASE, Request, Rights, USER, setup};
-use super::{Budget, Scenario};
 use crate::checker::exhaust::{Counters, Explored, witnesses};
-use crate::machine::invariants;
+use crate::machine::{IN_MEMORY, invariants, shown};
 
-const IN_MEMORY: &str = "an engine in memory does not fail";
 const KEYS: [&str; 2] = ["a", "b"];
+
+#[derive(Debug)]
+pub(super) struct Races {
+    pub(super) budget: Budget,
+    pub(super) witnesses: &'static [&'static str],
+}
+
+/// How often each of these may happen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Budget {
+    pub(super) changes: u8,
+    pub(super) requests: u8,
+    pub(super) watches: u8,
+    pub(super) root_writes: u8,
+}
 
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(super) struct State {
@@ -149,20 +162,15 @@ impl State {
 }
 
 pub(super) struct AuthModel {
-    scenario: &'static Scenario,
+    scenario: &'static Races,
     bug: Option<AuthBug>,
     counters: Counters,
 }
 
 impl AuthModel {
-    pub(super) fn new(scenario: &'static Scenario, bug: Option<AuthBug>) -> AuthModel {
+    pub(super) fn new(scenario: &'static Races, bug: Option<AuthBug>) -> AuthModel {
         AuthModel { scenario, bug, counters: Counters::default() }
     }
-}
-
-/// A `sometimes` property for each name that [`State::shown`] can have.
-macro_rules! shown {
-    ($($name:literal)*) => { vec![$(Property::sometimes($name, |_, state: &State| state.shown == Some($name))),*] };
 }
 
 impl Model for AuthModel {
@@ -215,7 +223,7 @@ impl Model for AuthModel {
     }
 
     fn properties(&self) -> Vec<Property<AuthModel>> {
-        let all = shown!("user_writes" "revocation_overtakes_write" "event_is_delivered" "watcher_is_ended");
+        let all = shown!(user_writes revocation_overtakes_write event_is_delivered watcher_is_ended);
         let invariants = invariants!(only_permitted_writes only_permitted_reads);
         invariants.into_iter().chain(witnesses(all, self.scenario.witnesses)).collect()
     }

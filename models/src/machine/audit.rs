@@ -4,7 +4,7 @@
 use dkv::codec::to_bytes;
 use dkv::kv::{EngineError, KeyRange, LeaseId, Range, Revision};
 use dkv::machine::watch::{Create, Watchers};
-use dkv::machine::{Lease, Level, Meta, Rules, Table, Tables, read_at, write_snapshot};
+use dkv::machine::{Lease, Level, Meta, Rules, Settings, Table, Tables, read_at, write_snapshot};
 
 use super::reference::{IN_MEMORY, Reference};
 use super::subscriber::{Subscriber, Violation, require};
@@ -25,6 +25,8 @@ pub(crate) fn audit<R: Rules>(
     require!(state_matches, found == expected, "{found:?} is not {expected:?}");
     let is_same = view.sessions() == store.sessions() && view.members() == store.members();
     require!(state_matches, is_same, "the sessions or the member metadata differ");
+    let settings = Settings::of(view).expect(IN_MEMORY);
+    require!(state_matches, settings == reference.settings, "{settings:?} is not {:?}", reference.settings);
     if meta.level == Level::FIRST {
         let table = Table::ALL.into_iter().find(|table| view.rows(*table, "".into()).next().is_some());
         require!(level_1_is_the_old_store, table.is_none(), "there are rows in {table:?}");
@@ -46,6 +48,15 @@ fn audit_leases(view: &impl Tables, reference: &Reference) -> Result<(), Violati
     let leases = Lease::all(view).map(|lease| lease.expect(IN_MEMORY));
     let found = leases.map(|lease| (lease.id, (lease.ttl_seconds, lease.renewed, lease.tick))).collect();
     require!(leases_match, reference.leases == found, "the leases are {found:?}, not {:?}", reference.leases);
+    for lease in Lease::all(view).map(|lease| lease.expect(IN_MEMORY)) {
+        let whole_ticks = (lease.tick + 1..reference.ticks).count() as u64;
+        let found = lease.remaining_at_most(reference.ticks).as_secs();
+        require!(
+            leases_match,
+            found == lease.ttl_seconds.saturating_sub(5 * whole_ticks),
+            "{lease:?} has {found} s left"
+        );
+    }
     let mut attached = 0;
     for id @ LeaseId(number) in reference.leases.keys() {
         let found: Vec<_> = Lease::keys(view, *id).map(|key| key.expect(IN_MEMORY)).collect();
@@ -86,7 +97,8 @@ fn audit_events<R: Rules>(view: &impl Tables, reference: &Reference, meta: &Meta
     let (mut subscriber, latest) = (Subscriber::new(create), reference.revision());
     watchers.open(0, 1 << 30);
     watchers.create(0, subscriber.request(latest), (view, latest), &mut messages).expect(IN_MEMORY);
-    while watchers.advance(view, &mut messages).expect(IN_MEMORY) {}
+    let ends = (0..1_000_000).any(|_| !watchers.advance(view, &mut messages).expect(IN_MEMORY));
+    require!(everything_is_delivered, ends, "the watchers stay busy for ever");
     messages.iter().try_for_each(|message| subscriber.receive(message, reference, meta))?;
     subscriber.check_complete(reference, latest)
 }

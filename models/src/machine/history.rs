@@ -4,13 +4,15 @@
 //! change at a time, or load the first one's snapshot. Both must answer, read and watch as the reference does, and write
 //! equal snapshots. They apply in lockstep, which loses nothing, because neither depends on how far the other is.
 
-use dkv::kv::{KeyRange, Revision, View};
-use dkv::machine::{Level, Snapshot, Table, Tables};
+use dkv::kv::{self, KeyRange, Revision, View};
+use dkv::machine::{Command, Level, Outcome, ReferenceEngine, Refusal, Sizes, Snapshot, Table, Tables};
 use stateright::{Model, Property};
 
 use super::audit::audit;
 use super::bugs::{Injected, MachineBug, with_bug};
+use super::checks::{sizes, violation_of};
 use super::reference::{IN_MEMORY, Reference};
+use super::reports::{check_older_sweep, check_reports, check_restore, check_selectors};
 use super::script::{self, Member};
 use super::subscriber::{Violation, require};
 use super::{invariants, witnesses};
@@ -21,9 +23,15 @@ use crate::checker::exhaust::{Counters, Explored};
 pub(super) struct Logs {
     /// Every log starts with these commands.
     pub(super) prefix: &'static [&'static str],
+    /// A command after the word `invalid` must be refused for its form, and no other may be.
     pub(super) alphabet: &'static [&'static str],
     /// How many commands of the alphabet follow.
     pub(super) length: u8,
+    /// The ranges that are read at every revision.
+    pub(super) ranges: &'static [&'static str],
+    /// Whether they are also watched with each filter.
+    pub(super) watches_ranges: bool,
+    pub(super) sizes: fn(&mut Sizes),
     pub(super) witnesses: &'static [&'static str],
 }
 
@@ -43,14 +51,29 @@ pub(super) enum Action {
 }
 
 impl State {
-    fn perform(&mut self, action: Action) -> Result<(), Violation> {
+    fn perform(&mut self, action: Action, logs: &Logs) -> Result<(), Violation> {
         let State { reference, members: [first, second], .. } = self;
-        let ranges = [KeyRange::all(), script::keys("a")];
+        let ranges: Vec<KeyRange> = logs.ranges.iter().copied().map(script::keys).collect();
+        let mut copy = None;
         match action {
             Action::Apply(text) => {
+                let (is_invalid, text) =
+                    text.strip_prefix("invalid ").map_or((false, text), |text| (true, text));
                 let (id, command) = script::entry(text, first.applied());
+                // The repetition of a session's command has the revision of its first response.
+                let old = if let Command::Store(old) = &command {
+                    reference.store.clone().apply(id, old).ok()
+                } else {
+                    None
+                };
                 let outcome = reference.apply(id, &command);
-                let expected = (reference.revision(), outcome);
+                let is_malformed =
+                    matches!(outcome, Outcome::Refused(Refusal::Store(it)) if it != kv::Refusal::KeyNotFound);
+                require!(responses_match, is_malformed == is_invalid, "the outcome is {outcome:?}");
+                let adds_data = text.contains("put") || text.contains("grant");
+                require!(quota_applies, command.may_grow() == adds_data, "the quota applies: {}", !adds_data);
+                let before = first.clone();
+                let expected = (old.map_or(reference.revision(), |old| old.revision), outcome);
                 for member in [&mut *first, &mut *second] {
                     let response = script::apply(member, text);
                     let found = (response.revision, response.outcome);
@@ -63,6 +86,7 @@ impl State {
                 if first != second {
                     audit::<Injected>(first.engine(), reference, &ranges)?;
                 }
+                copy = Some((before, text));
             }
             Action::Sweep => {
                 if second.sweep(reference.compacted.unwrap_or(Revision(0)), 1).expect(IN_MEMORY) {
@@ -82,7 +106,14 @@ impl State {
             first == second || first.snapshot() == second.snapshot(),
             "the snapshots differ"
         );
-        Ok(())
+        if logs.watches_ranges {
+            check_selectors(second, reference, &ranges)?;
+        }
+        match (action, copy) {
+            (_, Some((before, text))) => check_reports(&before, text, reference),
+            (Action::Restore, _) => check_older_sweep(first, second, reference),
+            _ => check_restore(first, second, &restored(first)?),
+        }
     }
 
     fn events(&self, member: usize) -> usize {
@@ -104,21 +135,27 @@ fn restored(from: &Member) -> Result<Member, Violation> {
     let snapshot = Snapshot::from_bytes(&from.snapshot().expect(IN_MEMORY));
     let snapshot =
         snapshot.map_err(|error| ("snapshots_match", format!("the snapshot is invalid: {error}")))?;
-    let mut member = Member::default();
+    let mut member = Member::open(ReferenceEngine::with_sizes(from.engine().sizes()));
     member.restore(snapshot).expect(IN_MEMORY);
     Ok(member)
 }
 
 pub(super) struct HistoryModel {
-    pub(super) logs: &'static Logs,
-    pub(super) bug: Option<MachineBug>,
-    pub(super) counters: Counters,
+    logs: &'static Logs,
+    alphabet: Vec<&'static str>,
+    bug: Option<MachineBug>,
+    counters: Counters,
 }
 
 impl HistoryModel {
+    pub(super) fn new(logs: &'static Logs, bug: Option<MachineBug>) -> HistoryModel {
+        let alphabet = script::expand(logs.alphabet).into_iter().map(|text| &*text.leak()).collect();
+        HistoryModel { logs, alphabet, bug, counters: Counters::default() }
+    }
+
     fn perform(&self, state: &mut State, action: Action) {
         if state.violation.is_none() {
-            state.violation = with_bug(self.bug, || state.perform(action)).err();
+            state.violation = with_bug(self.bug, || violation_of(|| state.perform(action, self.logs)));
         }
     }
 }
@@ -128,7 +165,10 @@ impl Model for HistoryModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let (reference, members) = (Reference::new(), Default::default());
+        let (reference, members) = (
+            Reference::new(),
+            [(); 2].map(|()| Member::open(ReferenceEngine::with_sizes(sizes(self.logs.sizes)))),
+        );
         let mut state = State { reference, members, commands_left: self.logs.length, violation: None };
         state.violation =
             with_bug(self.bug, || audit::<Injected>(state.members[0].engine(), &state.reference, &[])).err();
@@ -139,7 +179,7 @@ impl Model for HistoryModel {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if self.counters.expand() && state.violation.is_none() {
             if state.commands_left > 0 {
-                actions.extend(self.logs.alphabet.iter().map(|text| Action::Apply(text)));
+                actions.extend(self.alphabet.iter().map(|text| Action::Apply(text)));
             }
             actions.extend([Action::Sweep, Action::Restore]);
         }
@@ -164,7 +204,8 @@ impl Model for HistoryModel {
     fn properties(&self) -> Vec<Property<HistoryModel>> {
         let mut properties = invariants! {
             responses_match state_matches reads_match leases_match snapshots_match sweep_frees_history
-            level_1_is_the_old_store no_gap atomic events_are_correct everything_is_delivered
+            level_1_is_the_old_store no_gap atomic events_are_correct everything_is_delivered reports_match
+            quota_applies no_panic
         };
         let all = vec![
             Property::sometimes("partly_swept", |_, state: &State| {
@@ -192,6 +233,19 @@ impl Model for HistoryModel {
             Property::sometimes("raised_while_empty", |_, state: &State| {
                 state.reference.compacted.is_none()
                     && state.members[1].engine().position().revision > Revision::FIRST
+            }),
+            Property::sometimes("key_has_three_old_records", |_, state: &State| {
+                state.members[0].engine().rows(Table::Past, "".into()).count() >= 3
+            }),
+            Property::sometimes("read_lease_is_shortened", |_, state: &State| {
+                state.reference.settings.read_lease < state.reference.settings.longest_read_lease
+            }),
+            Property::sometimes("lease_is_two_ticks_old", |_, state: &State| {
+                state.reference.leases.values().any(|(.., tick)| tick + 2 <= state.reference.ticks)
+            }),
+            Property::sometimes("has_a_session", |_, state: &State| {
+                state.reference.level == Level::HISTORY
+                    && *state.reference.store.sessions() != *Reference::new().store.sessions()
             }),
         ];
         properties.extend(witnesses(all, self.logs.witnesses));

@@ -4,46 +4,43 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `history`, `counts`, `watch` | the three models |
+//! | `history`, `counts`, `watch`, `fed`, `admission` | the models |
 //! | `scenarios`, `script` | their bounds, and the notation of commands |
+//! | `checks` | what these models share with those of shards, links and authorization |
 //! | `stores` | the stores that the watch model reads |
-//! | `reference`, `audit`, `subscriber` | the reference, and the comparisons of a store and of a watch with it |
+//! | `reference`, `audit`, `reports`, `subscriber` | the reference, and the comparisons of a store and of a watch with it |
 //! | [`bugs`] | the injected bugs |
 
+mod admission;
 mod audit;
 pub mod bugs;
+mod checks;
 mod counts;
+mod fed;
 mod history;
 mod reference;
+mod reports;
 mod scenarios;
-mod script;
+pub(crate) mod script;
 mod stores;
 mod subscriber;
 mod watch;
 
+use self::admission::AdmissionModel;
 use self::bugs::MachineBug;
+pub(crate) use self::checks::{checked, ensure, invariants, shown, sizes};
 use self::counts::CountsModel;
+use self::fed::FedModel;
 use self::history::HistoryModel;
+pub(crate) use self::reference::IN_MEMORY;
 use self::scenarios::Bounds;
 pub use self::scenarios::{SCENARIOS, Scenario};
+pub(crate) use self::subscriber::Violation;
 use self::watch::WatchModel;
 use crate::checker::exhaust::{Counters, watched, witnesses};
 use crate::checker::injection::Finding;
 use crate::checker::report::Report;
 use crate::search::progress::Watch;
-
-/// One `always` property for each name that a state's violation can have, and one for any other name.
-macro_rules! invariants {
-    ($($name:ident)*) => {
-        vec![
-            $(Property::always(stringify!($name), |_, state: &State| {
-                state.violation.as_ref().is_none_or(|(property, _)| *property != stringify!($name))
-            }),)*
-            Property::always("no_violation", |_, state: &State| state.violation.is_none()),
-        ]
-    };
-}
-pub(crate) use invariants;
 
 impl Scenario {
     /// The scenario with this name.
@@ -55,19 +52,20 @@ impl Scenario {
     /// Visits every reachable state, with this bug or none. Without a bug, other counts than the pinned ones fail.
     #[must_use]
     pub fn check(&'static self, bug: Option<MachineBug>, watch: &Watch) -> Report {
+        scenarios::assert_complete();
         let (name, expected) = (self.name, Some(self.pinned.0));
         let report = match &self.bounds {
-            Bounds::History(logs) => watched(name, expected, None, watch, &|| HistoryModel {
-                logs,
-                bug,
-                counters: Counters::default(),
-            }),
+            Bounds::History(logs) => watched(name, expected, None, watch, &|| HistoryModel::new(logs, bug)),
             &Bounds::Counts(keys) => watched(name, expected, None, watch, &|| CountsModel {
                 keys,
                 bug,
                 counters: Counters::default(),
             }),
             Bounds::Watch(setup) => watched(name, expected, None, watch, &|| WatchModel::new(setup, bug)),
+            Bounds::Fed(setup) => watched(name, expected, None, watch, &|| FedModel::new(setup, bug)),
+            Bounds::Admission(length) => {
+                watched(name, expected, None, watch, &|| AdmissionModel::new(*length))
+            }
         };
         report.pinned(bug.is_none().then_some(self.pinned))
     }

@@ -5,14 +5,15 @@
 //! [`check_txn`] validates transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use dkv::kv::{
     self, Compare, DeleteOutcome, Key, KeyRange, KeyValue, LeaseId, Put, PutOutcome, Range, RangeOutcome,
     Record, Relation, Revision, Store, Target,
 };
 use dkv::machine::{
-    Command, Level, Op, OpOutcome, Outcome, Refusal, TTL_SECONDS_MAX, Txn, TxnOutcome, check_txn,
-    members_digest,
+    Command, Level, Op, OpOutcome, Outcome, Refusal, Setting, Settings, TTL_SECONDS_MAX, Txn, TxnOutcome,
+    check_txn, members_digest,
 };
 use dkv::raft::{Bytes, EntryId, Index};
 
@@ -35,6 +36,7 @@ pub(crate) struct Reference {
     /// The time to live of each lease, the entry of its last renewal, and the lease clock at that entry.
     pub(crate) leases: BTreeMap<LeaseId, (u64, Index, u64)>,
     attached: BTreeMap<Key, LeaseId>,
+    pub(crate) settings: Settings,
 }
 
 impl Reference {
@@ -49,6 +51,7 @@ impl Reference {
             ticks: 0,
             leases: BTreeMap::new(),
             attached: BTreeMap::new(),
+            settings: Settings::default(),
         }
     }
 
@@ -206,9 +209,26 @@ impl Reference {
                 }
             }
             Command::Tick(count) => self.ticks += u64::from(count == self.ticks),
+            Command::Configure(ref setting) => self.configure(setting.clone()),
+            Command::ReadLease { .. } | Command::ReleaseReadLease(_) => {}
             _ => panic!("the reference lacks {command:?}"),
         }
         Ok(Outcome::Store(kv::Outcome::NoOp))
+    }
+
+    fn configure(&mut self, setting: Setting) {
+        let settings = &mut self.settings;
+        match setting {
+            Setting::AutoReplace(is_on) => settings.auto_replace = is_on,
+            Setting::DeadAfterMillis(millis) => settings.dead_after = Duration::from_millis(millis),
+            Setting::OpenJoin(is_on) => settings.open_join = is_on,
+            Setting::LeaderRegion(region) => settings.leader_region = region,
+            Setting::ReadLeaseMillis(millis) => {
+                settings.read_lease = Duration::from_millis(millis.min(5000).into())
+            }
+            _ => panic!("the reference lacks {setting:?}"),
+        }
+        settings.longest_read_lease = settings.longest_read_lease.max(settings.read_lease);
     }
 
     fn revoke(&mut self, lease: LeaseId) {

@@ -1,7 +1,11 @@
 //! The bounds of the state machine's models, with their pinned counts. The first write of a log makes revision 2.
 
+use dkv::machine::{Command, for_each_op};
+use dkv::sim::variants::assert_all;
+
 use super::history::Logs;
 use super::watch::{Budget, Setup};
+use super::{fed, script};
 
 #[derive(Debug)]
 pub(super) enum Bounds {
@@ -9,6 +13,9 @@ pub(super) enum Bounds {
     /// The number of keys.
     Counts(u8),
     Watch(Setup),
+    Fed(fed::Setup),
+    /// The number of requests.
+    Admission(u8),
 }
 
 /// One of the models with its bounds.
@@ -35,6 +42,9 @@ const LEVELS: Logs = Logs {
     prefix: &[],
     alphabet: &["raise", "put a", "delete a", "compact 2", "put b lease 1"],
     length: 6,
+    ranges: &["*", "a"],
+    watches_ranges: false,
+    sizes: |_| {},
     witnesses: &["raised_with_keys", "raised_while_empty"],
 };
 
@@ -50,6 +60,7 @@ const HISTORY: Logs = Logs {
     ],
     length: 4,
     witnesses: &["partly_swept", "compacted_at_a_delete", "key_changed_twice_in_a_revision"],
+    ..LEVELS
 };
 
 const LEASES: Logs = Logs {
@@ -68,6 +79,97 @@ const LEASES: Logs = Logs {
     ],
     length: 3,
     witnesses: &["lease_ends_with_two_keys", "compacted_at_a_delete"],
+    ..LEVELS
+};
+
+/// Keys are prefixes of each other and hold zero bytes. A read seeks after one row of a key.
+const KEYS: Logs = Logs {
+    prefix: &["raise", "txn put a, put a\0, put ab", "put a\0"],
+    alphabet: &["put [a|a\0|a\0\u{1}|b]", "delete [a|a\0..ab]", "compact 3"],
+    length: 3,
+    ranges: &["a\0", "a..a\0", "a\0..ab", "ab..ac", "a\0.."],
+    watches_ranges: true,
+    sizes: |sizes| (sizes.steps_before_seek, sizes.pass_bytes) = (1, 1),
+    witnesses: &["key_has_three_old_records"],
+};
+
+/// Every option of an operation, every kind of compare, and nested transactions.
+const TRANSACTIONS: Logs = Logs {
+    prefix: &["raise", "grant 1", "put a lease 1", "put b", "put b", "compact 3"],
+    alphabet: &[
+        "[new|txn] put [a|c] [same-value prev|same-lease]",
+        "[txn put b lease 1 prev, get *|txn delete a..c prev, get * count|delete a prev|revoke 1]",
+        "txn put c, get * [limit 1|keys|at 2|at 3 limit 1|at 4 count|at 5]",
+        "txn if [a=3|* version>1|a lease=1|b created<4 and a modified!2|c=0] then put c else delete b",
+        "txn delete b, (if b version>0 then (put c) else put a), (if a=0 then put d else get *)",
+        "txn [put b, put c lease 2|get a at 9, put c same-value|delete a.., put a same-value|put a, delete *]",
+        "txn if a=3 then put b else put c lease 2, get a at 9",
+        "invalid txn [put a, put a|put a, delete a|delete a..c, (put b)|(put a), (put a)|(delete a), put a]",
+        "invalid [new|txn|txn get a else|txn if a=0 then] put a lease 1 same-lease",
+        "invalid txn [get a else put b, put b|(put a lease 1 same-lease)|(get a else put b), put b]",
+    ],
+    length: 2,
+    ranges: &["*"],
+    witnesses: &["key_changed_twice_in_a_revision"],
+    ..LEVELS
+};
+
+/// Commands of level 1 meet sessions, member metadata, leases and the raise.
+const OLD_COMMANDS: Logs = Logs {
+    prefix: &["open", "put b"],
+    alphabet: &[
+        "[raise|raise stale|note|close 1]",
+        "session 1 1 [put a|delete b]",
+        "old txn if b=0 then put c else put c, (put a), delete b",
+    ],
+    length: 4,
+    witnesses: &["has_a_session", "raised_with_keys"],
+    ..LEVELS
+};
+
+/// A put of level 1 names a lease, and attaches no key.
+const OLD_LEASES: Logs = Logs {
+    prefix: &["raise", "open", "grant 1", "txn put a lease 1, put b lease 1"],
+    alphabet: &[
+        "old put [a lease 1|c lease 1|a same-lease|c same-value]",
+        "[session 2 1 put a prev|old txn put b lease 2, put a|old txn put a, delete *|revoke 1|noop]",
+    ],
+    length: 2,
+    witnesses: &["has_a_session"],
+    ..LEVELS
+};
+
+/// Several leases are renewed and expire in one entry. The id -1 has the last bytes of its table.
+const LEASE_CLOCK: Logs = Logs {
+    prefix: &["raise", "grant 1", "grant -1 for 7", "txn put a lease -1, put b lease 1", "tick 0"],
+    alphabet: &[
+        "[tick 0|tick 1|tick 2|renew -1 9 1|revoke -1]",
+        "expire [-1 of 3 1 of 2|1 of 9 -1 of 3|1 of 2 deposed|1 of 2 1 of 2]",
+        "grant [0|2 for 0|2 for 9000000000|2 for 9000000001]",
+    ],
+    length: 3,
+    ranges: &["*"],
+    witnesses: &["lease_is_two_ticks_old"],
+    ..LEVELS
+};
+
+const SETTINGS: Logs = Logs {
+    prefix: &[
+        "set open-join on",
+        "raise",
+        "read-lease",
+        "release",
+        "set dead-after 9",
+        "set leader-region eu",
+    ],
+    alphabet: &[
+        "set read-lease [0|100|6000]",
+        "set [auto-replace on|open-join on|open-join off|dead-after 1|leader-region none]",
+    ],
+    length: 3,
+    ranges: &[],
+    witnesses: &["read_lease_is_shortened"],
+    ..LEVELS
 };
 
 const NOTHING: Budget = Budget { disconnects: 0, progress_requests: 0, progress_timeouts: 0, cancels: 0 };
@@ -85,7 +187,7 @@ const CREDIT: Setup = Setup {
     members: 1,
     clients: &[&[("*", Some(2)), ("a", Some(2))]],
     credit: ONE_BATCH,
-    changes_per_pass: 2,
+    sizes: |sizes| sizes.changes_per_pass = 2,
     budget: NOTHING,
     witnesses: &["starved", "revision_with_two_events", "message_with_two_revisions"],
 };
@@ -106,7 +208,7 @@ const COMPACTION: Setup = Setup {
     log: &["txn put a, put b", "delete *", "compact 3", "put a", "compact 4"],
     clients: &[&[("*", Some(2))], &[("a", Some(3))]],
     credit: ONE_MESSAGE,
-    changes_per_pass: 1,
+    sizes: |sizes| sizes.changes_per_pass = 1,
     witnesses: &["ends_as_compacted", "compacted_event_before_sweep", "delete_without_previous", "starved"],
     ..CREDIT
 };
@@ -116,7 +218,7 @@ const PROGRESS: Setup = Setup {
     prefix: &["raise", "put a"],
     log: &["put b", "put a"],
     clients: &[&[("b", Some(3)), ("a", Some(2))]],
-    changes_per_pass: 1,
+    sizes: |sizes| sizes.changes_per_pass = 1,
     budget: Budget { progress_requests: 1, progress_timeouts: 1, ..NOTHING },
     witnesses: &["progress_answered", "progress_withheld", "periodic_progress"],
     ..CREDIT
@@ -138,6 +240,101 @@ const RECONNECT: Setup = Setup {
     ..CREDIT
 };
 
+/// Two streams take turns, and share a selector until one cancels. Each revision fills a pass.
+const STREAMS: Setup = Setup {
+    prefix: &["raise", "put ab"],
+    log: &["txn put a, put ab", "delete *"],
+    clients: &[&[("ab..ac", Some(2))], &[("ab..ac", Some(2))]],
+    sizes: |sizes| (sizes.streams_per_advance, sizes.pass_bytes) = (1, 1),
+    budget: Budget { cancels: 1, ..NOTHING },
+    witnesses: &["starved"],
+    ..CREDIT
+};
+
+/// Watches with filters share an anchor in the index. One asks for no periodic progress.
+const FILTERS: Setup = Setup {
+    prefix: &["raise"],
+    log: &["txn put a, put ab", "delete *"],
+    clients: &[&[("a no-put quiet", None), ("a..az no-delete no-prev", None)]],
+    budget: Budget { cancels: 1, progress_timeouts: 1, ..NOTHING },
+    witnesses: &["periodic_progress"],
+    ..CREDIT
+};
+
+const NO_FAULTS: fed::Budget = fed::Budget { idle_pages: 0, progress_requests: 0, cancels: 0, denials: 0 };
+
+/// Three watches compete for one turn. A page has one revision.
+const FED_CREDIT: fed::Setup = fed::Setup {
+    prefix: &[],
+    log: &["txn put a, put b", "delete *"],
+    watches: &[("* quiet", None), ("a no-prev", Some(2)), ("* no-put", None)],
+    credit: ONE_MESSAGE,
+    has_lag: false,
+    sizes: |sizes| (sizes.turns_max, sizes.changes_per_query) = (1, 1),
+    budget: NO_FAULTS,
+    witnesses: &["starved"],
+};
+
+/// A request for progress races with pages that were read before it. Each page reaches the end of the history.
+const FED_PROGRESS: fed::Setup = fed::Setup {
+    log: &["put b", "put a", "put b"],
+    watches: &[("a", None)],
+    sizes: |_| {},
+    budget: fed::Budget { idle_pages: 2, progress_requests: 2, ..NO_FAULTS },
+    witnesses: &["progress_answered"],
+    ..FED_CREDIT
+};
+
+/// A watch ends while it fetches, starves or has a turn.
+const FED_CANCELS: fed::Setup = fed::Setup {
+    prefix: &["put a"],
+    log: &["put a"],
+    watches: &[("a", Some(2)), ("*", Some(2))],
+    budget: fed::Budget { cancels: 1, ..NO_FAULTS },
+    witnesses: &["id_is_reused", "starved"],
+    ..FED_CREDIT
+};
+
+const FED_DENIALS: fed::Setup = fed::Setup {
+    budget: fed::Budget { denials: 1, ..NO_FAULTS },
+    witnesses: &["token_ends_all"],
+    ..FED_CANCELS
+};
+
+/// Replicas that lag answer, and the group compacts. One watch starts in the future.
+const FED_LAG: fed::Setup = fed::Setup {
+    log: &["put a", "txn put b, put a", "compact 3", "put a"],
+    watches: &[("*", Some(2)), ("a", Some(4))],
+    credit: ONE_BATCH,
+    has_lag: true,
+    sizes: |sizes| sizes.event_bytes = 1,
+    budget: fed::Budget { idle_pages: 1, ..NO_FAULTS },
+    witnesses: &["ends_as_compacted"],
+    ..FED_CREDIT
+};
+
+/// Panics unless the logs have every kind of command, operation and setting.
+pub(super) fn assert_complete() {
+    let logs = SCENARIOS
+        .iter()
+        .filter_map(|it| if let Bounds::History(logs) = &it.bounds { Some(logs) } else { None });
+    let texts = logs.flat_map(|logs| script::expand(&[logs.prefix, logs.alphabet].concat()));
+    let commands = Vec::from_iter(texts.map(|text| script::command(text.trim_start_matches("invalid "), "")));
+    let (mut old, mut ops, mut settings) = (Vec::new(), Vec::new(), Vec::new());
+    for command in &commands {
+        match command {
+            Command::Store(command) => old.push(&command.op),
+            Command::Txn(txn) => for_each_op(txn, &mut |op| ops.push(op)),
+            Command::Configure(setting) => settings.push(setting),
+            _ => {}
+        }
+    }
+    assert_all(&commands);
+    assert_all(old);
+    assert_all(ops);
+    assert_all(settings);
+}
+
 /// All scenarios.
 pub static SCENARIOS: &[Scenario] = &[
     quick("levels", (800, 3_060), Bounds::History(LEVELS)),
@@ -149,6 +346,20 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("watch-compaction", (28_437, 108_789), Bounds::Watch(COMPACTION)),
     quick("watch-progress", (4_982, 11_160), Bounds::Watch(PROGRESS)),
     quick("watch-reconnect", (16_468, 55_582), Bounds::Watch(RECONNECT)),
+    quick("history-keys", (800, 2_321), Bounds::History(KEYS)),
+    quick("transactions", (372, 2_343), Bounds::History(TRANSACTIONS)),
+    quick("old-commands", (670, 2_628), Bounds::History(OLD_COMMANDS)),
+    quick("old-leases", (56, 184), Bounds::History(OLD_LEASES)),
+    quick("lease-clock", (127, 735), Bounds::History(LEASE_CLOCK)),
+    quick("settings", (361, 1_266), Bounds::History(SETTINGS)),
+    quick("watch-streams", (4_351, 11_910), Bounds::Watch(STREAMS)),
+    quick("watch-filters", (4_023, 9_701), Bounds::Watch(FILTERS)),
+    quick("watch-admission", (2_564, 12_493), Bounds::Admission(5)),
+    quick("fed-credit", (14_299, 27_250), Bounds::Fed(FED_CREDIT)),
+    quick("fed-progress", (3_359, 7_653), Bounds::Fed(FED_PROGRESS)),
+    quick("fed-cancels", (18_808, 42_360), Bounds::Fed(FED_CANCELS)),
+    quick("fed-denials", (3_043, 6_158), Bounds::Fed(FED_DENIALS)),
+    quick("fed-lag", (1_149, 4_010), Bounds::Fed(FED_LAG)),
     deep("history-deep", (11_278, 36_038), Bounds::History(Logs { length: 5, ..HISTORY })),
     deep("leases-deep", (3_862, 13_314), Bounds::History(Logs { length: 4, ..LEASES })),
     deep("counts-deep", (4_980, 44_820), Bounds::Counts(9)),

@@ -1,16 +1,27 @@
 //! The notation in which scenarios list commands, and counterexamples show them.
 //!
 //! ```text
-//! raise | compact REVISION | grant LEASE | revoke LEASE | renew LEASE | expire LEASE of INDEX | tick
-//! put KEY | put KEY lease LEASE | delete KEYS | txn OPERATION, OPERATION… (these, and get KEYS at REVISION)
+//! command      raise | raise stale | compact REVISION | tick [COUNT] | set NAME VALUE | read-lease | release
+//!              | grant LEASE [for SECONDS] | revoke LEASE | renew LEASE… | expire (LEASE of INDEX)… [deposed]
+//!              | put… | delete… | new put… | txn TRANSACTION | old put… | old txn TRANSACTION
+//!              | noop | note | open | close SESSION | session SESSION SEQUENCE command
+//! TRANSACTION  [if COMPARE and COMPARE… then] OPERATION, OPERATION… [else OPERATION, OPERATION…]
+//! OPERATION    put KEY [lease LEASE] [prev] [same-value] [same-lease] | delete KEYS [prev]
+//!              | get KEYS [at REVISION] [limit NUMBER] [count] [keys] | (TRANSACTION)
+//! COMPARE      KEYS=VALUE | KEYS version=N | KEYS created=N | KEYS modified=N | KEYS lease=N, also with ! < >
+//! KEYS         KEY | FROM..UNTIL | FROM.. | *
 //! ```
 //!
-//! `KEYS` is one key, or `*` for all. As in a server, a put without a lease and a delete have the encoding of level 1.
+//! As in a server, a put without a lease and a delete have the encoding of level 1. `old` and `new` choose an encoding.
+//! A list may abbreviate: `put [a|b]` stands for `put a` and `put b`.
 
 use dkv::codec::to_bytes;
-use dkv::kv::{self, Delete, KeyRange, LeaseId, Members, Put, Range, Revision};
-use dkv::machine::{Command, Level, Op, ReferenceEngine, Response, Txn, members_digest};
-use dkv::raft::{Entry, EntryId, Index, Payload, Term};
+use dkv::kv::{
+    self, ClientId, Compare, Delete, KeyRange, LeaseId, MemberNote, Members, Put, Range, Relation, Revision,
+    SimpleOp, Target, TxnOp,
+};
+use dkv::machine::{Command, Level, Op, ReferenceEngine, Response, Setting, Txn, members_digest};
+use dkv::raft::{Entry, EntryId, Index, NodeId, Payload, Term};
 use dkv::state_machine::{Proposal, RuleSet, StateMachine};
 
 use super::bugs::Injected;
@@ -19,63 +30,201 @@ pub(super) type Member = StateMachine<ReferenceEngine, RuleSet<Injected>>;
 
 const TERM: Term = Term(1);
 
-fn number(text: &str) -> u64 {
-    text.parse().expect("a script has a number here")
+/// Writes out the abbreviations of a list.
+pub(crate) fn expand(patterns: &[impl AsRef<str>]) -> Vec<String> {
+    let expand_one = |pattern: &str| {
+        let Some((before, rest)) = pattern.split_once('[') else { return vec![pattern.to_owned()] };
+        let (choices, after) = rest.split_once(']').expect("a bracket is closed");
+        expand(&Vec::from_iter(choices.split('|').map(|choice| format!("{before}{choice}{after}"))))
+    };
+    patterns.iter().flat_map(|pattern| expand_one(pattern.as_ref())).collect()
+}
+
+pub(crate) fn number<T: std::str::FromStr>(text: &str) -> T {
+    text.parse().unwrap_or_else(|_| panic!("{text:?} is not a number"))
 }
 
 fn lease(text: &str) -> LeaseId {
-    LeaseId(number(text).cast_signed())
+    LeaseId(number(text))
 }
 
-pub(super) fn keys(text: &str) -> KeyRange {
-    if text == "*" { KeyRange::all() } else { KeyRange::One(text.into()) }
+pub(crate) fn keys(text: &str) -> KeyRange {
+    match text.split_once("..") {
+        None if text == "*" => KeyRange::all(),
+        None => KeyRange::One(text.into()),
+        Some((from, "")) => KeyRange::From(from.into()),
+        Some((from, until)) => KeyRange::Between(from.into(), until.into()),
+    }
 }
 
-/// The value of a put names its entry.
-fn operation(text: &str, index: Index) -> Op {
-    let put = |key: &str| Put::new(key, index.0.to_string().as_str());
-    match text.split(' ').collect::<Vec<&str>>()[..] {
-        ["put", key] => Op::Put(put(key)),
-        ["put", key, "lease", id] => Op::Put(Put { lease: lease(id), ..put(key) }),
-        ["delete", range] => Op::Delete(Delete::new(keys(range))),
-        ["get", range, "at", revision] => {
-            Op::Range(Range::new(keys(range)), Some(Revision(number(revision))))
+/// Splits a text at each separator that is outside all parentheses.
+fn split<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
+    let (mut parts, mut start) = (Vec::new(), 0);
+    for (at, _) in text.match_indices(separator) {
+        if text[..at].matches('(').count() == text[..at].matches(')').count() {
+            parts.push(&text[start..at]);
+            start = at + separator.len();
+        }
+    }
+    parts.push(&text[start..]);
+    parts
+}
+
+fn compare(text: &str) -> Compare {
+    let at = text.find(['=', '!', '<', '>']).expect("a compare has a relation");
+    let relation = match &text[at..=at] {
+        "=" => Relation::Equal,
+        "!" => Relation::NotEqual,
+        "<" => Relation::Less,
+        _ => Relation::Greater,
+    };
+    let ((range, field), operand) =
+        (text[..at].split_once(' ').unwrap_or((&text[..at], "")), &text[at + 1..]);
+    let target = match field {
+        "" => Target::Value(operand.into()),
+        "version" => Target::Version(number(operand)),
+        "created" => Target::CreateRevision(number(operand)),
+        "modified" => Target::ModRevision(number(operand)),
+        "lease" => Target::Lease(lease(operand)),
+        _ => panic!("unknown compare {text:?}"),
+    };
+    Compare { keys: keys(range), target, relation }
+}
+
+fn operation(text: &str, value: &str) -> Op {
+    if let Some(nested) = text.strip_prefix('(').and_then(|text| text.strip_suffix(')')) {
+        return Op::Txn(txn(nested, value));
+    }
+    let words = Vec::from_iter(text.split(' '));
+    let has = |flag| words[2..].contains(&flag);
+    let option = |name| words[2..].windows(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
+    match words[..] {
+        ["put", key, ..] => Op::Put(Put {
+            lease: option("lease").map_or(LeaseId::NONE, lease),
+            prev_kv: has("prev"),
+            ignore_value: has("same-value"),
+            ignore_lease: has("same-lease"),
+            ..Put::new(key, if has("same-value") { "" } else { value })
+        }),
+        ["delete", range, ..] => Op::Delete(Delete { keys: keys(range), prev_kv: has("prev") }),
+        ["get", range, ..] => {
+            let (limit, count_only, keys_only) =
+                (option("limit").map_or(0, number), has("count"), has("keys"));
+            Op::Range(
+                Range { keys: keys(range), limit, count_only, keys_only },
+                option("at").map(number).map(Revision),
+            )
         }
         _ => panic!("unknown operation {text:?}"),
     }
 }
 
-/// The entry after `applied`, with this command.
-pub(super) fn entry(text: &str, applied: EntryId) -> (EntryId, Command) {
-    let index = applied.index.next();
-    let command = match text.split(' ').collect::<Vec<&str>>()[..] {
-        ["raise"] => Command::Raise { level: Level::HISTORY, digest: members_digest(&Members::default()) },
+/// A transaction whose puts write `value`.
+pub(crate) fn txn(text: &str, value: &str) -> Txn {
+    let (compares, branches) = match text.strip_prefix("if ").and_then(|text| text.split_once(" then ")) {
+        Some((compares, branches)) => (compares.split(" and ").map(compare).collect(), branches),
+        None => (Vec::new(), text),
+    };
+    let mut branches = split(branches, " else ")
+        .into_iter()
+        .map(|ops| split(ops, ", ").into_iter().map(|op| operation(op, value)).collect());
+    Txn {
+        compares,
+        then: branches.next().unwrap_or_default(),
+        otherwise: branches.next().unwrap_or_default(),
+    }
+}
+
+/// The same transaction at level 1, unless it nests too deeply or reads at a revision.
+pub(crate) fn of_level_1(txn: &Txn) -> Option<kv::Txn> {
+    fn convert<O>(txn: &Txn, of_op: fn(&Op) -> Option<O>) -> Option<kv::Txn<O>> {
+        let [then, otherwise] =
+            [&txn.then, &txn.otherwise].map(|ops| ops.iter().map(of_op).collect::<Option<_>>());
+        Some(kv::Txn { compares: txn.compares.clone(), then: then?, otherwise: otherwise? })
+    }
+    fn simple(op: &Op) -> Option<SimpleOp> {
+        match op.clone() {
+            Op::Range(range, None) => Some(SimpleOp::Range(range)),
+            Op::Put(put) => Some(SimpleOp::Put(put)),
+            Op::Delete(delete) => Some(SimpleOp::Delete(delete)),
+            _ => None,
+        }
+    }
+    convert(txn, |op| match op {
+        Op::Txn(nested) => convert(nested, simple).map(TxnOp::Txn),
+        _ => simple(op).map(TxnOp::Simple),
+    })
+}
+
+fn setting(name: &str, value: &str) -> Setting {
+    match name {
+        "auto-replace" => Setting::AutoReplace(value == "on"),
+        "dead-after" => Setting::DeadAfterMillis(number(value)),
+        "open-join" => Setting::OpenJoin(value == "on"),
+        "leader-region" => Setting::LeaderRegion(value.parse().ok().filter(|_| value != "none")),
+        "read-lease" => Setting::ReadLeaseMillis(number(value)),
+        _ => panic!("unknown setting {name:?}"),
+    }
+}
+
+/// A command whose puts write `value`.
+pub(crate) fn command(text: &str, value: &str) -> Command {
+    let words = Vec::from_iter(text.split(' '));
+    let (after, old) = (|count: usize| words[count..].join(" "), |op| Command::from(kv::Command::new(op)));
+    let digest = members_digest(&Members::default());
+    match words[..] {
+        ["raise"] => Command::Raise { level: Level::HISTORY, digest },
+        ["raise", "stale"] => Command::Raise { level: Level::HISTORY, digest: !digest },
         ["compact", revision] => Command::Compact(Revision(number(revision))),
         ["grant", id] => Command::Grant { id: lease(id), ttl_seconds: 10 },
+        ["grant", id, "for", seconds] => Command::Grant { id: lease(id), ttl_seconds: number(seconds) },
         ["revoke", id] => Command::Revoke(lease(id)),
-        ["renew", id] => Command::Renew(vec![lease(id)]),
-        ["expire", id, "of", renewed] => {
-            Command::Expire { term: TERM, leases: vec![(lease(id), Index(number(renewed)))] }
-        }
+        ["renew", ref ids @ ..] => Command::Renew(ids.iter().map(|id| lease(id)).collect()),
+        ["expire", ref rest @ ..] => Command::Expire {
+            term: if rest.contains(&"deposed") { Term(0) } else { TERM },
+            leases: rest.chunks_exact(3).map(|it| (lease(it[0]), Index(number(it[2])))).collect(),
+        },
         ["tick"] => Command::Tick(0),
-        ["txn", ..] => {
-            let then = text["txn ".len()..].split(", ").map(|text| operation(text, index)).collect();
-            Command::Txn(Txn { compares: Vec::new(), then, otherwise: Vec::new() })
+        ["tick", count] => Command::Tick(number(count)),
+        ["set", name, value] => Command::Configure(setting(name, value)),
+        ["read-lease"] => Command::ReadLease { term: TERM, millis: 100 },
+        ["release"] => Command::ReleaseReadLease(TERM),
+        ["txn", ..] => Command::Txn(txn(&after(1), value)),
+        ["old", "txn", ..] => old(kv::Op::Txn(of_level_1(&txn(&after(2), value)).expect("level 1 has it"))),
+        ["noop"] => old(kv::Op::NoOp),
+        ["note"] => old(kv::Op::Note(MemberNote { member: NodeId(1), known: None, note: "note".into() })),
+        ["open"] => old(kv::Op::OpenSession),
+        ["close", session] => old(kv::Op::CloseSession { client: ClientId(number(session)) }),
+        ["session", session, sequence, ..] => {
+            let Command::Store(inner) = command(&after(3), value) else {
+                panic!("{text:?} is not of level 1")
+            };
+            kv::Command::tagged(ClientId(number(session)), number(sequence), inner.op).into()
         }
-        _ => match operation(text, index) {
-            Op::Put(put) if put.lease != LeaseId::NONE => Command::Put(put),
-            Op::Put(put) => kv::Command::new(kv::Op::Put(put)).into(),
-            Op::Delete(delete) => kv::Command::new(kv::Op::Del(delete)).into(),
+        _ => match (words[0], operation(&after(usize::from(["old", "new"].contains(&words[0]))), value)) {
+            ("new", Op::Put(put)) => Command::Put(put),
+            ("put", Op::Put(put)) if put.lease != LeaseId::NONE => Command::Put(put),
+            (_, Op::Put(put)) => old(kv::Op::Put(put)),
+            (_, Op::Delete(delete)) => old(kv::Op::Del(delete)),
             _ => panic!("{text:?} needs a transaction"),
         },
-    };
-    (EntryId::new(TERM, index), command)
+    }
+}
+
+/// The entry after `applied`, with this command. The value of a put names its entry.
+pub(super) fn entry(text: &str, applied: EntryId) -> (EntryId, Command) {
+    let index = applied.index.next();
+    (EntryId::new(TERM, index), command(text, &index.0.to_string()))
+}
+
+/// The entry after `applied`, with these bytes.
+pub(crate) fn entry_after(applied: EntryId, command: &[u8]) -> Entry<dkv::raft::Bytes> {
+    Entry { id: EntryId::new(TERM, applied.index.next()), payload: Payload::Command(command.into()) }
 }
 
 /// Applies a command as the member's next entry.
 pub(super) fn apply(member: &mut Member, text: &str) -> Response {
-    let (id, command) = entry(text, member.applied());
-    let entry = Entry { id, payload: Payload::Command(to_bytes(&command).into()) };
-    let response = member.apply(&entry).expect("the command is valid");
-    response.and_then(Command::reply).expect("a command has a response").0
+    let (_, command) = entry(text, member.applied());
+    let response = member.apply(&entry_after(member.applied(), &to_bytes(&command)));
+    response.expect("the command is valid").and_then(Command::reply).expect("a command has a response").0
 }

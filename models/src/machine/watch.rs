@@ -22,6 +22,7 @@ use dkv::machine::{Event, Meta};
 use stateright::{Model, Property};
 
 use super::bugs::{Injected, MachineBug, with_bug};
+use super::checks::{sizes, violation_of};
 use super::reference::{IN_MEMORY, Reference};
 use super::stores::{self, Step, Store};
 use super::subscriber::{Phase, Subscriber, Violation, require};
@@ -40,8 +41,19 @@ pub(super) struct Budget {
     pub(super) cancels: u8,
 }
 
-/// The keys of a watch in the notation of [`script`], and its first revision.
+/// The keys of a watch in the notation of [`script`], and its first revision. The keys may be followed by `no-put`,
+/// `no-delete`, `no-prev`, and `quiet` for no periodic progress.
 pub(super) type WatchRequest = (&'static str, Option<u64>);
+
+pub(super) fn create(id: WatchId, (text, start): &WatchRequest) -> Create {
+    let mut create = Create::new(script::keys(text.split(' ').next().unwrap_or_default()));
+    (create.id, create.start, create.progress_notify) =
+        (Some(id), start.map(Revision), !text.contains("quiet"));
+    let selector = &mut create.selector;
+    [selector.no_put, selector.no_delete] = ["no-put", "no-delete"].map(|flag| text.contains(flag));
+    selector.prev_kv = !text.contains("no-prev");
+    create
+}
 
 #[derive(Debug)]
 pub(super) struct Setup {
@@ -53,7 +65,7 @@ pub(super) struct Setup {
     pub(super) clients: &'static [&'static [WatchRequest]],
     /// The credit of a stream. A message costs 64 bytes, and each record in it 66.
     pub(super) credit: usize,
-    pub(super) changes_per_pass: usize,
+    pub(super) sizes: fn(&mut Sizes),
     pub(super) budget: Budget,
     pub(super) witnesses: &'static [&'static str],
 }
@@ -138,9 +150,7 @@ impl WatchModel {
             let (id, command) = script::entry(text, log.store.applied());
             log.apply(id, &command);
         }
-        let mut sizes = Sizes::PRODUCTION;
-        sizes.changes_per_pass = setup.changes_per_pass;
-        let stores = with_bug(bug, || stores::reachable(setup.prefix, setup.log, sizes));
+        let stores = with_bug(bug, || stores::reachable(setup.prefix, setup.log, sizes(setup.sizes)));
         WatchModel { setup, bug, stores, log, counters: Counters::default() }
     }
 
@@ -300,12 +310,7 @@ impl Model for WatchModel {
     fn init_states(&self) -> Vec<State> {
         let Setup { members, clients, credit, budget, .. } = *self.setup;
         let mut members = vec![Member::default(); members];
-        let subscriber = |(id, (keys, start)): (WatchId, &WatchRequest)| {
-            let mut create = Create::new(script::keys(keys));
-            (create.id, create.start) = (Some(id), start.map(Revision));
-            (create.selector.prev_kv, create.progress_notify) = (true, true);
-            Subscriber::new(create)
-        };
+        let subscriber = |(id, request): (WatchId, &WatchRequest)| Subscriber::new(create(id, request));
         let client = |(stream, watches): (StreamId, &&[WatchRequest])| {
             Arc::make_mut(&mut members[0].watchers).open(stream, credit);
             let watches = (0..).zip(*watches).map(subscriber).collect();
@@ -366,7 +371,7 @@ impl Model for WatchModel {
             _ => 2,
         });
         let mut next = state.clone();
-        next.violation = with_bug(self.bug, || self.perform(&mut next, action)).err();
+        next.violation = with_bug(self.bug, || violation_of(|| self.perform(&mut next, action)));
         Some(next)
     }
 
@@ -396,7 +401,7 @@ impl Model for WatchModel {
     fn properties(&self) -> Vec<Property<WatchModel>> {
         let mut properties = invariants! {
             ordered no_gap no_duplicates atomic resumable events_are_correct progress_follows_events
-            progress_never_goes_back ends_only_with_reason credit_is_respected everything_is_delivered
+            progress_never_goes_back ends_only_with_reason credit_is_respected everything_is_delivered no_panic
         };
         let all = vec![
             Property::sometimes("revision_with_two_events", |model: &WatchModel, state| {

@@ -50,6 +50,10 @@ impl Group {
         Group { machine: StateMachine::open(ReferenceEngine::with_sizes(sizes)), ..Group::default() }
     }
 
+    pub(super) fn engine(&self) -> &ReferenceEngine {
+        self.machine.engine()
+    }
+
     pub(super) fn revision(&self) -> Revision {
         self.machine.engine().position().revision
     }
@@ -125,9 +129,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(prefix: &[Txn], steps: &Steps) -> Cluster {
-        let mut sizes = Sizes::PRODUCTION;
-        sizes.visits_per_page = 1;
+    pub(super) fn new(prefix: &[Txn], sizes: Sizes, steps: &Steps) -> Cluster {
         let groups = [(); 3].map(|()| Group::new(sizes).into());
         let mut cluster = Cluster { groups, newest: BTreeMap::new().into() };
         let found = Change::Found { groups: DATA_GROUPS.len() as u16, members: vec![NodeId(1)] };
@@ -260,6 +262,15 @@ impl Cluster {
             return Err(Broken { property: "one_owner", detail });
         }
         Ok(())
+    }
+
+    pub(super) fn check_locks(&self) -> Result<(), Broken> {
+        match self.data_groups().find(|(_, group)| group.locks.len() > group.engine().sizes().locks_max) {
+            Some((id, _)) => {
+                Err(Broken { property: "locks_are_limited", detail: format!("{id:?} has too many locks") })
+            }
+            None => Ok(()),
+        }
     }
 
     /// A transaction commits at most once, and no abort releases a lock that its record names.

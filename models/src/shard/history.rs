@@ -1,18 +1,15 @@
 //! What the clients ask and learn, and the comparison with every serial order on one production store.
 //!
-//! ```text
-//! [if KEYS=VALUE then] OPERATION, OPERATION… [else OPERATION, OPERATION…]
-//! ```
-//!
-//! An operation is `put KEY`, `get KEYS` or `delete KEYS`. `KEYS` is one key, or `*` for all. A put writes the number of
-//! its client, counted from 1. The initial keys have the value 0.
+//! Requests are transactions in the notation of [`script`]. A put writes the number of its client, counted from 1. The
+//! initial keys have the value 0.
 
 use dkv::codec::to_bytes;
-use dkv::kv::{Compare, Delete, KeyRange, KeyValue, Members, Put, Range, Relation, Revision, Target, View};
-use dkv::machine::{Command, Level, Machine, Op, OpOutcome, Outcome, Txn, TxnOutcome, members_digest};
+use dkv::kv::{KeyRange, KeyValue, Revision, View};
+use dkv::machine::{Command, Machine, OpOutcome, Outcome, Txn, TxnOutcome};
 use dkv::raft::{EntryId, Term};
 use dkv::shard::TxnError;
 
+use crate::machine::script;
 use crate::properties::Broken;
 
 pub(super) const IN_MEMORY: &str = "the engine is in memory";
@@ -27,21 +24,7 @@ pub(super) fn record(KeyValue { key, record }: &KeyValue) -> String {
 }
 
 pub(super) fn parse(text: &str, value: usize) -> Txn {
-    let keys = |text: &str| if text == "*" { KeyRange::all() } else { KeyRange::One(text.into()) };
-    let operation = |text: &str| match text.split_once(' ') {
-        Some(("put", key)) => Op::Put(Put::new(key, value.to_string().as_str())),
-        Some(("get", range)) => Op::Range(Range::new(keys(range)), None),
-        Some(("delete", range)) => Op::Delete(Delete::new(keys(range))),
-        _ => panic!("unknown operation {text:?}"),
-    };
-    let compare = |text: &str| {
-        let (range, value) = text.strip_prefix("if ")?.split_once('=')?;
-        Some(Compare { keys: keys(range), target: Target::Value(value.into()), relation: Relation::Equal })
-    };
-    let (condition, branches) = text.split_once(" then ").unwrap_or(("", text));
-    let (then, otherwise) = branches.split_once(" else ").unwrap_or((branches, ""));
-    let [then, otherwise] = [then, otherwise].map(|ops| ops.split_terminator(", ").map(operation).collect());
-    Txn { compares: Vec::from_iter(compare(condition)), then, otherwise }
+    script::txn(text, &value.to_string())
 }
 
 /// Each group numbers its own revisions, so only keys, values and versions are compared.
@@ -51,11 +34,14 @@ pub(super) fn clear_revisions(kvs: &mut [KeyValue]) {
     }
 }
 
-/// Of the operations that [`parse`] knows, only a read returns keys.
 pub(super) fn without_revisions(mut outcome: TxnOutcome) -> TxnOutcome {
     for outcome in &mut outcome.outcomes {
-        if let OpOutcome::Range(range) = outcome {
-            clear_revisions(&mut range.kvs);
+        match outcome {
+            OpOutcome::Range(range) => clear_revisions(&mut range.kvs),
+            OpOutcome::Put(put) => clear_revisions(put.prev_kv.as_mut_slice()),
+            OpOutcome::Deleted(deleted) => clear_revisions(&mut deleted.prev_kvs),
+            OpOutcome::Txn(nested) => *nested = without_revisions(nested.clone()),
+            _ => panic!("the model lacks {outcome:?}"),
         }
     }
     outcome
@@ -112,9 +98,24 @@ impl Serial {
     }
 }
 
-fn apply(store: &mut Machine, command: &Command) -> Outcome {
+pub(super) fn apply(store: &mut Machine, command: &Command) -> Outcome {
     let id = EntryId::new(Term(1), store.applied().index.next());
     store.apply(id, &to_bytes(command).into()).expect("the command is valid").outcome
+}
+
+/// An empty store at level 2.
+pub(super) fn raised() -> Machine {
+    let mut store = Machine::default();
+    apply(&mut store, &script::command("raise", ""));
+    store
+}
+
+/// The keys of a store, without their revisions.
+pub(super) fn content(store: &Machine) -> Vec<KeyValue> {
+    let mut content: Vec<_> =
+        store.engine().range(&KeyRange::all()).collect::<Result<_, _>>().expect(IN_MEMORY);
+    clear_revisions(&mut content);
+    content
 }
 
 /// Every order of every subset of the requests.
@@ -122,9 +123,7 @@ pub(super) struct Reference(Vec<Serial>);
 
 impl Reference {
     pub(super) fn new(prefix: &[Txn], requests: &[Txn]) -> Reference {
-        let (mut store, mut reference) = (Machine::default(), Reference(Vec::new()));
-        let digest = members_digest(&Members::default());
-        apply(&mut store, &Command::Raise { level: Level::HISTORY, digest });
+        let (mut store, mut reference) = (raised(), Reference(Vec::new()));
         prefix.iter().for_each(|txn| drop(apply(&mut store, &Command::Txn(txn.clone()))));
         reference.extend(&store, Serial::default(), requests);
         reference
@@ -140,8 +139,7 @@ impl Reference {
             longer.clients |= 1 << client;
             self.extend(&store, longer, requests);
         }
-        serial.content = store.engine().range(&KeyRange::all()).collect::<Result<_, _>>().expect(IN_MEMORY);
-        clear_revisions(&mut serial.content);
+        serial.content = content(store);
         self.0.push(serial);
     }
 

@@ -9,6 +9,8 @@
 //! | `cluster` | the groups, their invariants, and the fair run |
 //! | `task` | a procedure, and the calls of its current round |
 //! | `history` | what the clients ask and learn, and the comparison with one store |
+//! | `requests` | a model without races, which has many more kinds of request |
+//! | `map`, `slots` | a model of the changes of the map; the checks of slots |
 //! | `display` | states and actions as text |
 //! | [`bugs`] | the injected bugs |
 
@@ -16,34 +18,50 @@ pub mod bugs;
 mod cluster;
 mod display;
 mod history;
+mod map;
 mod model;
+mod requests;
 mod scenarios;
+mod slots;
 mod task;
 
 use self::bugs::ShardBug;
+use self::map::MapModel;
 use self::model::ShardModel;
+use self::requests::RequestsModel;
+use self::scenarios::Bounds;
 pub use self::scenarios::{SCENARIOS, Scenario};
-use crate::checker::exhaust::watched;
+use crate::checker::exhaust::{Counters, watched};
 use crate::checker::injection::Finding;
 use crate::checker::report::Report;
 use crate::search::progress::Watch;
 
 impl Scenario {
-    /// The scenario with this name.
+    /// The scenario with this name, if it belongs to the model of races. The Explorer shows only that one.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Scenario> {
-        SCENARIOS.iter().find(|scenario| scenario.name == name)
+        SCENARIOS.iter().find(|scenario| scenario.name == name && matches!(scenario.bounds, Bounds::Races(_)))
     }
 
     pub(crate) fn model(&'static self, bug: Option<ShardBug>) -> ShardModel {
-        ShardModel::new(&self.setup, bug)
+        let Bounds::Races(setup) = &self.bounds else { panic!("{} has no races", self.name) };
+        ShardModel::new(setup, bug)
     }
 
     /// Visits every reachable state, with this bug or none. Without a bug, other counts than the pinned ones fail.
     #[must_use]
     pub fn check(&'static self, bug: Option<ShardBug>, watch: &Watch) -> Report {
-        watched(self.name, Some(self.pinned.0), None, watch, &|| self.model(bug))
-            .pinned(bug.is_none().then_some(self.pinned))
+        let (name, expected) = (self.name, Some(self.pinned.0));
+        let report = match &self.bounds {
+            Bounds::Races(_) => watched(name, expected, None, watch, &|| self.model(bug)),
+            Bounds::Requests(setup) => {
+                watched(name, expected, None, watch, &|| RequestsModel::new(setup, bug))
+            }
+            Bounds::Map(setup) => {
+                watched(name, expected, None, watch, &|| MapModel { setup, counters: Counters::default() })
+            }
+        };
+        report.pinned(bug.is_none().then_some(self.pinned))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dkv::machine::Txn;
+use dkv::machine::{Sizes, Txn};
 use dkv::replica::Failure;
 use dkv::shard::{
     Call, Change, Command, Cursor, GroupId, Map, Page, Reply, Request, Slots, TxnError, TxnId, slot_of,
@@ -14,6 +14,7 @@ use super::cluster::{Cluster, DATA_GROUPS, Steps};
 use super::history::{History, Reference, Status, answered, parse};
 use super::task::{Progress, Role, Stepped, Task};
 use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::machine::sizes;
 use crate::properties::Broken;
 use crate::support::cache::Remembered;
 use crate::support::guard::guarded;
@@ -47,6 +48,7 @@ pub(super) struct Setup {
     pub(super) moves: &'static [(&'static [&'static str], GroupId)],
     /// Whether a data group may restart from its snapshot at any time.
     pub(super) has_restarts: bool,
+    pub(super) sizes: fn(&mut Sizes),
     pub(super) budget: Budget,
     pub(super) witnesses: &'static [&'static str],
 }
@@ -344,6 +346,7 @@ impl ShardModel {
         let check = || {
             cluster.check_owners()?;
             cluster.check_decisions()?;
+            cluster.check_locks()?;
             let settled = self.fair_runs.of(cluster, || cluster.clone().settled(&self.steps));
             settled.check_owners()?;
             self.reference.check(history, &settled.content())?;
@@ -373,7 +376,9 @@ impl Model for ShardModel {
     fn init_states(&self) -> Vec<State> {
         let requests = self.setup.requests().into_iter().enumerate();
         let mut state = State {
-            cluster: with_bug(self.bug, || Cluster::new(&self.setup.prefix(), &self.steps)),
+            cluster: with_bug(self.bug, || {
+                Cluster::new(&self.setup.prefix(), sizes(self.setup.sizes), &self.steps)
+            }),
             tasks: requests.map(|(client, txn)| Task::coordinator(client, txn).into()).collect(),
             strays: Vec::new(),
             history: vec![Status::Unsent; self.setup.requests.len()].into(),
@@ -472,7 +477,7 @@ impl Model for ShardModel {
         ];
         let invariants = invariants! {
             strictly_serializable all_or_nothing no_acknowledged_write_lost errors_have_no_effect one_decision
-            one_owner revisions_grow fair_run_ends_clean no_panic
+            one_owner revisions_grow fair_run_ends_clean locks_are_limited no_panic
         };
         invariants.into_iter().chain(witnesses(all, self.setup.witnesses)).collect()
     }

@@ -4,6 +4,14 @@
 use dkv::shard::GroupId;
 
 use super::model::{Budget, Setup};
+use super::{map, requests};
+
+#[derive(Debug)]
+pub(super) enum Bounds {
+    Races(Setup),
+    Requests(requests::Setup),
+    Map(map::Setup),
+}
 
 /// The model with its bounds.
 #[derive(Debug)]
@@ -14,7 +22,7 @@ pub struct Scenario {
     pub is_deep: bool,
     /// The distinct states and the transitions.
     pub pinned: (usize, usize),
-    pub(super) setup: Setup,
+    pub(super) bounds: Bounds,
 }
 
 const NOTHING: Budget =
@@ -26,6 +34,7 @@ const COMMIT_FAULTS: Setup = Setup {
     requests: &["put a, put x"],
     moves: &[],
     has_restarts: false,
+    sizes: |sizes| sizes.visits_per_page = 1,
     budget: Budget { retries: 1, faults: 2, recoveries: 1, ..NOTHING },
     witnesses: &[
         "everything_completes",
@@ -81,6 +90,7 @@ const MOVE_WRITES: Setup = Setup {
     requests: &["put a", "delete b", "get a"],
     moves: &[(&["a", "b"], GroupId(2))],
     has_restarts: false,
+    sizes: |sizes| sizes.visits_per_page = 1,
     budget: Budget { retries: 2, faults: 1, ..NOTHING },
     witnesses: &["everything_completes", "map_is_stale", "request_meets_move", "last_page_has_changes"],
 };
@@ -141,12 +151,116 @@ const MOVE_READ: Setup = Setup {
 /// Two transactions and a plain put.
 const THREE_CLIENTS: &[&str] = &["if a=0 then put x", "if x=0 then put a", "put a"];
 
+/// The second pass of a read meets more changes than it reads.
+const LONG_CONFIRM: Setup = Setup {
+    requests: &["put b, put a, put x", "get a, get x"],
+    sizes: |sizes| sizes.changes_per_query = 1,
+    budget: Budget { retries: 1, ..NOTHING },
+    witnesses: &["everything_completes", "conflict"],
+    ..COMMIT_FAULTS
+};
+
+/// The changes between the two passes of a read are compacted and gone.
+const COMPACTED_CONFIRM: Setup = Setup {
+    requests: &["put a, put x", "put b", "get a, get x"],
+    has_restarts: true,
+    sizes: |_| {},
+    budget: Budget { compactions: 1, ..NOTHING },
+    ..LONG_CONFIRM
+};
+
+/// A key moves away, changes, and moves back between the two passes of a read.
+const MOVED_CONFIRM: Setup = Setup {
+    requests: &["put a, put x", "get a, get x"],
+    moves: MOVE_BACK.moves,
+    sizes: |_| {},
+    budget: NOTHING,
+    ..LONG_CONFIRM
+};
+
+/// Two transactions have no conflict, and a group has room for one lock.
+const FULL_LOCKS: Setup =
+    Setup { requests: &["put a, get x", "put b, get x"], sizes: |sizes| sizes.locks_max = 1, ..LONG_CONFIRM };
+
+/// The conflicts are hidden in a nested compare, and in a range that follows another key.
+const NESTED_SKEW: Setup = Setup {
+    requests: &["put c, (if x=0 then delete a..b)", "if b=9 then get b else (if a=0 then put x)"],
+    ..LONG_CONFIRM
+};
+
+/// Two transactions write the same keys without reading them.
+const BLIND_WRITES: Setup = Setup { requests: &["put x, put a", "put a, delete x.."], ..LONG_CONFIRM };
+
+/// Many kinds of transaction meet each step of a move. The key `{a}1` has the slot of `a`, and `{x}1` that of `x`.
+const ALL_REQUESTS: requests::Setup = requests::Setup {
+    prefix: &["put a, put b, put x", "put {a}1, put {x}1, put x"],
+    writes: &[],
+    moves: &[(&["a"], GroupId(2))],
+    compactions: 0,
+    probes: &[
+        "get [a|*|a..c|b..|{a}..{a~|{a}..{y|c..a][| limit 1| count]",
+        "get * [keys|limit 2|limit 5|at 2]",
+        "delete [a|*|a..x|{a}..{a~|{a}..{y] prev",
+        "put [a|c] [prev|same-value|lease 1][|, put x prev]",
+        "if [* version>0|a..y version=1|a..y version=2|c..d version=0|c..d=0|a..c version=1|a version=0 and x version=2] then put b, get x else delete x",
+        "if [* version=1|x version=2] then get a else get x, get b",
+        "get x, (if x version=1 then put c same-lease else (if a version=1 then put y prev, get *), put b), put a",
+        "if a version=0 then (if x version=2 then put c same-value else put b) else (if x version=2 then put x)",
+        "[delete a..|get x else delete a..], put x same-value",
+        "[put a, put x, put a|put x, delete x..z, put a]",
+    ],
+    sizes: |sizes| sizes.visits_per_page = 2,
+    witnesses: &["everything_completes"],
+};
+
+/// Pages have several keys, and end by their bytes. The source compacts.
+const FULL_PAGES: requests::Setup = requests::Setup {
+    prefix: &["put a, put {a}1, put b"],
+    writes: &["put {a}2, put a, delete {a}1", "put {a}1, put b"],
+    compactions: 1,
+    probes: &["get *", "delete a.. prev"],
+    sizes: |sizes| (sizes.page_bytes, sizes.changes_per_query) = (1, 1),
+    witnesses: &["everything_completes", "page_ends_within_a_revision", "copy_starts_again"],
+    ..ALL_REQUESTS
+};
+
+/// Two slots leave one after another, and one returns. The past of each is read at every revision.
+const PAST: requests::Setup = requests::Setup {
+    prefix: &["put a, put {a}1, put b, put x"],
+    writes: &["put a, delete {a}1", "put b, put a"],
+    moves: &[(&["a"], GroupId(2)), (&["b"], GroupId(2)), (&["a"], GroupId(1))],
+    probes: &["get *"],
+    sizes: |sizes| sizes.event_bytes = 1,
+    witnesses: &["everything_completes", "page_has_two_keys"],
+    ..ALL_REQUESTS
+};
+
+const MAP_SLOTS: map::Setup = map::Setup {
+    groups: 2,
+    members: 3,
+    changes_replicas: false,
+    length: 12,
+    witnesses: &["group_is_removed", "moves_are_queued"],
+};
+
+const MAP_REPLICAS: map::Setup = map::Setup {
+    groups: 3,
+    members: 4,
+    changes_replicas: true,
+    length: 4,
+    witnesses: &["two_replicas_leave"],
+};
+
+const fn alone(name: &'static str, pinned: (usize, usize), bounds: Bounds) -> Scenario {
+    Scenario { name, is_deep: false, pinned, bounds }
+}
+
 const fn quick(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
-    Scenario { name, is_deep: false, pinned, setup }
+    Scenario { name, is_deep: false, pinned, bounds: Bounds::Races(setup) }
 }
 
 const fn deep(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
-    Scenario { name, is_deep: true, pinned, setup }
+    Scenario { name, is_deep: true, pinned, bounds: Bounds::Races(setup) }
 }
 
 /// All scenarios.
@@ -170,6 +284,17 @@ pub static SCENARIOS: &[Scenario] = &[
         (287_088, 682_865),
         Setup { requests: THREE_CLIENTS, budget: Budget { retries: 1, ..NOTHING }, ..MOVE_READ },
     ),
+    quick("long-confirm", (174, 291), LONG_CONFIRM),
+    quick("compacted-confirm", (7_459, 30_710), COMPACTED_CONFIRM),
+    quick("moved-confirm", (44_993, 115_751), MOVED_CONFIRM),
+    quick("full-locks", (264, 370), FULL_LOCKS),
+    quick("nested-skew", (320, 471), NESTED_SKEW),
+    quick("blind-writes", (264, 370), BLIND_WRITES),
+    alone("all-requests", (15, 14), Bounds::Requests(ALL_REQUESTS)),
+    alone("full-pages", (2_410, 3_034), Bounds::Requests(FULL_PAGES)),
+    alone("past-reads", (766, 831), Bounds::Requests(PAST)),
+    alone("map-slots", (1_250, 1_275), Bounds::Map(MAP_SLOTS)),
+    alone("map-replicas", (1_317, 1_837), Bounds::Map(MAP_REPLICAS)),
     deep(
         "commit-faults-deep",
         (1_079_902, 4_903_920),

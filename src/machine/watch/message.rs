@@ -116,7 +116,7 @@ pub enum Body {
 }
 
 /// A fed watcher's request for its next events.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Fetch {
     /// The stream.
     pub stream: StreamId,

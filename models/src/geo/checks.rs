@@ -1,0 +1,75 @@
+//! The checks of the model that the simulation does not share: those of a batch, and those that compare two regions.
+
+use dkv::geo::{Batch, Command, Refusal, Reply, State};
+use dkv::machine::Tables;
+use dkv::sim::isolation::Anomaly;
+use dkv::sim::links::{Region, Writes};
+
+use super::bugs::Injected;
+use super::scenarios::Script;
+use crate::machine::ensure;
+
+/// No scenario has a feed this long, unless its merges never end.
+const SEQUENCE_MAX: u64 = 250;
+
+/// Checks a batch that `target` is about to merge.
+pub(super) fn check_batch(script: &Script, target: &Region, batch: &Batch) -> Result<(), Anomaly> {
+    let (sizes, changes) = (target.machine().engine().sizes(), &batch.changes);
+    let bytes: usize =
+        changes.iter().map(|it| it.key.len() + it.version.value.as_ref().map_or(0, |it| it.len())).sum();
+    let fits = changes.len() <= sizes.keys_per_step && (changes.len() <= 1 || bytes <= sizes.batch_bytes);
+    ensure!(work_is_bounded, fits, "a batch has {} keys and {bytes} bytes", changes.len());
+    ensure!(work_makes_progress, batch.next.sequence <= SEQUENCE_MAX, "a feed grows without end");
+    if script.regions > 2 || !script.is_strict {
+        return Ok(());
+    }
+    let own = changes
+        .iter()
+        .find(|it| it.version.stamp.origin == batch.pull.target_origin && it.version.value.is_some());
+    ensure!(no_echo, own.is_none() || batch.copied_from.is_some(), "{own:?} returns to its writer");
+    if !changes.is_empty()
+        && target.state().pull(batch.pull.source, &batch.pull.prefix).as_ref() == Some(&batch.pull)
+    {
+        let (mut outside, mut ahead) = (batch.clone(), batch.clone());
+        outside.changes[changes.len() - 1].key = "outside".into();
+        ahead.changes[0].version.stamp.time = batch.clock + 1;
+        for malformed in [outside, ahead].map(Command::Merge) {
+            let reply = target.clone().execute::<Injected>(&malformed, &mut Writes::new())?;
+            let is_refused = reply == Some(Reply::Refused(Refusal::Malformed));
+            ensure!(malformed_batches_are_refused, is_refused, "{malformed:?} gets {reply:?}");
+        }
+    }
+    Ok(())
+}
+
+/// A batch acknowledges only what its source has merged of the target's present feed.
+pub(super) fn check_source(source: &Region, Batch { pull, acknowledged, .. }: &Batch) -> Result<(), Anomaly> {
+    let merged = merged(&source.state(), &pull.prefix, pull.target, pull.target_origin);
+    ensure!(
+        acknowledgements_are_true,
+        *acknowledged <= merged,
+        "{acknowledged} is sent, and {merged} is merged"
+    );
+    Ok(())
+}
+
+/// How far a region has merged the feed that this origin of this cluster writes.
+fn merged(state: &State, prefix: &[u8], cluster: u64, origin: u64) -> u64 {
+    let cursor = state.space(prefix).and_then(|space| space.link(cluster)).map(|link| &link.cursor);
+    cursor.filter(|it| it.origin == origin && it.copying.is_none()).map_or(0, |it| it.sequence)
+}
+
+/// While no link ends, a region never believes that another has merged more of its feed than that one has.
+pub(super) fn check_acknowledgements(region: &Region, other: &Region) -> Result<(), Anomaly> {
+    let (own, other) = (region.state(), other.state());
+    for space in &own.spaces {
+        let merged = merged(&other, &space.prefix, own.id, space.origin);
+        let believed = space.link(other.id).map_or(0, |link| link.acknowledged);
+        ensure!(
+            acknowledgements_are_true,
+            believed <= merged,
+            "{believed} is acknowledged, and {merged} is merged"
+        );
+    }
+    Ok(())
+}

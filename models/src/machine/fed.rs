@@ -1,0 +1,343 @@
+//! The model of fed watchers, as a member of a sharded cluster has them.
+//!
+//! One client has one stream. A data group applies a log, and answers each fetch with the production query for changes.
+//! The page may come from any state since the fetch began, or in some scenarios from an earlier one.
+//!
+//! Liveness is checked as safety. From each state at the end of the log without messages in flight, a fair run must
+//! deliver every event and every report of progress.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use dkv::kv::{Revision, View};
+use dkv::machine::watch::{Body, Create, Fetch, Message, Page, WatchId, Watchers};
+use dkv::machine::{AuthError, Meta, ReferenceEngine, Sizes, Tables};
+use dkv::shard::{self, Query, Reply, SLOTS, Slots, slot_of_range};
+use stateright::{Model, Property};
+
+use super::bugs::{Injected, MachineBug, with_bug};
+use super::checks::{invariants, shown, sizes, violation_of};
+use super::reference::{IN_MEMORY, Reference};
+use super::script::{self, Member};
+use super::subscriber::{Phase, Subscriber, Violation, require};
+use super::watch::{WatchRequest, create};
+use crate::checker::exhaust::{Counters, Explored, witnesses};
+
+/// A fair run needs fewer rounds than this.
+const FAIR_ROUNDS: usize = 12;
+
+/// How often each of these may happen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Budget {
+    /// A page brings nothing new.
+    pub(super) idle_pages: u8,
+    pub(super) progress_requests: u8,
+    /// The client cancels a watch, and uses its id again.
+    pub(super) cancels: u8,
+    pub(super) denials: u8,
+}
+
+#[derive(Debug)]
+pub(super) struct Setup {
+    /// The commands that the group has applied at the start, and those that follow.
+    pub(super) prefix: &'static [&'static str],
+    pub(super) log: &'static [&'static str],
+    /// The client has asked for these at the start.
+    pub(super) watches: &'static [WatchRequest],
+    pub(super) credit: usize,
+    /// Whether a replica that lags may answer.
+    pub(super) has_lag: bool,
+    pub(super) sizes: fn(&mut Sizes),
+    pub(super) budget: Budget,
+    pub(super) witnesses: &'static [&'static str],
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct State {
+    /// How many entries of the log the group has applied.
+    applied: usize,
+    watchers: Watchers<Injected>,
+    /// The fetches under way, each with the oldest state that may answer it.
+    fetches: Vec<(Fetch, usize)>,
+    in_flight: VecDeque<Message>,
+    watches: Vec<Subscriber>,
+    /// For each watch, the least revision of a report of progress that it is owed.
+    owed: Vec<Option<Revision>>,
+    budget: Budget,
+    shown: Option<&'static str>,
+    violation: Option<Violation>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Action {
+    Apply,
+    /// The fetch at this position gets a page from the state after so many entries.
+    Answer {
+        fetch: usize,
+        applied: usize,
+    },
+    Deny {
+        fetch: usize,
+        error: AuthError,
+    },
+    Receive,
+    RequestProgress,
+    Cancel(usize),
+}
+
+pub(super) struct FedModel {
+    setup: &'static Setup,
+    bug: Option<MachineBug>,
+    /// The group after the prefix, and after each entry of the log.
+    stores: Vec<ReferenceEngine>,
+    /// The reference after the whole log.
+    log: Reference,
+    counters: Counters,
+}
+
+impl FedModel {
+    pub(super) fn new(setup: &'static Setup, bug: Option<MachineBug>) -> FedModel {
+        let (mut group, mut log) =
+            (Member::open(ReferenceEngine::with_sizes(sizes(setup.sizes))), Reference::new());
+        let found = shard::Command::Found(Slots::range(0..SLOTS)).to_entry();
+        group.apply(&script::entry_after(group.applied(), &found)).expect(IN_MEMORY);
+        let mut stores = Vec::new();
+        for (at, text) in ["raise"].iter().chain(setup.prefix).chain(setup.log).enumerate() {
+            let (id, command) = script::entry(text, log.store.applied());
+            log.apply(id, &command);
+            if at > 0 {
+                script::apply(&mut group, text);
+            }
+            stores.extend((at >= setup.prefix.len()).then(|| group.engine().clone()));
+        }
+        FedModel { setup, bug, stores, log, counters: Counters::default() }
+    }
+
+    fn latest(&self, state: &State) -> Revision {
+        self.stores[state.applied].position().revision
+    }
+
+    fn page(&self, Fetch { selector, from, .. }: &Fetch, applied: usize) -> Result<Page, Violation> {
+        let (view, keys) = (&self.stores[applied], selector.keys.clone());
+        let query =
+            Query::Changes { slot: slot_of_range(&keys), keys, from: Some(*from), prev_kv: selector.prev_kv };
+        match shard::answer::<shard::Shipped>(view, &query).expect(IN_MEMORY) {
+            Reply::Events { events, next } => {
+                let compacted = Meta::of(view).expect(IN_MEMORY).compacted;
+                let may_have_previous = |revision| selector.prev_kv && Some(revision) > compacted;
+                let kept = events.iter().find(|it| it.previous.is_some() && !may_have_previous(it.revision));
+                require!(events_are_correct, kept.is_none(), "{kept:?} has a previous record");
+                Ok(Page::Events { events, next })
+            }
+            Reply::Compacted(first) => Ok(Page::Compacted(first)),
+            reply => panic!("a group answers a fetch with {reply:?}"),
+        }
+    }
+
+    fn create(&self, state: &mut State, watch: usize, out: &mut Vec<Message>) {
+        let (request, latest) = (create(watch as WatchId, &self.setup.watches[watch]), self.latest(state));
+        (state.watches[watch], state.owed[watch]) = (Subscriber::new(request), None);
+        state.watchers.create_fed(0, state.watches[watch].request(latest), Ok(latest), out);
+    }
+
+    fn receive(&self, state: &mut State, out: &mut Vec<Message>) -> Result<(), Violation> {
+        let message = state.in_flight.pop_front().expect("a message is in flight");
+        let (watch, revision) =
+            (message.watch.expect("each fed watcher reports by itself") as usize, message.revision);
+        state.watchers.add_credit(0, message.cost);
+        let subscriber = &mut state.watches[watch];
+        if let Body::Denied(_) = message.body {
+            let is_resumable = subscriber.phase == Phase::Active && revision.next() >= subscriber.next;
+            require!(resumable, is_resumable, "{subscriber:?} is denied at {revision:?}");
+            subscriber.check_complete(&self.log, revision)?;
+            subscriber.phase = Phase::Ended;
+            return Ok(());
+        }
+        subscriber.receive(&message, &self.log, &Meta::of(&self.stores[state.applied]).expect(IN_MEMORY))?;
+        match message.body {
+            Body::Progress if Some(revision) >= state.owed[watch] => {
+                state.shown = state.owed[watch].take().map(|_| "progress_answered");
+            }
+            Body::Compacted(_) => state.shown = Some("ends_as_compacted"),
+            Body::Cancelled => {
+                state.shown =
+                    state.fetches.iter().any(|(it, _)| it.watch as usize == watch).then_some("id_is_reused");
+                self.create(state, watch, out);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn perform(&self, state: &mut State, action: Action) -> Result<(), Violation> {
+        let mut out = Vec::new();
+        match action {
+            Action::Apply => state.applied += 1,
+            Action::Answer { fetch, applied } => {
+                let (fetch, _) = state.fetches.remove(fetch);
+                let page = self.page(&fetch, applied)?;
+                let has_events = matches!(&page, Page::Events { events, .. } if !events.is_empty());
+                state.watchers.feed(fetch, page, Duration::ZERO, &mut out);
+                state.shown =
+                    (has_events && out.is_empty() && !state.in_flight.is_empty()).then_some("starved");
+            }
+            Action::Deny { fetch, error } => {
+                state.budget.denials -= 1;
+                let (running, (fetch, _)) = (state.watchers.count(), state.fetches.remove(fetch));
+                state.watchers.feed(fetch, Page::Denied(error), Duration::ZERO, &mut out);
+                let expected = if error == AuthError::PermissionDenied { 1 } else { running };
+                let ended = out.iter().filter(|message| message.body == Body::Denied(error)).count();
+                let is_right = ended == expected && state.watchers.count() == running - ended;
+                require!(ends_only_with_reason, is_right, "{error:?} ends {ended} of {running} watchers");
+                state.shown = (ended > 1).then_some("token_ends_all");
+            }
+            Action::Receive => self.receive(state, &mut out)?,
+            Action::RequestProgress => {
+                state.budget.progress_requests -= 1;
+                state.owed = vec![Some(self.latest(state)); state.owed.len()];
+                state.watchers.request_progress(0, &self.stores[0]);
+            }
+            Action::Cancel(watch) => {
+                state.budget.cancels -= 1;
+                state.watches[watch].cancel();
+                state.watchers.cancel(0, watch as WatchId, &self.stores[0], &mut out);
+            }
+        }
+        self.send(state, out)
+    }
+
+    /// Puts the messages in flight, and starts the fetches that are due.
+    fn send(&self, state: &mut State, out: Vec<Message>) -> Result<(), Violation> {
+        let oldest = if self.setup.has_lag { 0 } else { state.applied };
+        state.in_flight.extend(out);
+        state.fetches.extend(std::iter::from_fn(|| state.watchers.next_fetch()).map(|fetch| (fetch, oldest)));
+        state.fetches.sort_by_key(|(fetch, _)| fetch.watch);
+        let (mut used, mut beyond) = (0, 0);
+        for message in &state.in_flight {
+            beyond += usize::from(
+                used >= self.setup.credit && matches!(message.body, Body::Events { .. } | Body::Progress),
+            );
+            used += message.cost;
+        }
+        require!(
+            credit_is_respected,
+            beyond <= self.stores[0].sizes().turns_max,
+            "{beyond} messages exceed the credit"
+        );
+        Ok(())
+    }
+
+    /// Answers every fetch and takes every message, for a number of rounds.
+    fn run_fairly(&self, state: &mut State) -> Result<(), Violation> {
+        for _ in 0..FAIR_ROUNDS {
+            while !state.in_flight.is_empty() {
+                self.perform(state, Action::Receive)?;
+            }
+            for fetch in (0..state.fetches.len()).rev() {
+                self.perform(state, Action::Answer { fetch, applied: state.applied })?;
+            }
+        }
+        for (watch, owed) in state.watches.iter().zip(&state.owed) {
+            watch.check_complete(&self.log, self.latest(state))?;
+            require!(
+                everything_is_delivered,
+                owed.is_none() || watch.phase != Phase::Active,
+                "progress is not reported"
+            );
+        }
+        Ok(())
+    }
+
+    /// The second fair run follows two periods without events.
+    fn check_liveness(&self, mut state: State) -> Result<(), Violation> {
+        self.run_fairly(&mut state)?;
+        (0..2).for_each(|_| state.watchers.notify_progress(&mut Vec::new()));
+        for (owed, (request, _)) in state.owed.iter_mut().zip(self.setup.watches) {
+            *owed = (!request.contains("quiet")).then(|| self.log.revision());
+        }
+        self.run_fairly(&mut state)
+    }
+}
+
+impl Model for FedModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        let (count, mut out) = (self.setup.watches.len(), Vec::new());
+        let mut state = State {
+            applied: 0,
+            watchers: Watchers::default(),
+            fetches: Vec::new(),
+            in_flight: VecDeque::new(),
+            watches: vec![Subscriber::new(Create::new(script::keys("*"))); count],
+            owed: vec![None; count],
+            budget: self.setup.budget,
+            shown: None,
+            violation: None,
+        };
+        state.violation = violation_of(|| {
+            state.watchers.open_fed_with_sizes(0, self.setup.credit, self.stores[0].sizes());
+            (0..count).for_each(|watch| self.create(&mut state, watch, &mut out));
+            self.send(&mut state, out)?;
+            (0..count).try_for_each(|_| self.perform(&mut state, Action::Receive))
+        });
+        vec![state]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if !self.counters.expand() || state.violation.is_some() {
+            return;
+        }
+        let Budget { progress_requests, cancels, denials, .. } = state.budget;
+        actions.extend((state.applied < self.setup.log.len()).then_some(Action::Apply));
+        for (fetch, (_, oldest)) in state.fetches.iter().enumerate() {
+            actions.extend((*oldest..=state.applied).map(|applied| Action::Answer { fetch, applied }));
+            let errors = [AuthError::PermissionDenied, AuthError::InvalidToken, AuthError::NoUserName];
+            actions.extend(
+                errors.into_iter().filter(|_| denials > 0).map(|error| Action::Deny { fetch, error }),
+            );
+        }
+        actions.extend((!state.in_flight.is_empty()).then_some(Action::Receive));
+        actions.extend((progress_requests > 0).then_some(Action::RequestProgress));
+        actions.extend((0..state.watches.len()).filter(|_| cancels > 0).map(Action::Cancel));
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let mut next = State { shown: None, ..state.clone() };
+        if let Action::Answer { fetch, applied } = action
+            && self.stores[applied].position().revision < state.fetches[fetch].0.from
+        {
+            next.budget.idle_pages = state.budget.idle_pages.checked_sub(1)?;
+        }
+        let step = || {
+            self.perform(&mut next, action)?;
+            let is_at_rest = next.applied == self.setup.log.len() && next.in_flight.is_empty();
+            if is_at_rest { self.check_liveness(next.clone()) } else { Ok(()) }
+        };
+        next.violation = with_bug(self.bug, || violation_of(step));
+        self.counters.count(usize::from(matches!(action, Action::Answer { .. } | Action::Deny { .. })));
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<FedModel>> {
+        let invariants = invariants! {
+            ordered no_gap no_duplicates atomic resumable events_are_correct progress_follows_events
+            progress_never_goes_back ends_only_with_reason credit_is_respected everything_is_delivered no_panic
+        };
+        let all = shown!(starved progress_answered ends_as_compacted id_is_reused token_ends_all);
+        invariants.into_iter().chain(witnesses(all, self.setup.witnesses)).collect()
+    }
+}
+
+impl Explored for FedModel {
+    const KINDS: &'static [&'static str] = &["other", "page"];
+
+    fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    fn wrong(&self, state: &State) -> Option<String> {
+        state.violation.as_ref().map(|(_, detail)| detail.clone())
+    }
+}

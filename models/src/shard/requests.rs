@@ -1,0 +1,452 @@
+//! The model of requests that run alone. It has no faults and no races, and so can afford many kinds of request.
+//!
+//! A mover sends one call at a time. Between its calls a client writes, and the groups compact and restart. Each state
+//! then meets every probe: a transaction must do what it does on one store, and a read of the past must be true or refused.
+
+use std::collections::BTreeMap;
+
+use dkv::kv::{Key, KeyRange, KeyValue, Record, Revision, View};
+use dkv::machine::{self, Machine, Meta, Op, OpOutcome, Outcome, Refusal, Sizes, Txn, for_each_op};
+use dkv::shard::{
+    self, Change, Command, Coordinator, GroupId, Next, Pause, Procedure, Query, Reply, Request, Scope, Slots,
+    TxnError, slot_of, slot_of_range,
+};
+use dkv::sim::isolation::Anomaly;
+use stateright::{Model, Property};
+
+use super::bugs::{Injected, ShardBug, with_bug};
+use super::cluster::{Cluster, DATA_GROUPS, Steps};
+use super::history::{IN_MEMORY, apply, content, parse, raised, without_revisions};
+use super::task::{Progress, Task};
+use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::machine::{Violation, checked, ensure, invariants, script, sizes};
+use crate::support::cache::Remembered;
+
+/// Values are long enough to end a step of a purge.
+const VALUE: usize = 1_000_000_000;
+
+#[derive(Debug)]
+pub(super) struct Setup {
+    pub(super) prefix: &'static [&'static str],
+    /// The client sends these one after another.
+    pub(super) writes: &'static [&'static str],
+    /// The keys whose slots move, and the target.
+    pub(super) moves: &'static [(&'static [&'static str], GroupId)],
+    /// How often a group may compact, and restart from its snapshot.
+    pub(super) compactions: u8,
+    pub(super) probes: &'static [&'static str],
+    pub(super) sizes: fn(&mut Sizes),
+    pub(super) witnesses: &'static [&'static str],
+}
+
+/// The slots that a group has served at a revision, and their keys.
+type Moment = (Slots, Vec<KeyValue>);
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct State {
+    cluster: Cluster,
+    /// One store that has had the same writes.
+    reference: Machine,
+    mover: Option<Task>,
+    past: BTreeMap<(GroupId, Revision), Moment>,
+    /// How many writes, moves and compactions have begun.
+    begun: [usize; 3],
+    violation: Option<Violation>,
+}
+
+impl std::fmt::Debug for State {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?}", self.cluster.content())
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Action {
+    Write(&'static str),
+    BeginMove(&'static [&'static str], GroupId),
+    MoverCalls,
+    CompactAndRestart(GroupId),
+}
+
+impl State {
+    fn moment(&self, group: GroupId, revision: Revision) -> &Moment {
+        let found = self.past.range((group, Revision(0))..=(group, revision)).next_back();
+        found.expect("the past starts at revision 0").1
+    }
+
+    /// Whether a group has served these slots at each revision from this one on.
+    fn has_served(&self, group: GroupId, slots: &Slots, from: Revision) -> bool {
+        let mut revisions = (from.0.min(self.cluster.group(group).revision().0)
+            ..=self.cluster.group(group).revision().0)
+            .map(Revision);
+        revisions.all(|revision| slots.without(&self.moment(group, revision).0).is_empty())
+    }
+
+    fn observe(&mut self) {
+        for (id, group) in self.cluster.data_groups() {
+            let moment =
+                (group.served.clone(), group.keys.iter().filter(|kv| group.serves(kv)).cloned().collect());
+            self.past.insert((id, group.revision()), moment);
+        }
+    }
+
+    /// Whether the map names a group for a slot that the group does not serve.
+    fn is_switching(&self) -> bool {
+        self.cluster
+            .data_groups()
+            .any(|(id, group)| !self.cluster.map().groups[&id].slots.without(&group.served).is_empty())
+    }
+}
+
+pub(super) struct RequestsModel {
+    setup: &'static Setup,
+    bug: Option<ShardBug>,
+    counters: Counters,
+    probes: Vec<(String, Txn)>,
+    /// Any scope. Its type has no constructor.
+    scope: Scope,
+    steps: Steps,
+    audits: Remembered<Result<(), Anomaly>>,
+}
+
+impl RequestsModel {
+    pub(super) fn new(setup: &'static Setup, bug: Option<ShardBug>) -> RequestsModel {
+        let probes = script::expand(setup.probes)
+            .into_iter()
+            .map(|text| (text.clone(), parse(&text, VALUE + 9)))
+            .collect();
+        let scope = dkv::codec::from_bytes(&[0; 12]).expect("these bytes are an empty scope");
+        let (counters, steps, audits) = (Counters::default(), Steps::new(), Remembered::everything());
+        RequestsModel { setup, bug, counters, probes, scope, steps, audits }
+    }
+
+    /// Runs a request until it ends or pauses.
+    fn run(
+        &self,
+        cluster: &mut Cluster,
+        mut coordinator: Coordinator<Injected>,
+    ) -> Result<machine::TxnOutcome, TxnError> {
+        let mut replies = Vec::new();
+        loop {
+            let step = coordinator.step(cluster.map(), std::mem::take(&mut replies));
+            let mut send = |call: shard::Call| Reply::clone(&cluster.call(&call.into(), &self.steps));
+            step.background.into_iter().for_each(|call| drop(send(call)));
+            match step.next {
+                Next::Round(calls) => replies.extend(calls.into_iter().map(send)),
+                Next::Done(result) => return result.map(|answer| answer.outcome),
+                Next::Pause(Pause::Moved) => return Err(TxnError::Moving),
+                _ => return coordinator.give_up().map(|answer| answer.outcome),
+            }
+        }
+    }
+
+    /// Runs a transaction on the groups and on the reference. Returns whether a move let it run.
+    fn execute(&self, state: &mut State, text: &str, txn: &Txn) -> Result<bool, Anomaly> {
+        let is_switching = state.is_switching();
+        let before = state.cluster.content();
+        let found = self.run(&mut state.cluster, Coordinator::new(txn.clone(), 1)).map(without_revisions);
+        ensure!(
+            fair_run_ends_clean,
+            state.cluster.open_transactions().next().is_none(),
+            "`{text}` leaves a lock"
+        );
+        if found == Err(TxnError::Moving) && is_switching {
+            ensure!(
+                errors_have_no_effect,
+                state.cluster.content() == before,
+                "`{text}` has failed, and has an effect"
+            );
+            return Ok(false);
+        }
+        let expected = match text {
+            _ if text.contains("lease 1") => Err(TxnError::HasLease),
+            _ if text.contains(" at ") => Err(TxnError::NeedsGroup),
+            _ => match apply(&mut state.reference, &machine::Command::Txn(txn.clone())) {
+                Outcome::Txn(outcome) => Ok(without_revisions(outcome)),
+                Outcome::Refused(refusal) => Err(TxnError::Refused(refusal)),
+                outcome => panic!("a transaction has the outcome {outcome:?}"),
+            },
+        };
+        ensure!(answers_match, found == expected, "`{text}` gets {found:?}, not {expected:?}");
+        let (found, expected) = (state.cluster.content(), content(&state.reference));
+        ensure!(
+            all_or_nothing,
+            is_switching || found == expected,
+            "`{text}` leaves {found:?}, not {expected:?}"
+        );
+        Ok(true)
+    }
+
+    /// A read that is pinned to a group gives the keys of that revision. It may be refused only for a reason.
+    fn check_past(&self, state: &State, id: GroupId, keys: &str, revision: Revision) -> Result<(), Anomaly> {
+        let (group, map, range) = (state.cluster.group(id), state.cluster.map(), script::keys(keys));
+        let slots = slot_of_range(&range).map_or(map.groups[&id].slots.clone(), Slots::one);
+        let coordinator =
+            Coordinator::new(parse(&format!("get {keys} at {}", revision.0), 0), 1).pinned(Some(id));
+        let found = self.run(&mut state.cluster.clone(), coordinator);
+        let is_compacted = Some(revision) < Meta::of(group.engine()).expect(IN_MEMORY).compacted;
+        let is_kept = !is_compacted && state.has_served(id, &slots, revision);
+        let is_right = match &found {
+            Ok(outcome) => {
+                let is_wanted = |kv: &&KeyValue| range.contains(&kv.key) && slots.contains(slot_of(&kv.key));
+                let expected = Vec::from_iter(state.moment(id, revision).1.iter().filter(is_wanted).cloned());
+                let is_true = matches!(&outcome.outcomes[..], [OpOutcome::Range(it)] if it.kvs == expected && it.count == expected.len() as u64);
+                is_true && is_kept && revision <= group.revision()
+            }
+            Err(TxnError::Refused(Refusal::FutureRevision)) => revision > group.revision(),
+            Err(TxnError::Refused(Refusal::Compacted)) => !is_kept,
+            Err(TxnError::OtherGroup(other)) => *other != id && map.groups[other].slots.intersects(&slots),
+            Err(TxnError::Moving) => map.is_busy(),
+            Err(_) => false,
+        };
+        ensure!(past_reads_match, is_right, "{id:?} answers a read of {keys} at {revision:?} with {found:?}");
+        Ok(())
+    }
+
+    /// The pages of a key's events tell its true past, or the group says that it does not have them.
+    fn check_events(&self, state: &State, id: GroupId, key: &str, from: Revision) -> Result<(), Anomaly> {
+        let (group, slot) = (state.cluster.group(id), slot_of(key.as_bytes()));
+        let record = |revision: u64| -> Option<Record> {
+            let kvs = &state.moment(id, Revision(revision)).1;
+            kvs.iter().find(|kv| kv.key == Key::from(key)).map(|kv| kv.record.clone())
+        };
+        let has_served = |revision| state.has_served(id, &Slots::one(slot), revision);
+        let is_kept = from >= Meta::of(group.engine()).expect(IN_MEMORY).first_event && has_served(from);
+        let (mut next, mut found) = (from, Vec::new());
+        while next <= group.revision() {
+            let query = Query::Changes {
+                keys: KeyRange::One(key.into()),
+                slot: Some(slot),
+                from: Some(next),
+                prev_kv: false,
+            };
+            match shard::answer::<Injected>(group.engine(), &query).expect(IN_MEMORY) {
+                Reply::Events { events, next: after } if is_kept && after > next => {
+                    found.extend(events.into_iter().map(|event| (event.revision.0, event.record)));
+                    next = after;
+                }
+                Reply::Compacted(first) if !is_kept && first > from && has_served(first) => return Ok(()),
+                Reply::NotOwner if !group.served.contains(slot) => return Ok(()),
+                reply => {
+                    ensure!(
+                        events_match,
+                        false,
+                        "{id:?} answers a watch of {key} from {next:?} with {reply:?}"
+                    );
+                }
+            }
+        }
+        let is_event =
+            |revision: &u64| has_served(Revision(revision - 1)) && record(*revision) != record(revision - 1);
+        let expected =
+            Vec::from_iter((from.0..=group.revision().0).filter(is_event).map(|it| (it, record(it))));
+        ensure!(
+            events_match,
+            found == expected,
+            "{id:?} has the events {found:?} of {key}, not {expected:?}"
+        );
+        Ok(())
+    }
+
+    /// A request is too large exactly if the keys that its branches cover exceed its scope.
+    fn check_size(&self, state: &State, id: GroupId, text: &str, txn: &Txn) -> Result<(), Anomaly> {
+        let group = state.cluster.group(id);
+        let cost = |keys: &KeyRange, limit: usize, has_values: bool| -> usize {
+            let kvs = group.keys.iter().filter(|kv| group.serves(kv) && keys.contains(&kv.key)).take(limit);
+            kvs.map(|kv| 200 + kv.key.len() + if has_values { kv.record.value.len() } else { 0 }).sum()
+        };
+        let compares =
+            |txn: &Txn| txn.compares.iter().map(|it| cost(&it.keys, usize::MAX, false)).sum::<usize>();
+        let mut bytes = compares(txn);
+        for_each_op(txn, &mut |op| {
+            bytes += match op {
+                Op::Range(range, _) if range.count_only => 0,
+                Op::Range(range, _) => cost(
+                    &range.keys,
+                    (range.limit as usize).wrapping_sub(1).saturating_add(1),
+                    !range.keys_only,
+                ),
+                Op::Put(put) => cost(&KeyRange::One(put.key.clone()), 1, true),
+                Op::Delete(delete) => cost(&delete.keys, usize::MAX, true),
+                Op::Txn(nested) => compares(nested),
+                _ => panic!("the model lacks {op:?}"),
+            }
+        });
+        let is_plain_put = text.starts_with("put") && !text.contains(',');
+        for bytes_max in [bytes.saturating_sub(1), bytes].into_iter().filter(|_| !text.contains(" at ")) {
+            let mut scope = self.scope.clone();
+            (scope.slots, scope.bytes_max) = (group.served.clone(), bytes_max as u64);
+            let reply = shard::answer::<Injected>(group.engine(), &Query::Run { scope, txn: txn.clone() })
+                .expect(IN_MEMORY);
+            let is_right = (reply == Reply::TooLarge) == (bytes_max < bytes && !is_plain_put);
+            ensure!(
+                sizes_are_limited,
+                is_right,
+                "`{text}` covers {bytes} bytes, and gets {reply:?} within {bytes_max}"
+            );
+        }
+        Ok(())
+    }
+
+    fn audit(&self, state: &State) -> Result<(), Anomaly> {
+        for (text, txn) in &self.probes {
+            self.execute(&mut state.clone(), text, txn)?;
+            DATA_GROUPS.into_iter().try_for_each(|id| self.check_size(state, id, text, txn))?;
+        }
+        for (id, group) in state.cluster.data_groups() {
+            for revision in (1..=group.revision().0 + 1).map(Revision) {
+                ["a", "*"].into_iter().try_for_each(|keys| self.check_past(state, id, keys, revision))?;
+                ["a", "b"].into_iter().try_for_each(|key| self.check_events(state, id, key, revision))?;
+            }
+            // The events of a key that has left have lost their values.
+            let from = Some(Meta::of(group.engine()).expect(IN_MEMORY).first_event);
+            let query = Query::Changes { keys: KeyRange::all(), slot: None, from, prev_kv: false };
+            let reply = shard::answer::<Injected>(group.engine(), &query).expect(IN_MEMORY);
+            let owned = |key: &Key| group.served.contains(slot_of(key)) || state.cluster.map().is_busy();
+            let is_right = matches!(&reply, Reply::Events { events, .. } if events.iter().all(|event| owned(&event.key)));
+            ensure!(events_match, is_right, "{id:?} answers a watch of all keys with {reply:?}");
+            let reply = shard::answer::<Injected>(group.engine(), &Query::Describe).expect(IN_MEMORY);
+            let expected = (group.engine().position().revision, &group.served, 0, 0);
+            let is_right = matches!(&reply, Reply::Summary(it) if (it.revision, &it.slots, it.locks, it.records) == expected);
+            ensure!(answers_match, is_right, "{id:?} describes itself as {reply:?}");
+        }
+        let settled = state.cluster.clone().settled(&self.steps);
+        let (found, expected) = (settled.content(), content(&state.reference));
+        ensure!(
+            no_acknowledged_write_lost,
+            found == expected,
+            "a fair run ends with {found:?}, not {expected:?}"
+        );
+        let checked =
+            settled.check_clean().and(state.cluster.check_owners()).and(state.cluster.check_revisions());
+        checked.map_err(|broken| Anomaly { name: broken.property, witness: broken.detail })
+    }
+
+    /// Returns whether the action had an effect.
+    fn perform(&self, state: &mut State, action: Action) -> Result<bool, Anomaly> {
+        match action {
+            Action::Write(text) => {
+                state.begun[0] += 1;
+                let txn = parse(text, VALUE + state.begun[0]);
+                if !self.execute(state, text, &txn)? {
+                    return Ok(false);
+                }
+            }
+            Action::BeginMove(keys, to) => {
+                state.begun[1] += 1;
+                let slots = keys
+                    .iter()
+                    .fold(Slots::default(), |all, key| all.union(&Slots::one(slot_of(key.as_bytes()))));
+                state.cluster.propose(
+                    GroupId::META,
+                    Command::Map(Change::MoveSlots { slots, to }),
+                    &self.steps,
+                );
+                let stepped = Task::mover(&state.cluster.map().moves[0]).advance(state.cluster.map());
+                state.mover = stepped.task.map(|task| Task::clone(&task));
+            }
+            Action::MoverCalls => {
+                let mut mover = state.mover.take().expect("the action is enabled");
+                mover.round[0].1 = Progress::Replied(state.cluster.call(&mover.round[0].0, &self.steps));
+                state.mover = mover.advance(state.cluster.map()).task.map(|task| Task::clone(&task));
+            }
+            Action::CompactAndRestart(group) => {
+                state.begun[2] += 1;
+                state.cluster.propose(
+                    group,
+                    Command::Compact(state.cluster.group(group).revision()),
+                    &self.steps,
+                );
+                state.cluster.restart(group, &self.steps);
+            }
+        }
+        state.observe();
+        self.audits.of(&(&state.cluster, &state.reference, &state.past), || self.audit(state)).map(|()| true)
+    }
+}
+
+impl Model for RequestsModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        let cluster = with_bug(self.bug, || Cluster::new(&[], sizes(self.setup.sizes), &self.steps));
+        let past = cluster
+            .data_groups()
+            .map(|(id, group)| ((id, Revision(0)), (group.served.clone(), Vec::new())))
+            .collect();
+        let mut state =
+            State { cluster, reference: raised(), mover: None, past, begun: [0; 3], violation: None };
+        let run = || {
+            for text in self.setup.prefix {
+                self.execute(&mut state, text, &parse(text, VALUE))?;
+                state.observe();
+            }
+            self.audit(&state)
+        };
+        state.violation = with_bug(self.bug, || checked(run));
+        vec![state]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if !self.counters.expand() || state.violation.is_some() {
+            return;
+        }
+        let [writes, moves, compactions] = state.begun;
+        actions.extend(self.setup.writes.get(writes).map(|text| Action::Write(text)));
+        let next_move = self.setup.moves.get(moves).map(|(keys, to)| Action::BeginMove(keys, *to));
+        actions.extend(state.mover.as_ref().map(|_| Action::MoverCalls).or(next_move));
+        actions.extend(
+            DATA_GROUPS
+                .into_iter()
+                .filter(|_| compactions < self.setup.compactions.into())
+                .map(Action::CompactAndRestart),
+        );
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let (mut next, mut has_effect) = (state.clone(), true);
+        next.violation =
+            with_bug(self.bug, || checked(|| self.perform(&mut next, action).map(|it| has_effect = it)));
+        has_effect.then(|| self.counters.count(usize::from(action == Action::MoverCalls))).map(|()| next)
+    }
+
+    fn properties(&self) -> Vec<Property<RequestsModel>> {
+        fn imports(state: &State, is_such: fn(&shard::Page) -> bool) -> bool {
+            let call = state.mover.as_ref().map(|mover| &mover.round[0].0.1);
+            matches!(call, Some(Request::Propose(Command::Import { page, .. })) if is_such(page))
+        }
+        let all = vec![
+            Property::sometimes("everything_completes", |model: &RequestsModel, state: &State| {
+                state.mover.is_none()
+                    && state.begun[..2] == [model.setup.writes.len(), model.setup.moves.len()]
+            }),
+            Property::sometimes("page_has_two_keys", |_, state| {
+                imports(state, |page| page.puts.len() + page.deletes.len() > 1)
+            }),
+            Property::sometimes("page_ends_within_a_revision", |_, state| {
+                imports(state, |page| matches!(page.to, shard::Cursor::Follow { sequence: 1.., .. }))
+            }),
+            Property::sometimes("copy_starts_again", |_, state| {
+                imports(state, |page| page.to == shard::Cursor::Start)
+            }),
+        ];
+        let invariants = invariants! {
+            answers_match all_or_nothing errors_have_no_effect no_acknowledged_write_lost past_reads_match events_match
+            sizes_are_limited one_owner revisions_grow fair_run_ends_clean no_panic
+        };
+        invariants.into_iter().chain(witnesses(all, self.setup.witnesses)).collect()
+    }
+}
+
+impl Explored for RequestsModel {
+    const KINDS: &'static [&'static str] = &["other", "mover"];
+
+    fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    fn wrong(&self, state: &State) -> Option<String> {
+        state.violation.as_ref().map(|(_, detail)| detail.clone())
+    }
+}
