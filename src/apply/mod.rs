@@ -32,7 +32,7 @@ use core::mem;
 pub use self::executor::{Executor, Flushable};
 use crate::codec::kv::ApplyError;
 use crate::host::metadata::Roster;
-use crate::host::{ApplyWork, Input, ReplicaInput};
+use crate::host::{ApplyWork, Input, ReplicaInput, Thresholds};
 use crate::kv::Revision;
 use crate::machine::{Level, Meta};
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, Index, Payload, SnapshotMeta};
@@ -40,9 +40,6 @@ use crate::state_machine::{Response, Rules, Shipped, StateMachine};
 
 /// While a flush is under way, changes may collect up to this multiple of the size at which a flush begins.
 pub const BACKLOG_FLUSHES: u64 = 4;
-
-/// The host learns of the store's size whenever that crosses a multiple of this.
-const SIZE_STEP_BYTES: u64 = 1 << 20;
 
 /// Why a batch cannot go on until the flushes that are under way have ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,12 +52,14 @@ pub enum Wait {
 }
 
 /// A state machine with its queue of work. It must not be used after an error.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyLoop<E, R: Rules = Shipped> {
     machine: StateMachine<E, R>,
     roster: Roster,
     flush_bytes: u64,
-    /// The size of the store after the previous batch, in multiples of [`SIZE_STEP_BYTES`].
+    /// The host learns of the store's size whenever that crosses a multiple of this.
+    size_step_bytes: u64,
+    /// The size of the store after the previous batch, in those steps.
     size_steps: u64,
     queue: VecDeque<ApplyWork>,
     /// How many entries of the first item in the queue are applied, and their responses.
@@ -103,8 +102,18 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
     /// A loop without work. An engine on disk begins a flush when its changes reach `flush_bytes`.
     #[must_use]
     pub fn new(machine: StateMachine<E, R>, roster: Roster, flush_bytes: u64) -> Self {
+        ApplyLoop::with_size_step(machine, roster, flush_bytes, Thresholds::default().size_step_bytes)
+    }
+
+    pub(crate) fn with_size_step(
+        machine: StateMachine<E, R>,
+        roster: Roster,
+        flush_bytes: u64,
+        size_step_bytes: u64,
+    ) -> Self {
         ApplyLoop {
-            size_steps: machine.engine().usage().total_bytes() / SIZE_STEP_BYTES,
+            size_step_bytes,
+            size_steps: machine.engine().usage().total_bytes() / size_step_bytes,
             machine,
             roster,
             flush_bytes,
@@ -276,7 +285,7 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         let report = self.machine.take_report().map_err(ApplyError::Engine)?;
         let engine = self.machine.engine();
         let size_bytes = report.as_ref().map_or_else(|| engine.usage(), |report| report.usage).total_bytes();
-        let size_steps = size_bytes / SIZE_STEP_BYTES;
+        let size_steps = size_bytes / self.size_step_bytes;
         let has_new_size = mem::replace(&mut self.size_steps, size_steps) != size_steps;
         let has_new_roster =
             mem::take(&mut self.has_new_configuration) || self.roster.members != *engine.members();

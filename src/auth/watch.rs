@@ -11,7 +11,7 @@ use super::rights::Caller;
 use super::rules::{Rules, Shipped};
 use crate::kv::{EngineError, KeyRange};
 use crate::machine::watch::{Create, Message, Rejection, StreamId, Watchers};
-use crate::machine::{Halt, Refusal, Tables};
+use crate::machine::{self, Halt, Refusal, Tables};
 
 /// The callers of the streams of [`Watchers`]. Watchers must be created and advanced through it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -44,7 +44,7 @@ impl<R: Rules> WatchGuard<R> {
     /// As [`Watchers::create`], or rejects the watcher.
     pub fn create(
         &self,
-        watchers: &mut Watchers,
+        watchers: &mut Watchers<impl machine::Rules>,
         (stream, create): (StreamId, Create),
         view: &impl Tables,
         out: &mut Vec<Message>,
@@ -64,7 +64,7 @@ impl<R: Rules> WatchGuard<R> {
     /// As [`Watchers::advance`], after ending the watchers that `view` does not allow.
     pub fn advance(
         &mut self,
-        watchers: &mut Watchers,
+        watchers: &mut Watchers<impl machine::Rules>,
         view: &impl Tables,
         out: &mut Vec<Message>,
     ) -> Result<bool, EngineError> {

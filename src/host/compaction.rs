@@ -28,17 +28,8 @@ use crate::raft::progress::Flow;
 use crate::raft::{Bytes, Entry, EntryId, Index, Payload, Refusal};
 use crate::replica::{self, Failure};
 
-/// A store has shrunk if it has lost half of its size, and at least this much.
-const SHRUNK_BYTES_MIN: u64 = 16 << 20;
-
 /// For how many election timeouts a store must stay shrunk. It may be filled again at once.
 const SHRUNK_ELECTIONS: u32 = 5;
-
-/// The entries kept for followers are large if they exceed both the store and this.
-const KEPT_BYTES_MAX: u64 = 4 << 20;
-
-/// How many no-ops are proposed at once. A follower forwards each in a packet of its own.
-const NO_OPS_PER_BATCH: u64 = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Compaction {
@@ -167,7 +158,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn take_store_size(&mut self, size_bytes: u64) {
         let state = &mut self.compaction;
         (state.store_bytes, state.peak_bytes) = (size_bytes, state.peak_bytes.max(size_bytes));
-        let has_shrunk = state.peak_bytes - size_bytes >= size_bytes.max(SHRUNK_BYTES_MIN);
+        let has_shrunk = state.peak_bytes - size_bytes >= size_bytes.max(self.config.thresholds.shrunk_bytes);
         let at = state.shrunk_at.unwrap_or(self.now + self.config.timeouts.election * SHRUNK_ELECTIONS);
         state.shrunk_at = has_shrunk.then_some(at);
     }
@@ -225,7 +216,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let kept_after = Index(applied.0.saturating_sub(keep_entries)).max(log.purged().index);
         let kept_bytes: u64 = log.range(kept_after, applied.max(kept_after)).map(payload_bytes).sum();
         // A member on disk keeps many more entries, but only a few tens of megabytes of them.
-        let displaces = !self.config.is_on_disk && kept_bytes > state.store_bytes.max(KEPT_BYTES_MAX);
+        let displaces =
+            !self.config.is_on_disk && kept_bytes > state.store_bytes.max(self.config.thresholds.kept_bytes);
         let no_ops = if displaces { keep_entries } else { 0 };
         state.phase = Some(Phase::NoOps { end: applied.plus(no_ops), batch_end: applied, deadline: now });
         true
@@ -240,7 +232,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             }
             // Without a quorum the snapshot is taken as the log is.
             if (batch_end..end).contains(&applied) && self.node().leader().is_some() {
-                let count = NO_OPS_PER_BATCH.min(end.0 - applied.0);
+                let count = self.config.thresholds.no_ops_per_batch.min(end.0 - applied.0);
                 let no_op = Bytes::from(to_bytes(&Command::new(Op::NoOp)));
                 (0..count).for_each(|_| self.submit(Caller::Nobody, Operation::Propose(no_op.clone())));
                 let (batch_end, deadline) = (applied.plus(count), self.now + self.config.timeouts.patience);

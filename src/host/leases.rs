@@ -18,9 +18,6 @@ use crate::machine::{Command, Lease, LeaseChange, Report, TICK};
 use crate::raft::{NodeId, Term};
 use crate::replica;
 
-/// The most leases in one `Expire` entry.
-const EXPIRED_PER_ENTRY_MAX: usize = 1000;
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LeaseTimers {
     /// For how long the timers have run. It stands still while no lease exists.
@@ -136,7 +133,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             (self.config.timeouts.election.as_millis() as u64).div_ceil(TICK.as_millis() as u64);
         let is_overdue =
             |lease: &Lease| lease.remaining_at_most(timers.ticks.saturating_sub(grace_ticks)).is_zero();
-        let due = due.take(EXPIRED_PER_ENTRY_MAX).map(|(_, id)| timers.leases[id].0);
+        let due = due.take(self.config.thresholds.expired_per_entry).map(|(_, id)| timers.leases[id].0);
         let leases: Vec<_> = due
             .filter(|lease| is_established || is_overdue(lease))
             .map(|lease| (lease.id, lease.renewed))

@@ -73,6 +73,7 @@ mod saved;
 pub mod seeds;
 mod snapshots;
 mod steward;
+mod thresholds;
 mod transfers;
 pub(crate) mod turn;
 mod watchdog;
@@ -110,6 +111,7 @@ pub use self::rules::{CLOCK_DRIFT_PERCENT, Rules, Shipped};
 pub(crate) use self::saved::SavedTimers;
 use self::snapshots::SnapshotFiles;
 use self::steward::Steward;
+pub(crate) use self::thresholds::Thresholds;
 use self::transfers::Transfers;
 use self::watchdog::Watchdog;
 use crate::checkpoint::is_checkpoint;
@@ -190,6 +192,7 @@ pub struct Config {
     pub region: Option<Region>,
     /// What the previous run on this log has saved. With it, the host's time must start at zero.
     pub(crate) timers: SavedTimers,
+    pub(crate) thresholds: Thresholds,
 }
 
 impl Config {
@@ -213,6 +216,7 @@ impl Config {
             is_sharded: false,
             region: None,
             timers: SavedTimers::default(),
+            thresholds: Thresholds::default(),
         }
     }
 }

@@ -25,13 +25,6 @@ use crate::replica;
 const STALL_ELECTIONS: u32 = 10;
 const VERIFY_BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// While a report is withheld, the log may grow by this much, or by twice the snapshot. A follower that needs more
-/// is slower than the writes, and the log is in memory.
-const WITHHELD_LOG_BYTES_MIN: u64 = 256 << 20;
-
-/// The same for a member on disk, which is expected to have less memory.
-const WITHHELD_LOG_BYTES_ON_DISK: u64 = 64 << 20;
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Transfers {
     outgoing: BTreeMap<NodeId, Outgoing>,
@@ -168,8 +161,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
         let size_bytes = log.snapshot().size_bytes;
         let stall = election * STALL_ELECTIONS + Duration::from_secs(size_bytes / VERIFY_BYTES_PER_SECOND);
-        let grown_bytes_min =
-            if self.config.is_on_disk { WITHHELD_LOG_BYTES_ON_DISK } else { WITHHELD_LOG_BYTES_MIN };
+        let grown_bytes_min = if self.config.is_on_disk {
+            self.config.thresholds.withheld_log_bytes_on_disk
+        } else {
+            self.config.thresholds.withheld_log_bytes
+        };
         is_needed
             && self.now < withheld.progress.1 + stall
             && withheld.grown_bytes < grown_bytes_min.max(2 * size_bytes)

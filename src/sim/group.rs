@@ -44,7 +44,7 @@ pub(super) const SIZES: Sizes =
 
 impl<R: Rules> Default for GroupMachine<R> {
     fn default() -> Self {
-        let mut apply = ApplyLoop::default();
+        let mut apply = ApplyLoop::new(StateMachine::default(), Default::default(), u64::MAX);
         *apply.engine_mut() = ReferenceEngine::with_sizes(SIZES);
         GroupMachine(apply)
     }

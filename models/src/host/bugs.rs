@@ -11,6 +11,7 @@ use dkv::machine;
 use dkv::raft::{Index, Term};
 use dkv::replica::Failure;
 use dkv::sim::servers::{Property, Run};
+use dkv::state_machine::RuleSet;
 
 use super::{SCENARIOS, empty_engine};
 use crate::checker::injection::Finding;
@@ -557,7 +558,7 @@ impl HostBug {
     pub fn simulate(self, watch: &Watch) -> Option<Finding> {
         (0..SEEDS_MAX).take_while(|_| !watch.is_stopped()).find_map(|seed| {
             let violation = with_bug(Some(self), || {
-                let mut run = Run::<_, Injected, Injected>::new(seed, empty_engine());
+                let mut run = Run::<_, Injected, RuleSet<Injected>>::new(seed, empty_engine());
                 let _ = (0..ROUNDS).all(|_| run.round());
                 run.report().violation
             });

@@ -20,6 +20,7 @@ use dkv::machine::ReferenceEngine;
 use dkv::raft::Refusal;
 use dkv::replica::Failure;
 use dkv::sim::servers::{self, Action, Interval, Situation};
+use dkv::state_machine::RuleSet;
 use stateright::{Model, Property};
 
 use self::bugs::{HostBug, Injected, with_bug};
@@ -30,7 +31,7 @@ use crate::checker::report::Report;
 use crate::search::progress::Watch;
 
 /// Without an active bug, [`Injected`] runs the rules that ship. Using one type halves the compile time.
-type Cluster = servers::Cluster<ReferenceEngine, Injected, Injected>;
+type Cluster = servers::Cluster<ReferenceEngine, Injected, RuleSet<Injected>>;
 
 fn empty_engine() -> ReferenceEngine {
     ReferenceEngine::default()

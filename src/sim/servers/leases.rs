@@ -6,10 +6,11 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::Situation;
-use super::checker::{Checked, Property};
+use super::properties::{Checked, Property};
 use crate::kv::LeaseId;
-use crate::machine::{Command, Lease, Meta, Tables};
+use crate::machine::{Command, Decoded, Lease, Meta, Tables};
 use crate::raft::{Bytes, Entry, NodeId, Payload};
+use crate::state_machine::{Command as Any, Envelope};
 
 /// The time of a cluster whose members each have their own clock. Between two readings, the fastest clock counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -65,10 +66,14 @@ impl Leases {
         Moment { total: self.total.read(), running: self.running.read() }
     }
 
-    /// A client sends a grant or a renewal.
-    pub(super) fn send(&mut self, command: Bytes) {
-        let now = self.now();
-        self.sent.insert(command, now);
+    /// A client sends a command. Of equal renewals the first counts, because the check cannot tell which one is applied.
+    pub(super) fn send(&mut self, entry: &Bytes) {
+        if let Ok(Any::Machine(Decoded::Other(Command::Grant { .. } | Command::Renew(_)))) =
+            Envelope::open(entry).command()
+        {
+            let now = self.now();
+            self.sent.entry(entry.clone()).or_insert(now);
+        }
     }
 
     /// Forgets the requests. None may be under way.

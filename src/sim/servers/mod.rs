@@ -12,22 +12,38 @@
 //!
 //! Left out: sockets, the write-ahead log's bytes (`dkv sim logs` covers them) and the API layer.
 
+mod accounts;
 mod action;
+mod applier;
+mod audit;
+mod call;
 mod checker;
 mod cluster;
+mod commands;
+mod copier;
 mod coverage;
+mod engine;
 mod events;
 mod leases;
+mod properties;
 mod repairs;
 mod run;
 mod server;
+mod settings;
 mod snapshots;
+mod start;
+mod stores;
 #[cfg(test)]
 mod tests;
 
-pub use self::action::{Action, Call, Interval, Release, WatchClient};
-pub use self::checker::{Property, Violation};
-pub use self::cluster::{Cluster, Settings};
+pub use self::action::{Action, Interval, WatchClient};
+pub use self::audit::Audit;
+pub use self::call::Call;
+pub use self::cluster::Cluster;
+pub use self::commands::COMMANDS;
 pub use self::coverage::Situation;
+pub use self::engine::Engine;
+pub use self::properties::{Property, Violation};
 pub use self::run::{Report, Run};
 pub use self::server::Worker;
+pub use self::settings::{Release, Settings};

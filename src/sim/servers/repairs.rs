@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use core::time::Duration;
 
-use super::checker::{Checked, Property, Violation};
+use super::properties::{Checked, Property, Violation};
 use crate::host::Input;
 use crate::machine::{Region, Settings};
 use crate::raft::{Bytes, Index, Node, NodeId, Raft};

@@ -1,30 +1,30 @@
 //! One simulated server: a data directory, and the process that runs a host on it.
 //!
-//! This is the counterpart of `node::group`. Each [`Worker`] stands for a thread, and works only when told to.
+//! This is the counterpart of `node::group`. Each [`Worker`] stands for a thread, and works only when told to. A server
+//! knows no other server, so both the simulation and an actor of a model can run it.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::format;
 use alloc::vec::Vec;
+use core::marker::PhantomData;
 use core::time::Duration;
 
-use super::checker::{Checker, Property, Violation};
+use super::applier::{Applier, End, SnapshotJob};
+use super::copier::{self, Copier, CopyMessage, Piece};
+use super::engine::{Engine, IN_MEMORY, content};
+use super::properties::Violation;
 use super::repairs::Observer;
 use super::snapshots::SnapshotFaults;
-use super::{Release, Situation};
-use crate::apply::{ApplyLoop, Executor, Flushable};
+use super::stores::{Flusher, Stores};
+use super::{Audit, Release, Settings, Situation};
+use crate::apply::{ApplyLoop, Flushable};
+use crate::auth::WatchGuard;
+use crate::checkpoint::copy::Fetch;
 use crate::cluster::disk::{Disk, FaithfulDisk};
-use crate::codec::from_bytes;
-use crate::codec::kv::ApplyError;
-use crate::codec::packet::{open_snapshot_file, snapshot_file};
-use crate::host::admission::{Admission, Incarnation, LogPosition, Record};
-use crate::host::{ApplyWork, Host, Input, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork};
+use crate::host::admission::{Admission, Identity, Incarnation, LogPosition, Record};
+use crate::host::{ApplyWork, Effect, Host, Input, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork};
 use crate::machine::watch::{Message, Watchers};
-use crate::machine::{self, Command, Level, Meta, Snapshot, TableEngine};
-use crate::raft::{Bytes, Configuration, Entry, EntryId, NodeId, Payload, Raft, SnapshotMeta};
-use crate::state_machine::{Response, RuleSet, StateMachine};
-
-/// The state machine of a simulated server, with the rules `M`.
-pub(super) type Store<E, M> = StateMachine<E, RuleSet<M>>;
+use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, Raft};
+use crate::state_machine;
 
 /// A thread of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,45 +40,71 @@ pub enum Worker {
     Admission,
     /// Delivers events to watchers.
     Watch,
+    /// Writes changes to the store on disk.
+    Flush,
+    /// Copies the leader's store.
+    Copy,
 }
 
 impl Worker {
     /// All workers.
-    pub const ALL: [Worker; 5] =
-        [Worker::Log, Worker::Apply, Worker::Snapshots, Worker::Admission, Worker::Watch];
+    pub const ALL: [Worker; 7] = [
+        Worker::Log,
+        Worker::Apply,
+        Worker::Snapshots,
+        Worker::Admission,
+        Worker::Watch,
+        Worker::Flush,
+        Worker::Copy,
+    ];
 }
 
 /// What survives a crash.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Directory {
     pub(super) disk: Disk<Bytes>,
+    pub(super) stores: Stores,
     pub(super) record: Record,
     pub(super) positions: BTreeMap<NodeId, LogPosition>,
     pub(super) timers: SavedTimers,
     /// The last applied entry, as far as the member remembers it.
     pub(super) applied: EntryId,
-    /// How often the member has run from this directory. Only the checks use it.
+    /// How often the member has run from this directory.
     pub(super) runs: u64,
 }
 
-/// Work for [`Worker::Snapshots`].
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum SnapshotJob {
-    Write(EntryId, Bytes),
-    Host(SnapshotWork),
+impl Directory {
+    /// A member's directories differ in their `number`.
+    pub(super) fn new(id: NodeId, number: u64, log: Durable<Bytes>) -> Directory {
+        Directory {
+            disk: Disk::new(log),
+            stores: Stores::default(),
+            record: Record::new(Identity { cluster: 1, member: id }, number),
+            positions: BTreeMap::new(),
+            timers: SavedTimers::default(),
+            applied: EntryId::ZERO,
+            runs: 0,
+        }
+    }
 }
 
 /// What a crash loses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Process<E, H, M: machine::Rules> {
+pub(super) struct Process<E, H, M: state_machine::Rules> {
     pub(super) host: Host<Raft, H>,
     pub(super) admission: Admission<H>,
     pub(super) incarnation: Incarnation,
     /// The position of the log at the start.
     pub(super) position: LogPosition,
     pub(super) clock: Duration,
-    pub(super) apply: ApplyLoop<E, RuleSet<M>>,
-    pub(super) watchers: Watchers<M>,
+    pub(super) apply: ApplyLoop<Engine<E>, M>,
+    /// The view of a member on disk, whose engine runs ahead while a batch waits for a flush.
+    pub(super) published: Option<Engine<E>>,
+    pub(super) awaits_flush: bool,
+    pub(super) flusher: Option<Flusher>,
+    pub(super) copier: Copier,
+    pub(super) watchers: Watchers<M::Machine>,
+    pub(super) guard: WatchGuard<M::Auth>,
     pub(super) has_watch_work: bool,
     pub(super) apply_work: VecDeque<ApplyWork>,
     pub(super) snapshots: VecDeque<SnapshotJob>,
@@ -94,8 +120,15 @@ pub(super) struct Process<E, H, M: machine::Rules> {
     pub(super) observer: Observer,
 }
 
+impl<E: Flushable, H, M: state_machine::Rules> Process<E, H, M> {
+    /// The state that readers see.
+    pub(super) fn view(&self) -> &Engine<E> {
+        self.published.as_ref().unwrap_or(self.apply.machine().engine())
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Server<E, H, M: machine::Rules> {
+pub(super) struct Server<E, H, M: state_machine::Rules> {
     pub(super) directory: Directory,
     /// The release of the latest start.
     pub(super) release: Release,
@@ -109,56 +142,25 @@ pub(super) struct Server<E, H, M: machine::Rules> {
 /// What a worker has produced.
 #[derive(Default)]
 pub(super) struct Worked {
+    /// The reports for the host.
     pub(super) inputs: Vec<Input>,
     pub(super) packet: Option<Packet>,
+    /// A message for the donor of a copy.
+    pub(super) fetch: Option<(NodeId, CopyMessage)>,
     pub(super) messages: Vec<Message>,
     /// Whether the process ends, because its release cannot read what it was to apply.
     pub(super) is_fatal: bool,
 }
 
-/// A copy of an empty engine, filled with the snapshot that ends at `last`.
-pub(super) fn load<E: Flushable, M: machine::Rules>(
-    empty: &E,
-    disk: &Disk<Bytes>,
-    id: NodeId,
-    last: EntryId,
-) -> Result<E, Violation> {
-    let Some(file) = disk.snapshot(last) else {
-        return Err(Property::SnapshotFiles.violated(format!("{id} needs snapshot {last}, which is gone")));
-    };
-    let (_, _, state) = open_snapshot_file(file).expect("simulated files are intact");
-    let mut store = Store::<E, M>::open(empty.clone());
-    store
-        .restore(Snapshot::from_bytes(state).expect("simulated files are intact"))
-        .expect("the engine is in memory");
-    Ok(store.engine().clone())
-}
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
+    /// A server that has never run. An initial member has the log of a cluster that member 1 leads.
+    pub(super) fn new(id: NodeId, settings: &Settings, release: Release) -> Self {
+        let genesis = Durable::genesis(NodeId(1), Configuration::of_voters(settings.initial_members()));
+        let directory =
+            Directory::new(id, 1, if id.0 <= settings.members { genesis } else { Durable::empty() });
+        Server { directory, release, copy: None, met: BTreeMap::new(), process: None }
+    }
 
-pub(super) fn meta<E: TableEngine, M: machine::Rules>(store: &Store<E, M>) -> Meta {
-    Meta::of(store.engine()).expect("the engine is in memory")
-}
-
-/// The command of an entry, if level 1 does not know it.
-pub(super) fn level_2_command(entry: &Entry<Bytes>) -> Option<Command> {
-    let Payload::Command(bytes) = &entry.payload else { return None };
-    from_bytes(bytes).ok().filter(|command| !matches!(command, Command::Store(_)))
-}
-
-/// Whether a store holds rows that its latest compaction has made obsolete.
-pub(super) fn awaits_sweep<E: TableEngine + Clone, M: machine::Rules>(store: &Store<E, M>) -> bool {
-    meta(store).compacted.is_some_and(|compacted| {
-        let mut swept = Store::<E, M>::open(store.engine().clone());
-        swept.sweep(compacted, 1).expect("the engine is in memory");
-        swept.engine().usage() != store.engine().usage()
-    })
-}
-
-/// A store's content in canonical bytes.
-pub(super) fn content<E: TableEngine, M: machine::Rules>(store: &Store<E, M>) -> Vec<u8> {
-    store.snapshot().expect("the engine is in memory")
-}
-
-impl<E: Flushable, H: Rules, M: machine::Rules> Server<E, H, M> {
     /// Prepares for a handshake of `peer`. The checks forget the same peers as the admission.
     pub(super) fn make_room_for(&mut self, peer: NodeId) {
         let Some(Process { admission, apply, .. }) = &mut self.process else { return };
@@ -167,21 +169,75 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Server<E, H, M> {
         self.met.retain(|id, _| admission.record().others.contains_key(id) || !roster.has_lost(*id));
     }
 
-    /// Samples the workers for the host's watchdog.
+    /// Samples the workers for the host's watchdog. A stuck flush counts as a stuck snapshot worker.
     pub(super) fn sample(&mut self) -> Input {
-        let workers = [Worker::Log, Worker::Apply, Worker::Snapshots];
-        let busy = workers.into_iter().filter(|worker| self.has_work(*worker)).collect();
+        let awaits_flush = self.process.as_ref().is_some_and(|process| process.awaits_flush);
+        let workers = [Worker::Log, Worker::Apply, Worker::Snapshots, Worker::Flush];
+        let is_busy = |worker: &Worker| self.has_work(*worker) || *worker == Worker::Apply && awaits_flush;
+        let busy = workers.into_iter().filter(is_busy).collect();
         let waiting = self.process.as_mut().map(|process| core::mem::replace(&mut process.waiting, busy));
-        Input::Stuck(workers.map(|worker| waiting.as_ref().is_some_and(|waiting| waiting.contains(&worker))))
+        let [log, apply, snapshots, flush] =
+            workers.map(|worker| waiting.as_ref().is_some_and(|waiting| waiting.contains(&worker)));
+        Input::Stuck([log, apply, snapshots || flush])
+    }
+
+    /// Gives an effect of the host to the worker that it is for. Returns any other effect.
+    pub(super) fn queue(&mut self, effect: Effect) -> Option<Effect> {
+        let process = self.process.as_mut().expect("only a running member has effects");
+        match effect {
+            Effect::Write(write) => self.directory.disk.write::<FaithfulDisk>(write),
+            Effect::Apply(work) => process.apply_work.push_back(work),
+            Effect::Snapshot(work) => process.snapshots.push_back(SnapshotJob::Host(work)),
+            Effect::Copy(work) => process.copier.take_order(work, &mut self.directory.stores),
+            Effect::ReserveGeneration(generation) => process.reservation = Some(generation),
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Takes a message of a copy. Returns an input for the host, and the answer to the sender.
+    pub(super) fn take_copy_message(
+        &mut self,
+        from: NodeId,
+        message: CopyMessage,
+        settings: &Settings,
+        audit: &mut impl Audit,
+    ) -> (Option<Input>, Option<CopyMessage>) {
+        let (Directory { stores, runs, .. }, process) =
+            (&mut self.directory, self.process.as_mut().expect("it runs"));
+        match message {
+            CopyMessage::Fetch(..) if !process.host.replica().node().configuration().contains(from) => {
+                (None, None)
+            }
+            CopyMessage::Fetch(call, Fetch::Checkpoint(least)) => {
+                (Some(Input::CheckpointWanted(least)), Some(CopyMessage::Piece(call, None)))
+            }
+            CopyMessage::Fetch(call, Fetch::After(cursor)) => {
+                let piece =
+                    |flusher| Piece::after((flusher, stores), (from, cursor), settings.rows_per_piece);
+                (None, Some(CopyMessage::Piece(call, process.flusher.as_mut().and_then(piece))))
+            }
+            CopyMessage::Piece((run, call), piece) => {
+                if run == *runs && process.copier.take_piece(call, piece, process.clock, stores) {
+                    audit.see(Situation::CopyRestarted);
+                }
+                (None, None)
+            }
+        }
     }
 
     pub(super) fn has_work(&self, worker: Worker) -> bool {
         self.process.as_ref().is_some_and(|process| match worker {
             Worker::Log => self.directory.disk.pending() > 0,
-            Worker::Apply => !process.apply_work.is_empty(),
+            Worker::Apply => {
+                !process.awaits_flush && !process.apply_work.is_empty()
+                    || process.flusher.as_ref().is_some_and(|flusher| !flusher.bases.is_empty())
+            }
             Worker::Snapshots => !process.snapshots.is_empty(),
             Worker::Admission => process.reservation.is_some(),
             Worker::Watch => process.has_watch_work,
+            Worker::Flush => process.flusher.as_ref().is_some_and(|flusher| !flusher.queue.is_empty()),
+            Worker::Copy => process.copier.has_work(process.clock),
         })
     }
 
@@ -189,135 +245,93 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Server<E, H, M> {
     pub(super) fn work(
         &mut self,
         worker: Worker,
-        empty: &E,
-        checker: &mut Checker<M>,
+        empty: &Engine<E>,
+        audit: &mut impl Audit,
     ) -> Result<Worked, Violation> {
-        let Server { directory, release, process: Some(process), .. } = self else {
-            unreachable!("it has work")
-        };
-        let (disk, mut worked) = (&mut directory.disk, Worked::default());
+        let (directory, process) = (&mut self.directory, self.process.as_mut().expect("it has work"));
+        let (id, mut worked) = (process.host.replica().node().id(), Worked::default());
         process.waiting.remove(&worker);
-        let report = match worker {
-            Worker::Log => Some(ReplicaInput::Persisted(disk.sync::<FaithfulDisk>(usize::MAX) as u32)),
-            Worker::Apply => {
-                process.apply.push(process.apply_work.pop_front().expect("it has work"));
-                let (id, snapshots) = (process.host.replica().node().id(), &mut process.snapshots);
-                let (release, reports) = (*release, &mut worked.inputs);
-                match process.apply.run(&mut Applier {
-                    id,
-                    release,
-                    empty,
-                    disk,
-                    checker,
-                    snapshots,
-                    reports,
-                }) {
-                    Ok(wait) => assert_eq!(wait, None, "an engine in memory does not flush"),
-                    Err(End::Violated(violation)) => return Err(violation),
-                    Err(End::Unreadable) => return Ok(Worked { is_fatal: true, ..worked }),
-                }
-                process.has_watch_work |= process.watchers.count() > 0;
-                directory.applied = process.apply.machine().applied();
-                None
+        match worker {
+            Worker::Log => {
+                let count = directory.disk.sync::<FaithfulDisk>(usize::MAX);
+                worked.inputs.push(Input::Report(ReplicaInput::Persisted(count as u32)));
             }
+            Worker::Apply => return self.apply(empty, audit),
             Worker::Snapshots => {
                 let job = process.snapshots.pop_front().expect("it has work");
-                worked = process.work_on_snapshots(disk, job)?;
-                None
+                if let SnapshotJob::Host(SnapshotWork::RemoveBefore(last)) = job {
+                    directory.stores.remove_images_before(last);
+                }
+                return process.work_on_snapshots(&mut directory.disk, job);
             }
             Worker::Admission => {
                 process.admission.reserve(process.reservation.take().expect("it has work"));
                 directory.record.clone_from(process.admission.record());
                 worked.inputs.push(Input::GenerationReserved);
-                None
             }
             Worker::Watch => {
-                let has_more =
-                    process.watchers.advance(process.apply.machine().engine(), &mut worked.messages);
-                process.has_watch_work = has_more.expect("the engine is in memory");
-                None
+                let view = process.published.as_ref().unwrap_or(process.apply.machine().engine());
+                let has_more = process.guard.advance(&mut process.watchers, view, &mut worked.messages);
+                process.has_watch_work = has_more.expect(IN_MEMORY);
             }
-        };
-        worked.inputs.extend(report.map(Input::Report));
+            Worker::Flush => {
+                audit.see(Situation::Flush);
+                if let Some(checkpoint) =
+                    process.flusher.as_mut().expect("it has work").write(&mut directory.stores)
+                {
+                    audit.see(Situation::Checkpoint);
+                    let last = checkpoint.head.position.applied.index;
+                    audit.snapshot(id, last, &content::<M>(&Engine::on_disk(empty, checkpoint, 0)))?;
+                }
+            }
+            Worker::Copy => {
+                let (member, stores) = ((id, directory.runs, process.clock), &mut directory.stores);
+                let writes_fail = process.snapshot_faults.writes_fail;
+                match process.copier.work(member, (stores, process.flusher.is_none()), writes_fail) {
+                    Some(copier::Output::Fetch(donor, fetch)) => worked.fetch = Some((donor, fetch)),
+                    Some(copier::Output::Report(report)) => worked.inputs.push(report),
+                    None => {}
+                }
+            }
+        }
         Ok(worked)
     }
-}
 
-/// The executor of a simulated server's apply loop.
-struct Applier<'a, E, M: machine::Rules> {
-    id: NodeId,
-    release: Release,
-    empty: &'a E,
-    disk: &'a Disk<Bytes>,
-    checker: &'a mut Checker<M>,
-    snapshots: &'a mut VecDeque<SnapshotJob>,
-    reports: &'a mut Vec<Input>,
-}
-
-/// Why an apply loop ends.
-enum End {
-    Violated(Violation),
-    /// The server's release cannot read the entry or the snapshot.
-    Unreadable,
-}
-
-impl From<ApplyError> for End {
-    fn from(error: ApplyError) -> End {
-        End::Violated(Property::StateMachineSafety.violated(format!("a state machine failed: {error}")))
-    }
-}
-
-impl<E, M: machine::Rules> Applier<'_, E, M> {
-    fn meet_level_2(&mut self) -> Result<(), End> {
-        self.checker.meet_level_2(self.id).map_err(End::Violated)?;
-        if self.release == Release::Old {
-            self.checker.seen.push(Situation::OldReleaseStopped);
-            return Err(End::Unreadable);
+    /// Passes the completed flushes and the next item of work to the apply loop, and runs it.
+    fn apply(&mut self, empty: &Engine<E>, audit: &mut impl Audit) -> Result<Worked, Violation> {
+        let (directory, process) = (&mut self.directory, self.process.as_mut().expect("it has work"));
+        let mut worked = Worked::default();
+        let bases = process.flusher.iter_mut().flat_map(|flusher| flusher.bases.drain(..));
+        bases.for_each(|base| process.apply.flushed(base));
+        if !process.awaits_flush {
+            process.apply_work.pop_front().into_iter().for_each(|work| process.apply.push(work));
+        } else if process.apply.machine().engine().is_flushing() {
+            return Ok(worked);
         }
-        Ok(())
-    }
-}
-
-impl<E: Flushable, M: machine::Rules> Executor<E> for Applier<'_, E, M> {
-    type Error = End;
-
-    fn observe(
-        &mut self,
-        entry: &Entry<Bytes>,
-        response: Option<&Response>,
-        _: &E,
-        configuration: &Configuration,
-    ) -> Result<(), End> {
-        if self.release != Release::Latest && level_2_command(entry).is_some() {
-            self.meet_level_2()?;
+        let ran = process.apply.run(&mut Applier {
+            id: process.host.replica().node().id(),
+            release: self.release,
+            empty,
+            disk: &directory.disk,
+            stores: &mut directory.stores,
+            applied: &mut directory.applied,
+            flusher: &mut process.flusher,
+            copies: &mut process.copier.accepted,
+            published: &mut process.published,
+            snapshots: &mut process.snapshots,
+            reports: &mut worked.inputs,
+            audit,
+            rules: PhantomData::<M>,
+        });
+        match ran {
+            Ok(wait) => process.awaits_flush = wait.is_some(),
+            Err(End::Violated(violation)) => return Err(violation),
+            Err(End::Unreadable) => return Ok(Worked { is_fatal: true, ..worked }),
         }
-        self.checker.apply(self.id, (entry, configuration), response).map_err(End::Violated)
-    }
-
-    fn load(&mut self, snapshot: &SnapshotMeta) -> Result<E, End> {
-        let engine = load::<E, M>(self.empty, self.disk, self.id, snapshot.last).map_err(End::Violated)?;
-        if Meta::of(&engine).expect("the engine is in memory").level > self.release.max_level() {
-            self.meet_level_2()?;
+        if process.awaits_flush {
+            audit.see(Situation::FlushAwaited);
         }
-        Ok(engine)
-    }
-
-    fn report(&mut self, reports: impl Iterator<Item = Input>) -> Result<(), End> {
-        self.reports.extend(reports);
-        let has_swept =
-            self.reports.iter().any(|report| matches!(report, Input::Swept { is_complete: true }));
-        self.checker.seen.extend(has_swept.then_some(Situation::Sweep));
-        Ok(())
-    }
-
-    fn write_snapshot(&mut self, view: E, configuration: Configuration) -> Result<(), End> {
-        let store = Store::<E, M>::open(view);
-        let (last, state) = (store.applied(), content(&store));
-        if meta(&store).level > Level::FIRST {
-            self.checker.compare_snapshot(self.id, last.index, &state).map_err(End::Violated)?;
-        }
-        self.snapshots
-            .push_back(SnapshotJob::Write(last, snapshot_file(last, &configuration, &state).into()));
-        Ok(())
+        process.has_watch_work |= process.watchers.count() > 0;
+        Ok(worked)
     }
 }

@@ -3,14 +3,16 @@
 use alloc::format;
 use core::time::Duration;
 
-use super::checker::{Checked, Property, Violation};
-use super::server::{Process, SnapshotJob, Worked};
+use super::applier::SnapshotJob;
+use super::properties::{Checked, Property, Violation};
+use super::server::{Process, Worked};
+use crate::checkpoint::is_checkpoint;
 use crate::cluster::disk::Disk;
 use crate::codec::crc32c;
 use crate::host::{Input, Packet, ReplicaInput, Rules, SnapshotFault, SnapshotWork};
-use crate::machine;
 use crate::raft::progress::Flow;
 use crate::raft::{Bytes, EntryId, Message};
+use crate::state_machine;
 
 /// More failed writes than this at one instant cannot all have been queued before the first failure.
 const FAILURES_AT_ONCE_MAX: u32 = 8;
@@ -26,13 +28,16 @@ pub(super) struct SnapshotFaults {
     advanced: Option<(Duration, (EntryId, u64))>,
 }
 
-impl<E, H: Rules, M: machine::Rules> Process<E, H, M> {
+impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
     fn snapshot(&self) -> EntryId {
         self.host.replica().node().log().snapshot().last
     }
 
+    /// A checkpoint has no file that could be damaged.
     pub(super) fn damage_snapshot(&mut self) {
-        self.snapshot_faults.damaged = Some(self.snapshot());
+        if !is_checkpoint(self.host.replica().node().log().snapshot()) {
+            self.snapshot_faults.damaged = Some(self.snapshot());
+        }
     }
 
     pub(super) fn work_on_snapshots(

@@ -28,7 +28,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("host", "raft kv codec machine state_machine checkpoint replica"),
     ("apply", "raft kv codec machine state_machine host"),
     ("cluster", "raft kv codec replica"),
-    ("sim", "raft kv codec machine state_machine shard geo auth replica host apply cluster"),
+    ("sim", "raft kv codec machine state_machine shard geo auth checkpoint replica host apply cluster"),
     ("recording", "raft kv codec replica cluster"),
     (
         "node",

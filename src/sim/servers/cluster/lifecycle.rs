@@ -1,57 +1,36 @@
 //! How simulated servers start, connect, crash and retire.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::sync::Arc;
-use alloc::vec;
 use alloc::vec::Vec;
-use core::time::Duration;
 
-use super::{Cluster, Settings};
-use crate::apply::{ApplyLoop, Flushable, replay};
-use crate::cluster::disk::{Disk, FaithfulDisk};
-use crate::codec::kv::ApplyError;
+use super::Cluster;
+use crate::apply::Flushable;
+use crate::cluster::disk::FaithfulDisk;
 use crate::codec::to_bytes;
 use crate::host::admission::{Admission, Answer, Claim, Identity, Incarnation, LogPosition, Record, Refusal};
-use crate::host::metadata::Metadata;
-use crate::host::{Config, Host, Input, Output, Packet, Rules, SavedTimers};
+use crate::host::{Input, Packet, Rules};
 use crate::kv::{Command, Op};
-use crate::machine::watch::Watchers;
-use crate::machine::{self, Level};
-use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, RequestId};
-use crate::replica::{Forward, Replica};
-use crate::sim::servers::action::region_name;
-use crate::sim::servers::checker::{Checker, Property, Violation};
-use crate::sim::servers::repairs::Observer;
-use crate::sim::servers::server::{Directory, Process, Server, Store, level_2_command, load, meta};
-use crate::sim::servers::snapshots::SnapshotFaults;
-use crate::sim::servers::{Action, Release, Situation};
+use crate::raft::{Bytes, Durable, NodeId, RequestId};
+use crate::replica::Forward;
+use crate::sim::servers::checker::Checker;
+use crate::sim::servers::properties::{Property, Violation};
+use crate::sim::servers::server::{Directory, Process, Server};
+use crate::sim::servers::start::Start;
+use crate::sim::servers::{Action, Engine, Release, Settings, Situation};
+use crate::state_machine;
 
-fn metadata(id: NodeId) -> Metadata {
-    let url = format!("http://member-{}", id.0);
-    Metadata { name: format!("m{}", id.0), peer_urls: vec![url.clone()], told: url, ..Metadata::default() }
-}
-
-fn new_directory(id: NodeId, number: u64, log: Durable<Bytes>) -> Directory {
-    let record = Record::new(Identity { cluster: 1, member: id }, number);
-    Directory {
-        disk: Disk::new(log),
-        record,
-        positions: BTreeMap::new(),
-        timers: SavedTimers::default(),
-        applied: EntryId::ZERO,
-        runs: 0,
-    }
-}
-
-impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// Starts the initial members. `engine` is empty, and `seed` gives each member its random number.
     #[must_use]
     pub fn new(settings: Settings, engine: E, seed: u64) -> Self {
         let mut cluster = Cluster {
             releases: (1..).map(NodeId).zip(settings.initial_releases.iter().copied()).collect(),
+            on_disk: settings.on_disk.clone(),
+            engine: Engine::empty(engine, settings.sizes),
+            checker: Checker::new(settings.sizes),
             settings: Arc::new(settings),
-            engine,
             servers: BTreeMap::new(),
             retired: BTreeSet::new(),
             dismissed: BTreeSet::new(),
@@ -60,102 +39,36 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             forwarded: BTreeMap::new(),
             watches: BTreeMap::new(),
             streams_opened: 0,
-            checker: Checker::default(),
             replies: Vec::new(),
             violation: None,
         };
-        for id in cluster.initial_members() {
+        for id in cluster.settings.initial_members() {
             cluster.perform(Action::Start(id, seed.wrapping_add(id.0 << 40)));
         }
         cluster
-    }
-
-    pub(super) fn initial_members(&self) -> impl Iterator<Item = NodeId> + use<E, H, M> {
-        (1..=self.settings.members).map(NodeId)
     }
 
     pub(super) fn start(&mut self, id: NodeId, random: u64) -> Result<bool, Violation> {
         if self.process(id).is_some() || self.retired.contains(&id) {
             return Ok(false);
         }
-        let (is_initial, release) = (id.0 <= self.settings.members, self.installed(id));
-        let genesis = Durable::genesis(NodeId(1), Configuration::of_voters(self.initial_members()));
-        let server = self.servers.entry(id).or_insert_with(|| {
-            let directory = new_directory(id, 1, if is_initial { genesis } else { Durable::empty() });
-            Arc::new(Server { directory, release, copy: None, met: BTreeMap::new(), process: None })
-        });
+        let (release, is_on_disk) = (self.installed(id), self.on_disk.contains(&id));
+        let server =
+            self.servers.entry(id).or_insert_with(|| Arc::new(Server::new(id, &self.settings, release)));
         let (mut directory, previous) = (server.directory.clone(), server.release);
-        let durable = directory.disk.synced();
-        let mut store = Store::<E, M>::open(match durable.snapshot.last {
-            EntryId::ZERO => self.engine.clone(),
-            last => load::<E, M>(&self.engine, &directory.disk, id, last)?,
-        });
-        let is_old = release == Release::Old;
-        if is_old && durable.committed_up_to(directory.applied).any(|entry| level_2_command(entry).is_some())
-        {
+        let start = Start { id, settings: &self.settings, empty: &self.engine, release, is_on_disk, random };
+        let Some((mut process, effects, report)) = start.on::<H, M>(&mut directory, &mut self.checker)?
+        else {
             return Ok(false);
-        }
-        let roster = replay(&mut store, durable, directory.applied, |_| Ok::<_, ApplyError>(()))
-            .expect("simulated commands are valid");
-        if is_old && meta(&store).level > Level::FIRST {
-            return Ok(false);
-        }
-        let report = store.take_report().expect("the engine is in memory");
-
-        let (mut admission, incarnation) =
-            Admission::begin(directory.record, directory.positions.clone(), random);
-        let position = LogPosition::by(durable);
-        if let Some((peer, refusal)) = self.probe_peers(id, incarnation, position).pop() {
+        };
+        if let Some((peer, refusal)) = self.probe_peers(id, process.incarnation, process.position).pop() {
             return Err(Property::OwnDirectoryAdmitted.violated(format!("{peer} refuses {id}: {refusal}")));
         }
-        admission.confirm();
-        directory.record = admission.record().clone();
-        let Settings { timeouts, limits, snapshots, ids_per_generation, retention, .. } = *self.settings;
-        let replica = if is_initial && directory.runs == 0 {
-            Replica::bootstrap(id, limits, snapshots, durable)
-        } else {
-            Replica::restore(id, limits, snapshots, durable, store.applied().index)
-        };
-        let initial_members =
-            self.initial_members().filter(|_| is_initial).map(|id| (id, metadata(id))).collect();
-        let config = Config::new(timeouts, incarnation.generation, random, metadata(id));
-        let max_level = release.max_level();
-        let (is_spare, is_sharded) = (self.settings.is_spare(id) && !is_old, self.settings.is_sharded);
-        let config = Config {
-            initial_members,
-            ids_per_generation,
-            forwards_max: self.settings.forwards_max,
-            max_level,
-            retention,
-            is_spare,
-            is_sharded,
-            region: self.region(id).filter(|_| !is_old).map(region_name),
-            timers: directory.timers.clone(),
-            ..config
-        };
-        let mut output = Output::default();
-        let process = Process {
-            host: Host::start(Duration::ZERO, config, replica, roster.clone(), &mut output),
-            admission,
-            incarnation,
-            position,
-            clock: Duration::ZERO,
-            apply: ApplyLoop::new(store, roster, u64::MAX),
-            watchers: Watchers::default(),
-            has_watch_work: false,
-            apply_work: VecDeque::new(),
-            snapshots: VecDeque::new(),
-            reservation: None,
-            is_disk_full: false,
-            waiting: BTreeSet::new(),
-            snapshot_faults: SnapshotFaults::default(),
-            connections: BTreeSet::new(),
-            seen: BTreeMap::new(),
-            observer: Observer::default(),
-        };
-        directory.runs += 1;
+        process.admission.confirm();
+        directory.record = process.admission.record().clone();
         let server = self.server_mut(id).expect("it was inserted");
         (server.directory, server.release, server.process) = (directory, release, Some(process));
+        let max_level = release.max_level();
         if max_level > previous.max_level() {
             self.checker.seen.push(Situation::Upgrade);
         } else if max_level < previous.max_level() {
@@ -164,9 +77,9 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         if release == Release::Latest {
             self.checker.unready.remove(&id);
         }
-        self.execute(id, output.effects)?;
-        report.into_iter().try_for_each(|report| self.step(id, Input::Machine(report)))?;
-        if is_old && is_initial {
+        self.execute(id, effects)?;
+        report.into_iter().try_for_each(|report| self.step(id, report))?;
+        if release == Release::Old && id.0 <= self.settings.members {
             self.drop_advertisements(id)?;
         }
         Ok(true)
@@ -203,7 +116,7 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             return Ok(false);
         };
         let stale =
-            if from_copy { server.copy.clone() } else { Some(new_directory(id, 2, Durable::empty())) };
+            if from_copy { server.copy.clone() } else { Some(Directory::new(id, 2, Durable::empty())) };
         let Some(Directory { disk, record, runs, .. }) = stale else { return Ok(false) };
         let (position, token) = (LogPosition::by(disk.synced()), !server.directory.runs);
         let knows_better = |peer: &NodeId| {

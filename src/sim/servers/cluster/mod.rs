@@ -4,7 +4,9 @@ mod lifecycle;
 mod regions;
 mod releases;
 mod repairs;
+mod requests;
 mod watches;
+mod writes;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -15,76 +17,23 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use self::watches::Watch;
-use super::checker::{Checked, Checker, Property, Violation};
-use super::server::{Process, Server, SnapshotJob, Worker, awaits_sweep, content, level_2_command, meta};
-use super::{Action, Call, Release, Situation, WatchClient};
+use self::writes::{appended_change, appended_raise, check_write};
+use super::accounts::root;
+use super::checker::Checker;
+use super::copier::CopyMessage;
+use super::engine::{Engine, awaits_sweep, content, meta};
+use super::properties::{Checked, Property, Violation};
+use super::server::{Process, Server, Worker};
+use super::{Action, Release, Settings, Situation, WatchClient};
 use crate::apply::Flushable;
-use crate::cluster::disk::FaithfulDisk;
 use crate::cluster::links::Link;
 use crate::host::admission::LogPosition;
-use crate::host::{Effect, Host, Input, Outcome, Packet, Request, Retention, Rules, Ticket, Timeouts};
-use crate::kv::LeaseId;
+use crate::host::{Effect, Host, Input, Outcome, Packet, Request, Rules, Ticket};
+use crate::kv::{LeaseId, View};
 use crate::machine::watch::StreamId;
-use crate::machine::{self, Command, Level};
-use crate::raft::{
-    Bytes, Configuration, Index, Limits, MemberChange, NodeId, Payload, Raft, RequestId, Write,
-};
-use crate::replica::SnapshotPolicy;
-
-/// What stays fixed during a run.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Settings {
-    /// The number of initial members. Their ids begin at 1, and member 1 leads the first term.
-    pub members: u64,
-    /// The timeouts of every host.
-    pub timeouts: Timeouts,
-    /// The limits of every replica.
-    pub limits: Limits,
-    /// When replicas take snapshots.
-    pub snapshots: SnapshotPolicy,
-    /// See [`Config::ids_per_generation`](crate::host::Config::ids_per_generation).
-    pub ids_per_generation: u64,
-    /// See [`Config::forwards_max`](crate::host::Config::forwards_max).
-    pub forwards_max: usize,
-    /// The release of a member for which no other is chosen.
-    pub release: Release,
-    /// The releases of the first members, in the order of their ids.
-    pub initial_releases: Vec<Release>,
-    /// How much history leaders keep.
-    pub retention: Retention,
-    /// The members from this id on offer themselves as spares.
-    pub first_spare: Option<NodeId>,
-    /// See [`Config::is_sharded`](crate::host::Config::is_sharded). Only the meta group is simulated.
-    pub is_sharded: bool,
-    /// The number of regions, or 0. A member's region is its id modulo this.
-    pub regions: u64,
-}
-
-impl Settings {
-    /// A server's defaults, but at level 1 and without snapshots or compaction.
-    #[must_use]
-    pub fn new(members: u64) -> Settings {
-        Settings {
-            members,
-            timeouts: Timeouts::default(),
-            limits: Limits::default(),
-            snapshots: SnapshotPolicy::default(),
-            ids_per_generation: crate::host::IDS_PER_GENERATION,
-            forwards_max: crate::host::FORWARDS_MAX,
-            release: Release::Held,
-            initial_releases: Vec::new(),
-            retention: Retention::default(),
-            first_spare: None,
-            is_sharded: false,
-            regions: 0,
-        }
-    }
-
-    fn is_spare(&self, id: NodeId) -> bool {
-        self.first_spare.is_some_and(|first| id >= first)
-    }
-}
+use crate::machine::{Level, ReferenceEngine};
+use crate::raft::{Bytes, Entry, Index, MemberChange, NodeId, Raft, RequestId};
+use crate::state_machine;
 
 /// A host's ticket for a forwarded change has this bit, the sender's id, and the low bits of the sender's request id.
 const FORWARDED: Ticket = 1 << 63;
@@ -100,6 +49,7 @@ enum Body {
     Change(RequestId, Vec<MemberChange>),
     /// The answer to a change, for this run of its sender.
     Changed(u64, RequestId, Outcome),
+    Copy(CopyMessage),
 }
 
 /// A body, and the run of the member that sent it.
@@ -107,10 +57,10 @@ type Message = (u64, Body);
 
 /// Servers, their network, and the checks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Cluster<E, H, M: machine::Rules = machine::Shipped> {
+pub struct Cluster<E, H, M: state_machine::Rules = state_machine::Shipped> {
     settings: Arc<Settings>,
     /// An empty engine, cloned at each start.
-    engine: E,
+    engine: Engine<E>,
     /// Shared, so that a model copies only the servers that a step changes.
     servers: BTreeMap<NodeId, Arc<Server<E, H, M>>>,
     /// The members that have stopped for good: they were destroyed, or have learned of their removal.
@@ -124,6 +74,8 @@ pub struct Cluster<E, H, M: machine::Rules = machine::Shipped> {
     forwarded: BTreeMap<(NodeId, Ticket), (NodeId, u64, RequestId)>,
     /// The release that each member gets at its next start, unless it is that of the settings.
     releases: BTreeMap<NodeId, Release>,
+    /// The members whose engine is on disk at their next start.
+    on_disk: BTreeSet<NodeId>,
     watches: BTreeMap<WatchClient, Watch>,
     streams_opened: StreamId,
     checker: Checker<M>,
@@ -132,7 +84,7 @@ pub struct Cluster<E, H, M: machine::Rules = machine::Shipped> {
     violation: Option<Violation>,
 }
 
-impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// The first property that did not hold. After that no action does anything.
     #[must_use]
     pub fn violation(&self) -> Option<&Violation> {
@@ -143,6 +95,23 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     #[must_use]
     pub fn host(&self, id: NodeId) -> Option<&Host<Raft, H>> {
         self.process(id).map(|process| &process.host)
+    }
+
+    /// The state that a running member shows to its readers.
+    #[must_use]
+    pub fn view(&self, id: NodeId) -> Option<&Engine<E>> {
+        self.process(id).map(Process::view)
+    }
+
+    /// The state after the last entry that any member has applied.
+    #[must_use]
+    pub fn reference(&self) -> &ReferenceEngine {
+        self.checker.reference().engine()
+    }
+
+    /// An entry that a member has applied in this round.
+    pub(super) fn committed(&self, index: Index) -> Option<&Entry<Bytes>> {
+        self.checker.logged(index).map(|(entry, _)| entry)
     }
 
     /// The running member that leads the highest term.
@@ -201,8 +170,12 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
 
     /// Carries out an action and checks the properties. Returns whether there was anything to do.
     pub fn perform(&mut self, action: Action) -> bool {
+        self.attempt(|cluster| cluster.try_perform(action))
+    }
+
+    fn attempt(&mut self, step: impl FnOnce(&mut Self) -> Result<bool, Violation>) -> bool {
         self.violation.is_none()
-            && self.try_perform(action).unwrap_or_else(|violation| {
+            && step(self).unwrap_or_else(|violation| {
                 self.violation = Some(violation);
                 true
             })
@@ -253,15 +226,7 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             Action::Work(id, worker) => return self.work(id, worker),
             Action::Elapse(id, duration) => return self.elapse(id, duration),
             Action::Pass(interval) => self.pass(interval),
-            Action::Call(at, _, call) if call.needs_history() && self.level_at(at) < Some(Level::HISTORY) => {
-                return Ok(false);
-            }
-            Action::Call(at, ticket, call) => {
-                let Some(now) = self.process(at).map(|process| process.clock) else { return Ok(false) };
-                self.dismissed.extend(if let Call::Remove(id) = call { Some(id) } else { None });
-                self.checker.begin(ticket, at, call, now + self.settings.timeouts.patience);
-                self.step(at, Input::Requests(vec![(ticket, call.request(ticket))]))?;
-            }
+            Action::Call(at, ticket, call) => return self.call(at, ticket, call),
             Action::Abandon(at, ticket) => {
                 if !self.host(at).is_some_and(|host| host.cancellable().any(|waiting| waiting == ticket)) {
                     return Ok(false);
@@ -289,9 +254,11 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             Action::CrossAddresses(id) => return self.cross_addresses(id),
             Action::RunOldRelease(id, first_id) => return self.run_old_release(id, first_id),
             Action::Install(id, release) => _ = self.releases.insert(id, release),
-            Action::Watch(client, at) => return Ok(self.watch(client, at)),
+            Action::Convert(id, true) => return Ok(self.on_disk.insert(id)),
+            Action::Convert(id, false) => return Ok(self.on_disk.remove(&id)),
+            Action::Watch(client, at) => return self.watch(client, at, root()),
             Action::ReadStream(client) => return self.read_stream(client),
-            Action::RequestProgress(client) => return Ok(self.request_progress(client)),
+            Action::RequestProgress(client) => return self.request_progress(client),
             Action::Hint(at, id, is_dead) => return self.hint(at, id, is_dead),
             Action::Released(at, id, is_released) => return self.release(at, id, is_released),
             Action::Destroy(id) => self.retire(id),
@@ -360,6 +327,14 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
             // The connection of an RPC ends with the process that opened it.
             Body::Changed(asked_in, ..) if asked_in != receiver.directory.runs => return Ok(()),
             Body::Changed(_, request, outcome) => Input::ChangeAnswered(request, outcome),
+            Body::Copy(message) => {
+                let server = Arc::make_mut(self.servers.get_mut(&to).expect("it runs"));
+                let (input, answer) =
+                    server.take_copy_message(from, message, &self.settings, &mut self.checker);
+                answer.into_iter().for_each(|answer| self.send((to, from), Body::Copy(answer)));
+                let Some(input) = input else { return Ok(()) };
+                input
+            }
         };
         self.step(to, input)
     }
@@ -368,11 +343,15 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         let Some(server) = self.servers.get_mut(&id).filter(|server| server.has_work(worker)) else {
             return Ok(false);
         };
-        let worked = Arc::make_mut(server).work(worker, &self.engine, &mut self.checker)?;
+        let mut worked = Arc::make_mut(server).work(worker, &self.engine, &mut self.checker)?;
         if worked.is_fatal {
             return Ok(self.crash(id, usize::MAX));
         }
-        self.send_to_watches(id, worked.messages);
+        if worker == Worker::Watch && self.settings.is_data_group {
+            self.feed_watchers(id, &mut worked.messages);
+        }
+        self.send_to_watches(id, worked.messages)?;
+        worked.fetch.into_iter().for_each(|(donor, fetch)| self.send((id, donor), Body::Copy(fetch)));
         worked.packet.into_iter().for_each(|packet| self.send_packet(packet));
         worked.inputs.into_iter().try_for_each(|input| self.step(id, input))?;
         if self.process(id).is_some_and(|process| process.apply.roster().has_lost(id)) {
@@ -415,24 +394,19 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
 
     fn execute(&mut self, id: NodeId, effects: Vec<Effect>) -> Checked {
         for effect in effects {
-            let Some(Server { directory, process: Some(process), .. }) =
-                self.servers.get_mut(&id).map(Arc::make_mut)
-            else {
-                unreachable!("only a running member has effects")
-            };
+            if let Effect::Write(write) = &effect {
+                let process = self.process(id).expect("only a running member has effects");
+                check_write(process, write, self.settings.timeouts.election)?;
+                let (raise, change) =
+                    (appended_raise(&process.host, write), appended_change(&process.host, write));
+                raise.into_iter().for_each(|index| self.note_raise(id, index));
+                change.map_or(Ok(()), |(previous, next)| self.check_removals(id, &previous, &next))?;
+            }
+            let server = Arc::make_mut(self.servers.get_mut(&id).expect("it runs"));
+            let Some(effect) = server.queue(effect) else { continue };
+            let process = server.process.as_mut().expect("it runs");
             match effect {
-                Effect::Write(write) => {
-                    check_write(process, &write, self.settings.timeouts.election)?;
-                    let raise = appended_raise(&process.host, &write);
-                    let change = appended_change(&process.host, &write);
-                    directory.disk.write::<FaithfulDisk>(write);
-                    raise.into_iter().for_each(|index| self.note_raise(id, index));
-                    change.map_or(Ok(()), |(previous, next)| self.check_removals(id, &previous, &next))?;
-                }
                 Effect::Send(packet) => self.send_packet(packet),
-                Effect::Apply(work) => process.apply_work.push_back(work),
-                Effect::Snapshot(work) => process.snapshots.push_back(SnapshotJob::Host(work)),
-                Effect::Stalled(..) => {}
                 Effect::MovingLeader(to) => self.check_leader_move(id, to)?,
                 Effect::ReadServed { by_lease } => {
                     self.checker.seen.extend(by_lease.then_some(Situation::LeaseRead))
@@ -448,9 +422,6 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
                         .seen
                         .push(repair.spare.map_or(Situation::LearnerEvicted, |_| Situation::VoterReplaced));
                 }
-                Effect::Copy(_) => unreachable!("simulated members are in memory, and take no checkpoints"),
-                Effect::SnapshotFailed(..) | Effect::SnapshotRecovered(_) => {}
-                Effect::ReserveGeneration(generation) => process.reservation = Some(generation),
                 Effect::ForwardChange { request, leader, changes } => {
                     self.send((id, leader), Body::Change(request, changes))
                 }
@@ -458,10 +429,12 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
                     Some((to, run, request)) => self.send((id, to), Body::Changed(run, request, outcome)),
                     None if ticket & UNCHECKED != 0 => {}
                     None => {
-                        self.checker.reply(ticket, &outcome, process.apply.machine().applied().index)?;
-                        self.replies.push((ticket, outcome));
+                        for ticket in self.checker.reply(ticket, &outcome, process.view())? {
+                            self.replies.push((ticket, outcome.clone()));
+                        }
                     }
                 },
+                _ => {}
             }
         }
         Ok(())
@@ -477,16 +450,15 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         let is_upgraded =
             leader.configuration().members().all(|id| self.release_at(id) == Some(Release::Latest));
         self.configured().find_map(|id| {
-            let Process { host, apply, .. } = self.process(id)?;
-            let store = apply.machine();
-            let (node, applied) = (host.replica().node(), store.applied().index);
+            let (host, store) = (self.host(id)?, self.view(id)?);
+            let (node, applied) = (host.replica().node(), store.position().applied.index);
             if node.leader() != Some(leader.id()) || applied != leader.log().last().index {
                 return Some(format!("{id} is behind: {node}; the leader is {leader}"));
             }
             let level = meta(store).level;
             if is_upgraded && level < Level::LATEST {
                 return Some(format!("all members are upgraded, but {id} is at level {level}"));
-            } else if level > Level::FIRST && awaits_sweep(store) {
+            } else if level > Level::FIRST && awaits_sweep::<_, M>(store, meta(store).compacted) {
                 return Some(format!("{id} has not swept its compacted history"));
             }
             (!host.is_idle()).then(|| format!("a request or procedure is still in progress at {id}"))
@@ -502,11 +474,10 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
 
     /// Checks the stores and files of a quiescent cluster, and forgets the history.
     pub(super) fn close_round(&mut self) {
-        let expected = content(self.checker.reference());
+        let expected = content::<M>(self.reference());
         let checked = self.configured().try_for_each(|id| {
-            let (disk, store) =
-                (&self.servers[&id].directory.disk, self.process(id).expect("it runs").apply.machine());
-            Property::StateMachineSafety.require(content(store) == expected, || {
+            let (disk, store) = (&self.servers[&id].directory.disk, self.view(id).expect("it runs"));
+            Property::StateMachineSafety.require(content::<M>(store) == expected, || {
                 format!("the store of {id} differs from the reference store")
             })?;
             let obsolete = disk.oldest_snapshot().filter(|oldest| *oldest < disk.synced().snapshot.last);
@@ -516,57 +487,4 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         self.violation = self.violation.take().or(checked.err());
         self.checker.trim(self.watches.values().filter_map(|watch| watch.next).min());
     }
-}
-
-/// The entry with which a leader proposes to raise the level, if this write has one.
-fn appended_raise<H: Rules>(host: &Host<Raft, H>, write: &Write<Bytes>) -> Option<Index> {
-    let node = host.replica().node();
-    let mut own = write.entries.iter().filter(|entry| node.is_leader() && entry.id.term == node.term());
-    own.find(|entry| matches!(level_2_command(entry), Some(Command::Raise { .. })))
-        .map(|entry| entry.id.index)
-}
-
-/// The configurations before and after the change that a leader appends with this write, if it has one.
-fn appended_change<H: Rules>(
-    host: &Host<Raft, H>,
-    write: &Write<Bytes>,
-) -> Option<(Configuration, Configuration)> {
-    let node = host.replica().node();
-    let mut own = write.entries.iter().filter(|entry| node.is_leader() && entry.id.term == node.term());
-    own.find_map(|entry| {
-        let Payload::Configuration(next) = &entry.payload else { return None };
-        Some((
-            Configuration::clone(node.log().configuration_at(Index(entry.id.index.0 - 1))),
-            Configuration::clone(next),
-        ))
-    })
-}
-
-/// Checks the entries that a leader appends of its own accord.
-fn check_write<E, H: Rules, M: machine::Rules>(
-    process: &Process<E, H, M>,
-    write: &Write<Bytes>,
-    election: Duration,
-) -> Checked {
-    let node = process.host.replica().node();
-    let mut own = write.entries.iter().filter(|entry| node.is_leader() && entry.id.term == node.term());
-    own.try_for_each(|entry| match &entry.payload {
-        Payload::Noop => Ok(()),
-        Payload::Command(_) => Property::FullDiskRefuses
-            .require(!process.is_disk_full, || format!("{} appended {} to a full disk", node.id(), entry.id)),
-        Payload::Configuration(next) => {
-            let is_heard = |id: &&NodeId| {
-                **id == node.id()
-                    || process.seen.get(id).is_some_and(|(at, _)| process.clock <= *at + 2 * election)
-            };
-            let has_quorum = 2 * next.voters.iter().filter(is_heard).count() > next.voters.len();
-            Property::QuorumReachable.require(!next.is_joint() || has_quorum, || {
-                format!(
-                    "{} changed the voters to {:?} without recent contact with a quorum of them",
-                    node.id(),
-                    next.voters
-                )
-            })
-        }
-    })
 }

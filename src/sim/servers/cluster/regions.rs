@@ -8,15 +8,15 @@ use super::Cluster;
 use crate::apply::Flushable;
 use crate::host::Rules;
 use crate::host::admission::LogPosition;
-use crate::machine;
 use crate::raft::{Configuration, NodeId};
-use crate::sim::servers::checker::{Checked, Property};
+use crate::sim::servers::properties::{Checked, Property};
 use crate::sim::servers::{Interval, Situation};
+use crate::state_machine;
 
-impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// The number of a member's region, if the cluster has regions.
     pub(in crate::sim::servers) fn region(&self, id: NodeId) -> Option<u64> {
-        id.0.checked_rem(self.settings.regions)
+        self.settings.region(id)
     }
 
     pub(super) fn pass(&mut self, interval: Interval) {

@@ -8,17 +8,18 @@ use crate::codec::to_bytes;
 use crate::host::metadata::advertised_level;
 use crate::host::{Input, Request, Rules};
 use crate::kv::{Command, MemberNote, Op};
-use crate::machine::{self, Level};
+use crate::machine::Level;
 use crate::raft::{Bytes, Index, NodeId};
 use crate::sim::servers::Release;
-use crate::sim::servers::checker::Checked;
-use crate::sim::servers::server::meta;
+use crate::sim::servers::engine::meta;
+use crate::sim::servers::properties::Checked;
+use crate::state_machine;
 
-impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// The level that a running member has applied.
     #[must_use]
     pub fn level_at(&self, id: NodeId) -> Option<Level> {
-        self.process(id).map(|process| meta(process.apply.machine()).level)
+        self.view(id).map(|view| meta(view).level)
     }
 
     /// The release that a member runs.
@@ -34,7 +35,7 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     /// Rewrites the metadata of the initial members without their levels, as release 0.1.0 does at each start.
     pub(super) fn drop_advertisements(&mut self, id: NodeId) -> Checked {
         let roster = self.process(id).expect("it runs").apply.roster();
-        let edits = self.initial_members().filter_map(|member| {
+        let edits = self.settings.initial_members().filter_map(|member| {
             let (known, note) = (roster.members.get(member)?.clone(), roster.note(member)?.to_bytes());
             let edit = (known != note).then_some(MemberNote { member, known: Some(known), note })?;
             let command = Bytes::from(to_bytes(&Command::new(Op::Note(edit))));

@@ -7,17 +7,17 @@ use super::Cluster;
 use crate::apply::Flushable;
 use crate::host::admission::LogPosition;
 use crate::host::{Input, Rules};
-use crate::machine;
 use crate::raft::{Configuration, NodeId};
 use crate::sim::servers::Situation;
-use crate::sim::servers::checker::{Checked, Property, Violation};
+use crate::sim::servers::properties::{Checked, Property, Violation};
+use crate::state_machine;
 
 /// The set with or without `id`, if that changes it.
 fn toggled(mut set: BTreeSet<NodeId>, id: NodeId, is_in: bool) -> Option<BTreeSet<NodeId>> {
     if is_in { set.insert(id) } else { set.remove(&id) }.then_some(set)
 }
 
-impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// The members that gossip reports as dead to a member.
     #[must_use]
     pub fn hints(&self, at: NodeId) -> BTreeSet<NodeId> {

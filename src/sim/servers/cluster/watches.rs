@@ -5,14 +5,20 @@ use alloc::vec::Vec;
 
 use super::Cluster;
 use crate::apply::Flushable;
+use crate::auth::{Caller, permits};
 use crate::host::Rules;
 use crate::kv::{KeyRange, Revision, View};
-use crate::machine::watch::{Body, Create, Message, StreamId};
-use crate::machine::{self, Event, Level};
+use crate::machine::watch::{Body, Create, Fetch, Message, Page, Rejection, StreamId};
+use crate::machine::{Event, Halt, Level, Refusal};
 use crate::raft::NodeId;
-use crate::sim::servers::checker::{Checked, Checker, Property, Violation};
-use crate::sim::servers::server::meta;
+use crate::shard::{self, Query, Reply};
+use crate::sim::servers::accounts::root;
+use crate::sim::servers::checker::Checker;
+use crate::sim::servers::engine::{Engine, IN_MEMORY, meta};
+use crate::sim::servers::properties::{Checked, Property, Violation};
+use crate::sim::servers::server::Process;
 use crate::sim::servers::{Situation, WatchClient};
+use crate::state_machine::{self, need_of_query};
 
 /// A stream's credit. Two or three messages use it up.
 const CREDIT_BYTES: usize = 400;
@@ -20,6 +26,7 @@ const CREDIT_BYTES: usize = 400;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Watch {
     keys: KeyRange,
+    caller: Caller,
     /// The first revision that the client lacks. A watch from the present learns it from its first message.
     pub(super) next: Option<Revision>,
     pub(super) stream: Option<(NodeId, StreamId)>,
@@ -36,12 +43,19 @@ impl Watch {
             2 => (KeyRange::One("1".into()), Some(oldest)),
             _ => (KeyRange::Between("1".into(), "6".into()), Some(Revision(latest.0 + 3))),
         };
-        Watch { keys, next, stream: None, unread: Vec::new() }
+        Watch { keys, caller: root(), next, stream: None, unread: Vec::new() }
     }
 
     /// Checks a message against the reference, and moves past it.
-    fn read<M: machine::Rules>(&mut self, message: &Message, checker: &mut Checker<M>) -> Checked {
-        let (bounds, latest) = (meta(checker.reference()), checker.reference().engine().position().revision);
+    fn read<M: state_machine::Rules>(&mut self, message: &Message, checker: &mut Checker<M>) -> Checked {
+        let (bounds, latest) =
+            (meta(checker.reference().engine()), checker.reference().engine().position().revision);
+        // The delivery has checked the denial. The client may log in again, and resume.
+        if let Body::Denied(_) | Body::Rejected(Rejection::Denied(_)) = message.body {
+            self.stream = None;
+            checker.seen.push(Situation::WatchDenied);
+            return Ok(());
+        }
         let next = *self.next.get_or_insert(message.revision.next());
         let describe =
             || format!("a watch of {:?} that needs revision {} gets {message:?}", self.keys, next.0);
@@ -80,7 +94,7 @@ impl Watch {
     }
 }
 
-impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// The member that a client has a stream to.
     pub(in crate::sim::servers) fn watched_member(&self, client: WatchClient) -> Option<NodeId> {
         self.watches.get(&client)?.stream.map(|(at, _)| at)
@@ -94,12 +108,17 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     }
 
     /// Opens a new stream. The unread messages of the old one are lost.
-    pub(super) fn watch(&mut self, client: WatchClient, at: NodeId) -> bool {
+    pub(super) fn watch(
+        &mut self,
+        client: WatchClient,
+        at: NodeId,
+        caller: Caller,
+    ) -> Result<bool, Violation> {
         if self.level_at(at) < Some(Level::HISTORY) {
-            return false;
+            return Ok(false);
         }
         let reference = self.checker.reference();
-        let (oldest, latest) = (meta(reference).first_event, reference.engine().position().revision);
+        let (oldest, latest) = (meta(reference.engine()).first_event, reference.engine().position().revision);
         let known = self.watches.remove(&client);
         self.checker.seen.extend(known.as_ref().map(|_| Situation::WatchResumed));
         let mut watch = known.unwrap_or_else(|| Watch::new(client, oldest, latest));
@@ -107,28 +126,76 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
         self.streams_opened += 1;
         let (stream, mut create) = (self.streams_opened, Create::new(watch.keys.clone()));
         (create.start, create.progress_notify, create.selector.prev_kv) = (watch.next, true, true);
-        (watch.stream, watch.unread) = (Some((at, stream)), Vec::new());
-        let process = self.process_mut(at).expect("it has a level");
-        process.watchers.open(stream, CREDIT_BYTES);
-        let view = (process.apply.machine().engine(), Revision::FIRST);
-        process.watchers.create(stream, create, view, &mut watch.unread).expect("the engine is in memory");
-        process.has_watch_work = true;
+        (watch.stream, watch.unread, watch.caller) = (Some((at, stream)), Vec::new(), caller.clone());
         self.watches.insert(client, watch);
-        true
+        let (is_fed, mut messages) = (self.settings.is_data_group, Vec::new());
+        let Process { watchers, guard, apply, published, has_watch_work, .. } =
+            self.process_mut(at).expect("it runs");
+        *has_watch_work = true;
+        if is_fed {
+            watchers.open_fed(stream, CREDIT_BYTES);
+            watchers.create_fed(stream, create, Ok(latest), &mut messages);
+        } else {
+            watchers.open(stream, CREDIT_BYTES);
+            guard.open(stream, caller);
+            let view = published.as_ref().unwrap_or(apply.machine().engine());
+            guard.create(watchers, (stream, create), view, &mut messages).expect(IN_MEMORY);
+        }
+        self.send_to_watches(at, messages).map(|()| true)
+    }
+
+    /// As [`Action::Watch`](crate::sim::servers::Action::Watch), for a caller other than root.
+    pub(in crate::sim::servers) fn watch_as(
+        &mut self,
+        client: WatchClient,
+        at: NodeId,
+        caller: Caller,
+    ) -> bool {
+        self.attempt(|cluster| cluster.watch(client, at, caller))
+    }
+
+    /// Answers the fetches that are due. The replicas take turns, so a page may come from one that lags.
+    pub(super) fn feed_watchers(&mut self, at: NodeId, out: &mut Vec<Message>) {
+        let watchers = &mut self.process_mut(at).expect("it runs").watchers;
+        let fetches: Vec<Fetch> = core::iter::from_fn(|| watchers.next_fetch()).collect();
+        for fetch in fetches {
+            let replicas: Vec<&Engine<E>> = self.members().filter_map(|id| self.view(id)).collect();
+            let now = self.process(at).expect("it runs").clock;
+            let view = replicas[(now.as_millis() as usize + fetch.from.0 as usize) % replicas.len()];
+            let watch = self.watches.values().find(|watch| watch.stream == Some((at, fetch.stream)));
+            let caller = &watch.expect("a closed stream has no fetches").caller;
+            let (keys, prev_kv) = (fetch.selector.keys.clone(), fetch.selector.prev_kv);
+            let query = Query::Changes { keys, slot: None, from: Some(fetch.from), prev_kv };
+            let page = match permits::<M::Auth>(view, caller, need_of_query(&query)) {
+                Err(Halt::Refused(Refusal::Auth(error))) => Page::Denied(error),
+                _ => match shard::answer::<M::Shard>(view, &query).expect(IN_MEMORY) {
+                    Reply::Events { events, next } => Page::Events { events, next },
+                    Reply::Compacted(first) => Page::Compacted(first),
+                    // A replica without slots gives no page, and the fetch is repeated.
+                    _ => Page::Events { events: Vec::new(), next: fetch.from },
+                },
+            };
+            let process = self.process_mut(at).expect("it runs");
+            process.has_watch_work |= matches!(&page, Page::Events { next, .. } if *next > fetch.from);
+            process.watchers.feed(fetch, page, now, out);
+        }
     }
 
     fn close_stream(&mut self, stream: Option<(NodeId, StreamId)>) {
         if let Some((at, stream)) = stream {
-            self.process_mut(at).expect("a crash ends the streams").watchers.close(stream);
+            let process = self.process_mut(at).expect("a crash ends the streams");
+            process.watchers.close(stream);
+            process.guard.close(stream);
         }
     }
 
     /// Queues messages for their clients.
-    pub(super) fn send_to_watches(&mut self, at: NodeId, messages: Vec<Message>) {
+    pub(super) fn send_to_watches(&mut self, at: NodeId, messages: Vec<Message>) -> Checked {
         for message in messages {
             let watch = self.watches.values_mut().find(|watch| watch.stream == Some((at, message.stream)));
             watch.expect("a closed stream has no messages").unread.push(message);
         }
+        Ok(())
     }
 
     /// Lets a client read its stream, which returns the credit.
@@ -153,15 +220,15 @@ impl<E: Flushable, H: Rules, M: machine::Rules> Cluster<E, H, M> {
     }
 
     /// Asks for a progress report, and lets the member send its periodic ones.
-    pub(super) fn request_progress(&mut self, client: WatchClient) -> bool {
+    pub(super) fn request_progress(&mut self, client: WatchClient) -> Result<bool, Violation> {
         let Some((at, stream)) = self.watches.get(&client).and_then(|watch| watch.stream) else {
-            return false;
+            return Ok(false);
         };
         let (process, mut messages) = (self.process_mut(at).expect("a crash ends the streams"), Vec::new());
-        process.watchers.request_progress(stream, process.apply.machine().engine());
+        let view = process.published.as_ref().unwrap_or(process.apply.machine().engine());
+        process.watchers.request_progress(stream, view);
         process.watchers.notify_progress(&mut messages);
         process.has_watch_work = true;
-        self.send_to_watches(at, messages);
-        true
+        self.send_to_watches(at, messages).map(|()| true)
     }
 }

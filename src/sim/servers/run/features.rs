@@ -8,10 +8,11 @@ use super::{OPEN_REQUESTS_MAX, Run, TIMEOUTS};
 use crate::apply::Flushable;
 use crate::host::{Keep, Retention, Rules};
 use crate::kv::LeaseId;
-use crate::machine::{self, Level, TICK};
+use crate::machine::{Level, TICK};
 use crate::raft::NodeId;
 use crate::random::Random;
 use crate::sim::servers::{Action, Call, Property, Release, Settings, Situation, WatchClient};
+use crate::state_machine;
 
 /// The step in which long times pass. It is short enough for a leader to stay.
 const STRIDE: Duration = Duration::from_millis(300);
@@ -72,7 +73,7 @@ pub(super) fn draw_settings(random: &mut Random, settings: &mut Settings) {
     };
 }
 
-impl<E: Flushable, H: Rules, M: machine::Rules> Run<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
     pub(super) fn use_feature(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let Some(id) = self.pick(&members) else { return };

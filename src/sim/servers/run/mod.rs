@@ -18,10 +18,10 @@ use core::time::Duration;
 use super::{Action, Call, Cluster, Settings, Situation, Violation, Worker};
 use crate::apply::Flushable;
 use crate::host::{CLOCK_DRIFT_PERCENT, Reply, Rules, Ticket, Timeouts};
-use crate::machine;
 use crate::raft::NodeId;
 use crate::raft::progress::Flow;
 use crate::random::Random;
+use crate::state_machine;
 
 const TIMEOUTS: Timeouts = Timeouts {
     heartbeat: Duration::from_millis(100),
@@ -122,7 +122,7 @@ pub struct Report {
 }
 
 /// One seed's simulation.
-pub struct Run<E, H, M: machine::Rules = machine::Shipped> {
+pub struct Run<E, H, M: state_machine::Rules = state_machine::Shipped> {
     cluster: Cluster<E, H, M>,
     random: Random,
     next_ticket: Ticket,
@@ -145,7 +145,7 @@ pub struct Run<E, H, M: machine::Rules = machine::Shipped> {
     trace: Option<Vec<Action>>,
 }
 
-impl<E: Flushable, H: Rules, M: machine::Rules> Run<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
     /// Draws the settings and starts the cluster. `engine` is empty.
     #[must_use]
     pub fn new(seed: u64, engine: E) -> Self {

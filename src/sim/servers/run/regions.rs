@@ -8,10 +8,10 @@ use core::time::Duration;
 use super::{Run, TIMEOUTS};
 use crate::apply::Flushable;
 use crate::host::{CLOCK_DRIFT_PERCENT, Rules};
-use crate::machine;
 use crate::raft::NodeId;
 use crate::random::Random;
 use crate::sim::servers::{Action, Call, Interval, Release, Settings, Situation};
+use crate::state_machine;
 
 pub(super) const REGIONS_MAX: u64 = 3;
 
@@ -44,7 +44,7 @@ pub(super) fn draw_settings(random: &mut Random, settings: &mut Settings) {
     settings.regions = *random.pick(&[2, REGIONS_MAX, REGIONS_MAX]);
 }
 
-impl<E: Flushable, H: Rules, M: machine::Rules> Run<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
     /// Lets real time pass if the clocks advance together. Returns whether they do.
     pub(super) fn pass_together(&mut self, real: Duration) -> bool {
         if self.has_regions {

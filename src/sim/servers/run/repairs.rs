@@ -7,10 +7,10 @@ use super::regions::REGIONS_MAX;
 use super::{Run, TIMEOUTS};
 use crate::apply::Flushable;
 use crate::host::Rules;
-use crate::machine;
 use crate::raft::{Configuration, NodeId};
 use crate::random::Random;
 use crate::sim::servers::{Action, Call, Release, Settings, Situation};
+use crate::state_machine;
 
 /// The values of `dead-after`, in milliseconds. The first is shorter than an election timeout.
 const DEAD_AFTER: [u64; 2] = [300, 1000];
@@ -48,7 +48,7 @@ pub(super) fn draw_settings(random: &mut Random, settings: &mut Settings) {
     settings.is_sharded = random.chance(200);
 }
 
-impl<E: Flushable, H: Rules, M: machine::Rules> Run<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
     pub(super) fn disturb_steward(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let (Some(id), Some(other)) = (self.pick(&members), self.pick(&members)) else { return };

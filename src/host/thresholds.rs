@@ -1,0 +1,35 @@
+//! The sizes at which a host or its apply loop changes course. A simulation lowers them, so that small runs reach them.
+
+/// Each value is at least 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Thresholds {
+    /// The most leases in one `Expire` entry.
+    pub(crate) expired_per_entry: usize,
+    /// The host learns of the store's size whenever that crosses a multiple of this.
+    pub(crate) size_step_bytes: u64,
+    /// A store has shrunk if it has lost half of its size, and at least this much.
+    pub(crate) shrunk_bytes: u64,
+    /// The entries kept for followers are large if they exceed both the store and this.
+    pub(crate) kept_bytes: u64,
+    /// How many no-ops are proposed at once. A follower forwards each in a packet of its own.
+    pub(crate) no_ops_per_batch: u64,
+    /// While the report of a snapshot is withheld, the log may grow by this much, or by twice the snapshot. A follower
+    /// that needs more is slower than the writes, and the log is in memory.
+    pub(crate) withheld_log_bytes: u64,
+    /// The same for a member on disk, which is expected to have less memory.
+    pub(crate) withheld_log_bytes_on_disk: u64,
+}
+
+impl Default for Thresholds {
+    fn default() -> Thresholds {
+        Thresholds {
+            expired_per_entry: 1000,
+            size_step_bytes: 1 << 20,
+            shrunk_bytes: 16 << 20,
+            kept_bytes: 4 << 20,
+            no_ops_per_batch: 256,
+            withheld_log_bytes: 256 << 20,
+            withheld_log_bytes_on_disk: 64 << 20,
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The executor of a simulated server's apply loop. This is the counterpart of `node::group::apply`.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::marker::PhantomData;
+
+use super::commands::needs_level_2;
+use super::engine::{Content, Engine, Flush, IN_MEMORY, content, meta};
+use super::properties::{Property, Violation};
+use super::stores::{Flusher, Stores};
+use super::{Audit, Release, Situation};
+use crate::apply::{Executor, Flushable};
+use crate::checkpoint::is_checkpoint;
+use crate::cluster::disk::Disk;
+use crate::codec::kv::ApplyError;
+use crate::codec::packet::{open_snapshot_file, snapshot_file};
+use crate::host::metadata::Roster;
+use crate::host::{Input, SnapshotWork};
+use crate::kv::View;
+use crate::machine::{Level, Snapshot};
+use crate::raft::{Bytes, Configuration, Entry, EntryId, NodeId, SnapshotMeta};
+use crate::state_machine::{Response, Rules, StateMachine};
+
+/// Work for the snapshot worker.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum SnapshotJob {
+    Write(EntryId, Bytes),
+    Host(SnapshotWork),
+}
+
+/// A copy of an empty engine, filled with the snapshot file that ends at `last`.
+pub(super) fn load_file<E: Flushable, M: Rules>(
+    empty: &E,
+    disk: &Disk<Bytes>,
+    id: NodeId,
+    last: EntryId,
+) -> Result<E, Violation> {
+    let Some(file) = disk.snapshot(last) else {
+        return Err(Property::SnapshotFiles.violated(format!("{id} needs snapshot {last}, which is gone")));
+    };
+    let (_, _, state) = open_snapshot_file(file).expect("simulated files are intact");
+    let mut store = StateMachine::<E, M>::open(empty.clone());
+    store.restore(Snapshot::from_bytes(state).expect("simulated files are intact")).expect(IN_MEMORY);
+    Ok(store.engine().clone())
+}
+
+/// The parts of a server that the effects of its apply loop reach.
+pub(super) struct Applier<'a, E, M, A> {
+    pub(super) id: NodeId,
+    pub(super) release: Release,
+    pub(super) empty: &'a Engine<E>,
+    pub(super) disk: &'a Disk<Bytes>,
+    pub(super) stores: &'a mut Stores,
+    pub(super) applied: &'a mut EntryId,
+    pub(super) flusher: &'a mut Option<Flusher>,
+    pub(super) copies: &'a mut VecDeque<u64>,
+    pub(super) published: &'a mut Option<Engine<E>>,
+    pub(super) snapshots: &'a mut VecDeque<SnapshotJob>,
+    pub(super) reports: &'a mut Vec<Input>,
+    pub(super) audit: &'a mut A,
+    pub(super) rules: PhantomData<M>,
+}
+
+/// Why an apply loop ends.
+pub(super) enum End {
+    Violated(Violation),
+    /// The server's release cannot read the entry or the snapshot.
+    Unreadable,
+}
+
+impl From<Violation> for End {
+    fn from(violation: Violation) -> End {
+        End::Violated(violation)
+    }
+}
+
+impl From<ApplyError> for End {
+    fn from(error: ApplyError) -> End {
+        End::Violated(Property::StateMachineSafety.violated(format!("a state machine failed: {error}")))
+    }
+}
+
+impl<E: Flushable, M: Rules, A: Audit> Applier<'_, E, M, A> {
+    fn meet_level_2(&mut self) -> Result<(), End> {
+        self.audit.meet_level_2(self.id)?;
+        if self.release == Release::Old {
+            self.audit.see(Situation::OldReleaseStopped);
+            return Err(End::Unreadable);
+        }
+        Ok(())
+    }
+
+    fn load_copy(&mut self, last: EntryId) -> Result<Engine<E>, Violation> {
+        let (id, lineage) = (self.id, self.copies.pop_front());
+        let copy = lineage.and_then(|lineage| Some((lineage, self.stores.get(lineage)?)));
+        let Some((lineage, copy)) = copy.filter(|(_, copy)| copy.content.head.position.applied == last)
+        else {
+            return Err(Property::StoreSurvives.violated(format!("{id} has no copy at checkpoint {last}")));
+        };
+        let engine = match self.flusher {
+            Some(flusher) => flusher.switch(self.stores, lineage, self.empty),
+            None => Engine::of_image(self.empty, Content::clone(&copy.content)),
+        };
+        self.audit.see(Situation::CopyInstalled);
+        self.audit.snapshot(id, last.index, &content::<M>(&engine)).map(|()| engine)
+    }
+}
+
+impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M, A> {
+    type Error = End;
+
+    fn observe(
+        &mut self,
+        entry: &Entry<Bytes>,
+        response: Option<&Response>,
+        _: &Engine<E>,
+        configuration: &Configuration,
+    ) -> Result<(), End> {
+        if self.release != Release::Latest && needs_level_2(entry) {
+            self.meet_level_2()?;
+        }
+        Ok(self.audit.apply(self.id, (entry, configuration), response)?)
+    }
+
+    fn flush(&mut self, flush: Flush) -> Result<(), End> {
+        self.flusher.as_mut().expect("only a member on disk flushes").queue.push_back(flush);
+        Ok(())
+    }
+
+    fn load(&mut self, snapshot: &SnapshotMeta) -> Result<Engine<E>, End> {
+        let engine = if is_checkpoint(snapshot) {
+            self.load_copy(snapshot.last)?
+        } else {
+            let loaded = load_file::<_, M>(self.empty, self.disk, self.id, snapshot.last)?;
+            match self.flusher {
+                Some(flusher) => {
+                    let lineage = self.stores.add(self.id, Arc::new(Content::of(&loaded)), false);
+                    flusher.switch(self.stores, lineage, self.empty)
+                }
+                None => loaded,
+            }
+        };
+        if meta(&engine).level > self.release.max_level() {
+            self.meet_level_2()?;
+        }
+        Ok(engine)
+    }
+
+    fn publish(&mut self, _: Option<&Roster>, engine: &Engine<E>) {
+        *self.applied = engine.position().applied;
+        self.published.iter_mut().for_each(|view| view.clone_from(engine));
+    }
+
+    fn report(&mut self, reports: impl Iterator<Item = Input>) -> Result<(), End> {
+        self.reports.extend(reports);
+        if self.reports.iter().any(|report| matches!(report, Input::Swept { is_complete: true })) {
+            self.audit.see(Situation::Sweep);
+        }
+        Ok(())
+    }
+
+    fn write_snapshot(&mut self, view: Engine<E>, configuration: Configuration) -> Result<(), End> {
+        let (last, state) = (view.position().applied, content::<M>(&view));
+        if meta(&view).level > Level::FIRST {
+            self.audit.snapshot(self.id, last.index, &state)?;
+        }
+        self.snapshots
+            .push_back(SnapshotJob::Write(last, snapshot_file(last, &configuration, &state).into()));
+        Ok(())
+    }
+}

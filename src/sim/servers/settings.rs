@@ -1,0 +1,114 @@
+//! The settings of a cluster of simulated servers.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use crate::host::{Retention, Thresholds, Timeouts};
+use crate::machine::{Level, Sizes};
+use crate::raft::{Limits, NodeId};
+use crate::replica::SnapshotPolicy;
+
+/// The program that a member runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Release {
+    /// A release that knows only level 1. It drops the levels from the initial members' metadata when it starts, and
+    /// stops at an entry or snapshot of level 2.
+    Old,
+    /// This release with `--max-level 1`.
+    Held,
+    /// This release.
+    Latest,
+}
+
+impl Release {
+    pub(super) fn max_level(self) -> Level {
+        if self == Release::Latest { Level::LATEST } else { Level::FIRST }
+    }
+}
+
+/// What stays fixed during a run.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The number of initial members. Their ids begin at 1, and member 1 leads the first term.
+    pub members: u64,
+    /// The timeouts of every host.
+    pub timeouts: Timeouts,
+    /// The limits of every replica.
+    pub limits: Limits,
+    /// When replicas take snapshots.
+    pub snapshots: SnapshotPolicy,
+    /// See [`Config::ids_per_generation`](crate::host::Config::ids_per_generation).
+    pub ids_per_generation: u64,
+    /// See [`Config::forwards_max`](crate::host::Config::forwards_max).
+    pub forwards_max: usize,
+    /// The release of a member for which no other is chosen.
+    pub release: Release,
+    /// The releases of the first members, in the order of their ids.
+    pub initial_releases: Vec<Release>,
+    /// How much history leaders keep.
+    pub retention: Retention,
+    /// The members from this id on offer themselves as spares.
+    pub first_spare: Option<NodeId>,
+    /// See [`Config::is_sharded`](crate::host::Config::is_sharded).
+    pub is_sharded: bool,
+    /// The number of regions, or 0. A member's region is its id modulo this.
+    pub regions: u64,
+    /// The members whose engine is on disk at their first start.
+    pub on_disk: BTreeSet<NodeId>,
+    /// The size of the changes at which a member on disk begins a flush.
+    pub flush_bytes: u64,
+    /// How many rows a donor sends at a time, at least 1.
+    pub rows_per_piece: usize,
+    /// How many changed rows a donor keeps for its recipients.
+    pub kept_rows_max: u64,
+    /// Whether this is a data group of a sharded cluster. Its watchers are then fed by any of its replicas.
+    pub is_data_group: bool,
+    /// The size limits of every state machine.
+    pub sizes: Sizes,
+    /// The thresholds of every host and apply loop.
+    pub(super) thresholds: Thresholds,
+}
+
+impl Settings {
+    /// A server's defaults, but at level 1 and without snapshots or compaction.
+    #[must_use]
+    pub fn new(members: u64) -> Settings {
+        Settings {
+            members,
+            timeouts: Timeouts::default(),
+            limits: Limits::default(),
+            snapshots: SnapshotPolicy::default(),
+            ids_per_generation: crate::host::IDS_PER_GENERATION,
+            forwards_max: crate::host::FORWARDS_MAX,
+            release: Release::Held,
+            initial_releases: Vec::new(),
+            retention: Retention::default(),
+            first_spare: None,
+            is_sharded: false,
+            regions: 0,
+            on_disk: BTreeSet::new(),
+            flush_bytes: 1 << 20,
+            rows_per_piece: 1 << 10,
+            kept_rows_max: 1 << 20,
+            is_data_group: false,
+            sizes: Sizes::PRODUCTION,
+            thresholds: Thresholds::default(),
+        }
+    }
+
+    /// The ids of the initial members.
+    pub fn initial_members(&self) -> impl Iterator<Item = NodeId> + use<> {
+        (1..=self.members).map(NodeId)
+    }
+
+    /// The number of a member's region, if the cluster has regions.
+    pub(super) fn region(&self, id: NodeId) -> Option<u64> {
+        id.0.checked_rem(self.regions)
+    }
+
+    pub(super) fn is_spare(&self, id: NodeId) -> bool {
+        self.first_spare.is_some_and(|first| id >= first)
+    }
+}

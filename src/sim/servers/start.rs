@@ -1,0 +1,166 @@
+//! How a simulated server starts from its directory. This is the counterpart of `node::group::Restored`.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use core::time::Duration;
+
+use super::applier::load_file;
+use super::call::region_name;
+use super::commands::needs_level_2;
+use super::copier::Copier;
+use super::engine::{Content, Engine, IN_MEMORY, meta};
+use super::properties::Violation;
+use super::repairs::Observer;
+use super::server::{Directory, Process};
+use super::snapshots::SnapshotFaults;
+use super::stores::Flusher;
+use super::{Audit, Release, Settings, Situation};
+use crate::apply::{ApplyLoop, Flushable, replay};
+use crate::auth::WatchGuard;
+use crate::checkpoint::is_checkpoint;
+use crate::codec::kv::ApplyError;
+use crate::host::admission::{Admission, LogPosition};
+use crate::host::metadata::Metadata;
+use crate::host::{Config, Effect, Host, Input, Output, Rules};
+use crate::machine::Level;
+use crate::machine::watch::Watchers;
+use crate::raft::{EntryId, NodeId};
+use crate::replica::Replica;
+use crate::state_machine::{self, StateMachine};
+
+/// What a start needs besides the directory.
+pub(super) struct Start<'a, E> {
+    pub(super) id: NodeId,
+    pub(super) settings: &'a Settings,
+    /// An empty engine in memory.
+    pub(super) empty: &'a Engine<E>,
+    pub(super) release: Release,
+    /// An old release ignores this.
+    pub(super) is_on_disk: bool,
+    pub(super) random: u64,
+}
+
+/// A process that no peer has admitted yet, the effects of its start, and its host's first input.
+pub(super) type Started<E, H, M> = (Process<E, H, M>, Vec<Effect>, Option<Input>);
+
+fn metadata(id: NodeId) -> Metadata {
+    let url = format!("http://member-{}", id.0);
+    Metadata { name: format!("m{}", id.0), peer_urls: vec![url.clone()], told: url, ..Metadata::default() }
+}
+
+impl<E: Flushable> Start<'_, E> {
+    fn is_on_disk(&self) -> bool {
+        self.is_on_disk && self.release != Release::Old
+    }
+
+    /// Returns `None` if the release cannot read the directory. The caller must then discard the changes to it.
+    pub(super) fn on<H: Rules, M: state_machine::Rules>(
+        &self,
+        directory: &mut Directory,
+        audit: &mut impl Audit,
+    ) -> Result<Option<Started<E, H, M>>, Violation> {
+        let Start { id, settings, random, .. } = *self;
+        let (engine, flusher) = self.open_engine::<M>(directory, audit)?;
+        let (durable, mut store) = (directory.disk.synced(), StateMachine::<_, M>::open(engine));
+        let is_old = self.release == Release::Old;
+        if is_old && durable.committed_up_to(directory.applied).any(needs_level_2) {
+            return Ok(None);
+        }
+        let roster = replay(&mut store, durable, directory.applied, |_| Ok::<_, ApplyError>(()))
+            .expect("simulated commands are valid");
+        if is_old && meta(store.engine()).level > Level::FIRST {
+            return Ok(None);
+        }
+        let report = store.take_report().expect(IN_MEMORY);
+        let (admission, incarnation) =
+            Admission::begin(directory.record.clone(), directory.positions.clone(), random);
+        let Settings { limits, snapshots, flush_bytes, thresholds, .. } = *settings;
+        let replica = if id.0 <= settings.members && directory.runs == 0 {
+            Replica::bootstrap(id, limits, snapshots, durable)
+        } else {
+            Replica::restore(id, limits, snapshots, durable, store.applied().index)
+        };
+        let config = Config { timers: directory.timers.clone(), ..self.config(incarnation.generation) };
+        let mut output = Output::default();
+        let process = Process {
+            host: Host::start(Duration::ZERO, config, replica, roster.clone(), &mut output),
+            admission,
+            incarnation,
+            position: LogPosition::by(durable),
+            clock: Duration::ZERO,
+            published: flusher.as_ref().map(|_| store.engine().clone()),
+            apply: ApplyLoop::with_size_step(store, roster, flush_bytes, thresholds.size_step_bytes),
+            awaits_flush: false,
+            flusher,
+            copier: Copier::default(),
+            watchers: Watchers::default(),
+            guard: WatchGuard::default(),
+            has_watch_work: false,
+            apply_work: VecDeque::new(),
+            snapshots: VecDeque::new(),
+            reservation: None,
+            is_disk_full: false,
+            waiting: BTreeSet::new(),
+            snapshot_faults: SnapshotFaults::default(),
+            connections: BTreeSet::new(),
+            seen: BTreeMap::new(),
+            observer: Observer::default(),
+        };
+        directory.runs += 1;
+        Ok(Some((process, output.effects, report.map(Input::Machine))))
+    }
+
+    fn config(&self, generation: u64) -> Config {
+        let Start { id, settings, release, .. } = *self;
+        let initial_members = settings.initial_members().filter(|_| id.0 <= settings.members);
+        Config {
+            initial_members: initial_members.map(|id| (id, metadata(id))).collect(),
+            ids_per_generation: settings.ids_per_generation,
+            forwards_max: settings.forwards_max,
+            max_level: release.max_level(),
+            retention: settings.retention,
+            is_on_disk: self.is_on_disk(),
+            is_spare: settings.is_spare(id) && release != Release::Old,
+            is_sharded: settings.is_sharded,
+            region: settings.region(id).filter(|_| release != Release::Old).map(region_name),
+            thresholds: settings.thresholds,
+            ..Config::new(settings.timeouts, generation, self.random, metadata(id))
+        }
+    }
+
+    /// Opens the configured engine at or after the log's snapshot, and removes all other stores.
+    fn open_engine<M: state_machine::Rules>(
+        &self,
+        Directory { disk, stores, .. }: &mut Directory,
+        audit: &mut impl Audit,
+    ) -> Result<(Engine<E>, Option<Flusher>), Violation> {
+        let (snapshot, is_on_disk) = (&disk.synced().snapshot, self.is_on_disk());
+        let content = if let Some(store) = stores.choose(disk.synced(), is_on_disk)? {
+            if store.is_image == is_on_disk {
+                audit.see(Situation::EngineConverted);
+            }
+            store.content
+        } else {
+            assert!(!is_checkpoint(snapshot), "a checkpoint has a store");
+            let engine = match snapshot.last {
+                EntryId::ZERO => self.empty.clone(),
+                last => load_file::<_, M>(self.empty, disk, self.id, last)?,
+            };
+            if !is_on_disk {
+                return Ok((engine, None));
+            }
+            Arc::new(Content::of(&engine))
+        };
+        let lineage = stores.add(self.id, Arc::clone(&content), !is_on_disk);
+        Ok(if is_on_disk {
+            (
+                Engine::on_disk(self.empty, content, lineage),
+                Some(Flusher::new(lineage, self.settings.kept_rows_max)),
+            )
+        } else {
+            (Engine::of_image(self.empty, Arc::unwrap_or_clone(content)), None)
+        })
+    }
+}
