@@ -167,10 +167,15 @@ impl Roster {
         advertised_region(self.members.get(member)?).map(|region| region.as_str().into())
     }
 
-    /// Whether a member was removed.
+    /// Whether a member was removed. The metadata marks a member before the change, and also if the change then fails.
+    ///
+    /// The log does not name the initial members. A member that joins therefore has no configuration while it applies
+    /// the first entries, and cannot tell.
     #[must_use]
     pub fn has_lost(&self, member: NodeId) -> bool {
-        !self.configuration.contains(member) && self.note(member).is_some_and(|note| note.is_removed)
+        !self.configuration.voters.is_empty()
+            && !self.configuration.contains(member)
+            && self.note(member).is_some_and(|note| note.is_removed)
     }
 
     /// The current members, by id. `founders` describes initial members that have not announced themselves yet.
