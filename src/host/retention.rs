@@ -37,6 +37,7 @@ pub enum Keep {
 pub(super) struct History {
     revision: Revision,
     compacted: Option<Revision>,
+    first_event: Revision,
     usage: Usage,
     /// For how long earlier runs have sampled. The host's time plus this is the uptime.
     earlier_uptime: Duration,
@@ -45,6 +46,8 @@ pub(super) struct History {
     /// The compacted revision whose sweep is complete.
     swept: Option<Revision>,
     sweep: Option<Sweep>,
+    /// Whether more rows may have become obsolete since the running step began.
+    is_step_outdated: bool,
     /// The requests that wait for the sweep, each with its compacted revision.
     waiting: Vec<(Ticket, Option<Revision>)>,
 }
@@ -70,6 +73,14 @@ impl History {
     }
 
     pub(super) fn follow(&mut self, report: &Report) {
+        // Rows can become obsolete without a compaction. A group that gives up slots drops the events of its compacted
+        // revision too, and a copy brings the rows that its donor has not swept.
+        let first_event = core::mem::replace(&mut self.first_event, report.meta.first_event);
+        if (first_event != self.first_event || report.lists_all_leases)
+            && self.compacted == report.meta.compacted
+        {
+            (self.swept, self.is_step_outdated) = (None, matches!(self.sweep, Some(Sweep::Running(_))));
+        }
         (self.revision, self.compacted, self.usage) = (report.revision, report.meta.compacted, report.usage);
     }
 
@@ -83,6 +94,7 @@ impl History {
 
     pub(super) fn take_swept(&mut self, is_complete: bool, now: Duration) {
         if let Some(Sweep::Running(compacted)) = self.sweep {
+            let is_complete = !core::mem::take(&mut self.is_step_outdated) && is_complete;
             self.sweep = (!is_complete).then_some(Sweep::Due(compacted, now));
             self.swept = if is_complete { Some(compacted) } else { self.swept };
         }
@@ -170,6 +182,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::Meta;
 
     const DELAY: Duration = Duration::from_millis(100);
     const BY_SIZE: Retention = Retention { bytes: Some((250, 1000)), keep: None };
@@ -281,6 +294,27 @@ mod tests {
         assert_eq!(sweep(&mut history, DELAY).0, Some(20));
         history.take_swept(true, DELAY);
         assert_eq!((sweep(&mut history, 9 * DELAY).0, history.deadline()), (None, None));
+    }
+
+    #[test]
+    fn a_later_first_event_and_a_copy_are_swept_although_the_compacted_revision_stays() {
+        let report = |first_event, lists_all_leases| {
+            let meta =
+                Meta { compacted: Some(Revision(20)), first_event, ..Meta::without_history(Revision(20)) };
+            let (settings, usage) = Default::default();
+            Report { meta, settings, revision: Revision(20), usage, leases: Vec::new(), lists_all_leases }
+        };
+        for (is_running, is_copy) in [(false, false), (true, false), (false, true), (true, true)] {
+            let mut history = History::default();
+            history.follow(&report(Revision(20), true));
+            assert_eq!([Duration::ZERO, DELAY].map(|now| sweep(&mut history, now).0), [None, Some(20)]);
+            if !is_running {
+                history.take_swept(true, DELAY);
+            }
+            history.follow(&report(Revision(if is_copy { 20 } else { 21 }), is_copy));
+            history.take_swept(true, DELAY);
+            assert!([DELAY, 2 * DELAY].iter().any(|now| sweep(&mut history, *now).0 == Some(20)));
+        }
     }
 
     #[test]

@@ -96,8 +96,8 @@ pub struct Machine<E = ReferenceEngine, R = Shipped> {
     engine: E,
     /// The changes of leases since the last [`Report`]. `None` means that the next report lists all leases.
     lease_changes: Option<Vec<LeaseChange>>,
-    /// Where an unfinished sweep goes on, and the compacted revision that it serves.
-    sweep: Option<(ChangeId, Option<Revision>)>,
+    /// Where an unfinished sweep goes on, and the compacted revision and the first event that it serves.
+    sweep: Option<(ChangeId, (Option<Revision>, Revision))>,
     rules: PhantomData<R>,
 }
 
@@ -209,12 +209,12 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         if Some(compacted) < latest.compacted {
             (meta.compacted, meta.first_event) = (Some(compacted), compacted);
         }
-        let resumed = self.sweep.filter(|(_, served)| *served == meta.compacted);
+        let resumed = self.sweep.filter(|(_, served)| *served == (meta.compacted, meta.first_event));
         let from = resumed.map_or(ChangeId::first_of(Revision(0)), |(next, _)| next);
         let mut removals = Vec::new();
         let next = history::sweep::<R>(&self.engine, &meta, (from, budget), &mut removals)?;
         commit_rows(&mut self.engine, removals)?;
-        self.sweep = next.map(|next| (next, meta.compacted));
+        self.sweep = next.map(|next| (next, (meta.compacted, meta.first_event)));
         Ok(next.is_none())
     }
 
