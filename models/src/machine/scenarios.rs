@@ -359,7 +359,7 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("fed-progress", (3_359, 7_653), Bounds::Fed(FED_PROGRESS)),
     quick("fed-cancels", (18_808, 42_360), Bounds::Fed(FED_CANCELS)),
     quick("fed-denials", (3_043, 6_158), Bounds::Fed(FED_DENIALS)),
-    quick("fed-lag", (1_149, 4_010), Bounds::Fed(FED_LAG)),
+    quick("fed-lag", (1_178, 4_065), Bounds::Fed(FED_LAG)),
     deep("history-deep", (11_278, 36_038), Bounds::History(Logs { length: 5, ..HISTORY })),
     deep("leases-deep", (3_862, 13_314), Bounds::History(Logs { length: 4, ..LEASES })),
     deep("counts-deep", (4_980, 44_820), Bounds::Counts(9)),

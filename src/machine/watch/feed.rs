@@ -48,6 +48,8 @@ pub(super) struct Cursor {
     pub(super) is_progress_requested: bool,
     /// Whether the next page without events is reported.
     pub(super) owes_progress: bool,
+    /// Whether it starts at a revision that its group may not have reached. A report would then be ahead of the group.
+    is_early: bool,
     /// The position that the client knows, and the time from which a later one is worth a report.
     reported: Revision,
     report_at: Duration,
@@ -89,9 +91,10 @@ impl<R: Rules> Watchers<R> {
     ) {
         let Some(open) = self.streams.get(&stream) else { return };
         let sizes = open.feed.as_ref().expect("the stream is fed").sizes;
+        let end = latest.map_or(Revision::FIRST, Revision::next);
         let Some((id, watcher)) = self.admit(stream, create, latest, &sizes, out) else { return };
         let Stream { watchers, feed, .. } = self.streams.get_mut(&stream).expect("it is open");
-        let cursor = Cursor { reported: watcher.next, ..Cursor::default() };
+        let cursor = Cursor { is_early: watcher.next > end, reported: watcher.next, ..Cursor::default() };
         feed.as_mut().expect("the stream is fed").cursors.insert(id, cursor);
         watchers.insert(id, watcher);
         self.due.insert((stream, id));
@@ -134,9 +137,10 @@ impl<R: Rules> Watchers<R> {
         assert_eq!(watcher.next, from, "only a page moves a fed watcher");
         events.retain(|event| passes_filter(&selector, event.record.is_none()));
         let may_send = feed.turns.remove(&id) || *credit > 0;
+        cursor.is_early &= next == from;
         let reply = if events.is_empty() {
             let has_news = watcher.progress_notify && next > cursor.reported && now >= cursor.report_at;
-            (may_send && (take(&mut cursor.owes_progress) || has_news))
+            (may_send && !cursor.is_early && (take(&mut cursor.owes_progress) || has_news))
                 .then(|| message(id, next, Body::Progress))
         } else if may_send {
             watcher.receive::<R>(

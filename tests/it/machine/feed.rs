@@ -222,6 +222,17 @@ fn a_new_revision_is_reported_once_a_second_and_an_old_one_periodically() {
 }
 
 #[test]
+fn an_early_fed_watcher_reports_no_progress_until_its_group_has_reached_it() {
+    let (mut watchers, mut create) = (<Watchers>::default(), Create::new(KeyRange::all()));
+    create.start = Some(Revision(9));
+    watchers.open_fed(0, 1 << 20);
+    watchers.create_fed(0, create, Ok(Revision(5)), &mut Vec::new());
+    watchers.request_progress(0, server().engine());
+    assert!(answer(&mut watchers, empty_up_to(8), 0).is_empty());
+    assert_eq!(answer(&mut watchers, empty_up_to(9), 0), [9]);
+}
+
+#[test]
 fn a_revocation_ends_one_watcher_and_an_outdated_token_ends_all() {
     let mut watchers = watchers_at(&[5, 60, 700], false);
     assert_eq!(answer(&mut watchers, Page::Denied(AuthError::PermissionDenied), 0), [5]);
