@@ -86,9 +86,11 @@ fn follow_feed<R: Rules>(view: &impl Tables, space: &Space, batch: &mut Batch) -
         if visited == view.sizes().keys_per_step {
             return Ok(());
         }
-        if listed.sender != batch.pull.target_origin
-            && let Some(stamped) = Stamped::get(view, &listed.key)?
-        {
+        // The target needs no copy of its own write, and would notice if it had lost that. It would not notice the loss
+        // of a write that it has only passed on.
+        let is_echo =
+            |stamped: &Stamped| [listed.sender, stamped.stamp.origin] == [batch.pull.target_origin; 2];
+        if let Some(stamped) = Stamped::get(view, &listed.key)?.filter(|stamped| !is_echo(stamped)) {
             let change = Change { version: stamped.version(view, &listed.key)?, key: listed.key };
             if !fits(view, &change, &mut size_bytes) {
                 return Ok(());

@@ -132,7 +132,7 @@ pub const SCENARIOS: &[Scenario] = &[
     ),
     quick(
         "geo-batches",
-        (149_455, 550_102),
+        (333_909, 1_231_998),
         Script {
             setup: &[Link(0, 1), Link(1, 2), Settle],
             steps: &[Put(0, "/a"), Put(0, "/b"), Delete(1, "/a")],
@@ -154,7 +154,7 @@ pub const SCENARIOS: &[Scenario] = &[
     ),
     quick(
         "geo-first-link",
-        (153_317, 475_877),
+        (157_671, 486_900),
         Script {
             setup: &[Put(0, "/a"), Put(0, "/b"), Put(1, "/b"), Link(0, 1), Link(1, 2)],
             steps: &[Delete(0, "/b")],
@@ -174,7 +174,7 @@ pub const SCENARIOS: &[Scenario] = &[
     ),
     quick(
         "geo-lost-region",
-        (3_729, 9_657),
+        (6_418, 16_972),
         Script {
             setup: &[Link(0, 1), Link(1, 2), Settle, Put(0, "/a"), Backup(0), Put(0, "/b")],
             steps: &[Unlink(0, 1), Delete(1, "/a"), Restore(0), Link(0, 1)],
@@ -399,6 +399,18 @@ pub const SCENARIOS: &[Scenario] = &[
         },
     ),
     quick(
+        "geo-rollback-relay",
+        (318, 686),
+        Script {
+            setup: &[Link(0, 1), Link(1, 2), Settle, Copy(1), Put(0, "/a"), Settle, Rollback(1)],
+            steps: &[Put(1, "/b")],
+            clocks: &[10],
+            is_strict: false,
+            final_keys: Some(&["/a", "/b"]),
+            ..BASE
+        },
+    ),
+    quick(
         "geo-restore-stamping",
         (314, 669),
         Script {
@@ -484,7 +496,7 @@ pub const SCENARIOS: &[Scenario] = &[
     ),
     quick(
         "geo-lost-and-rewritten",
-        (10_507, 27_105),
+        (13_642, 35_664),
         Script {
             setup: &[Link(0, 1), Link(1, 2), Settle, Put(0, "/a"), Backup(0), Put(0, "/b")],
             steps: &[Unlink(0, 1), Put(1, "/a"), Delete(1, "/a"), Restore(0), Link(0, 1)],

@@ -174,10 +174,11 @@ fn a_refused_link_changes_nothing() {
 
 #[test]
 fn the_simulation_is_deterministic_and_reaches_its_situations() {
-    let report = Run::new(3, false).run();
-    assert_eq!((&report.violations, &report), (&Vec::new(), &Run::new(3, false).run()));
+    let reports: Vec<_> = (0..4).map(|seed| Run::new(seed, false).run()).collect();
+    reports.iter().for_each(|report| assert_eq!(report.violations, []));
+    assert_eq!(reports[3], Run::new(3, false).run());
     for name in ["cuts_of_regions", "conflicts", "collected_tombstones", "refused_commands", "unlinks"] {
-        assert!(report.counts.get(name).is_some_and(|count| *count > 0), "{name}: {:?}", report.counts);
+        assert!(reports.iter().any(|report| report.counts.get(name) > Some(&0)), "no seed has {name}");
     }
 }
 
@@ -223,8 +224,18 @@ fn a_merge_replaces_a_bounded_amount_of_values() {
     assert_eq!(left, [Some(1), Some(0)]);
 }
 
-/// In this seed a member that lagged ended a feed which another member had begun, and a key was skipped.
+/// A member that lagged once ended a feed which another member had begun, and a key was skipped.
 #[test]
 fn an_older_view_does_not_continue_a_feed() {
-    assert_eq!(Run::new(20_261_227_000_324, false).run().violations, Vec::new());
+    let mut regions = Regions::new(1);
+    regions.link(0, 1);
+    regions.settle();
+    ["/a", "/b", "/c"].into_iter().for_each(|key| drop(regions.execute(0, &write(key, Some("old"), 5))));
+    let lagging = regions.all[0].clone();
+    regions.execute(0, &write("/a", Some("new"), 6));
+    assert!(regions.work(0, 1));
+    assert_eq!(regions.all[1].values().len(), 2, "the first batch has the keys before the rewritten one");
+    assert_eq!(regions.all[1].news::<SmallBatches>(&lagging), None);
+    regions.settle();
+    assert_eq!(regions.all[1].values(), regions.all[0].values());
 }
