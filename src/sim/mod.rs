@@ -37,7 +37,6 @@ pub mod action;
 mod agenda;
 mod client;
 pub mod coverage;
-mod group;
 pub mod history;
 #[doc(hidden)]
 pub mod isolation;

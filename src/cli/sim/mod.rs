@@ -1,7 +1,6 @@
 //! `dkv sim`: runs seeded simulations with fault injection, or replays one seed.
 
 mod bench;
-mod groups;
 mod logs;
 mod replay;
 mod servers;
@@ -14,9 +13,10 @@ use self::replay::Replay;
 use super::{FAILED, USAGE, fail, fail_with_report, print};
 use crate::cluster::Shipped;
 use crate::sim::BriefSessions;
+use crate::sim::servers::{Feature, Plan};
 use crate::sim::split::Shard;
-use crate::tools::campaign::groups::Kind;
 use crate::tools::campaign::scenario_file::{NoScenario, write_scenario};
+use crate::tools::campaign::servers::Length;
 use crate::tools::campaign::summary::{self, Finding};
 use crate::tools::campaign::{self, Campaign, interrupt, report};
 
@@ -69,12 +69,12 @@ pub(super) struct Arguments {
 enum Command {
     /// Simulate with the real write-ahead log, and check its content after every crash
     Logs(logs::Arguments),
-    /// Simulate whole servers, with their timeouts, retries, membership changes and admission of peers
+    /// Simulate whole servers, each seed with its own combination of features and size limits
     Servers(servers::Arguments),
     /// Simulate sharded clusters, and check their transactions for anomalies while slots move
-    Shards(groups::Arguments),
+    Shards(servers::PresetArguments),
     /// Simulate three linked clusters, cut regions off, and check that they converge
-    Links(groups::Arguments),
+    Links(servers::PresetArguments),
     /// Measure steps per second on one thread, and the memory of a long run
     Bench(bench::Arguments),
 }
@@ -99,8 +99,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         Some(Command::Bench(arguments)) => return bench::run(arguments),
         Some(Command::Logs(arguments)) => return logs::run(arguments),
         Some(Command::Servers(arguments)) => return servers::run(arguments),
-        Some(Command::Shards(arguments)) => return groups::run(Kind::Shards, arguments),
-        Some(Command::Links(arguments)) => return groups::run(Kind::Links, arguments),
+        Some(Command::Shards(arguments)) => return servers::run_preset(Feature::Shards, arguments),
+        Some(Command::Links(arguments)) => return servers::run_preset(Feature::Links, arguments),
         None => {}
     }
     // clap waives what an option requires when that conflicts with another one that is there.
@@ -167,7 +167,8 @@ fn search(arguments: &Arguments) -> ExitCode {
             Finding { seed: *seed, steps, failure: failure.clone(), scenario }
         })
         .collect();
-    let servers = campaign::servers::run(whole.of_servers().part(shard), !json);
+    let servers =
+        campaign::servers::run(whole.of_servers().part(shard), &Plan::of_seed, Length::Steps(steps), !json);
     let is_interrupted = interrupt::is_requested();
     let mut output = if json {
         summary::json(&campaign, &total, (&findings, &servers), is_interrupted)

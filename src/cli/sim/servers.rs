@@ -1,25 +1,22 @@
-//! `dkv sim servers`: runs only the simulation of whole servers, or prints the steps of its seeds.
+//! `dkv sim servers`, and its presets `dkv sim shards` and `dkv sim links`: simulate many seeds, or print the steps of one.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use serde::Serialize;
 
 use crate::cli::{FAILED, fail_with_report, print};
-use crate::tools::campaign::servers::{self, Totals};
+use crate::sim::servers::{Feature, Features, PRESET_ROUNDS, Plan, Turns};
+use crate::tools::campaign::servers::{self, Length, Totals};
 use crate::tools::campaign::{Campaign, interrupt};
 use crate::tools::json;
 
+/// The flags of all three commands.
 #[derive(clap::Args, Debug)]
-pub(super) struct Arguments {
+struct Shared {
     /// First seed, decimal or hexadecimal with 0x
     #[arg(long, default_value = "0", value_parser = super::seed)]
     seed: u64,
-    /// Number of seeds
-    #[arg(long, value_name = "COUNT", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
-    seeds: u64,
-    /// Steps per seed; the last round of faults and recovery is always completed
-    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
-    steps: u64,
     /// Number of threads [default: one per core]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
     threads: Option<u64>,
@@ -31,29 +28,96 @@ pub(super) struct Arguments {
     json: bool,
 }
 
+#[derive(clap::Args, Debug)]
+pub(super) struct Arguments {
+    /// Number of seeds
+    #[arg(long, value_name = "COUNT", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: u64,
+    /// Steps per seed; the last round of faults and recovery is always completed
+    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
+    steps: u64,
+    /// Rounds of faults and recovery per seed, instead of --steps
+    #[arg(long, value_name = "COUNT", conflicts_with = "steps", value_parser = clap::value_parser!(u64).range(1..))]
+    rounds: Option<u64>,
+    /// Give every seed exactly these features, or none [default: each seed draws its own]
+    ///
+    /// The features are shards, links, level-1, disk, users, leases, watches, locks, lease-reads, membership, repairs and
+    /// upgrades. Separate them with commas.
+    #[arg(long, value_name = "LIST")]
+    features: Option<Features>,
+    /// Run only these turns of the fault phases, as in 3,10-12; the report of a failure lists them
+    #[arg(long, value_name = "LIST", requires = "rounds")]
+    turns: Option<Turns>,
+    #[command(flatten)]
+    shared: Shared,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct PresetArguments {
+    /// Number of seeds
+    #[arg(long, value_name = "COUNT", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: u64,
+    #[command(flatten)]
+    shared: Shared,
+}
+
 #[derive(Serialize)]
 struct TotalsJson<'a> {
     #[serde(flatten)]
     totals: &'a Totals,
+    /// The released name of a preset's situations.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    counts: Option<&'a BTreeMap<&'static str, u64>>,
     interrupted: bool,
 }
 
-pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    let Arguments { seed, seeds, steps, threads, trace, json } = *arguments;
+pub(super) fn run(Arguments { seeds, steps, rounds, features, turns, shared }: &Arguments) -> ExitCode {
+    let plan = |seed| {
+        let drawn = Plan::of_seed(seed);
+        Plan { features: features.clone().unwrap_or(drawn.features), turns: turns.clone(), ..drawn }
+    };
+    simulate(shared, *seeds, &plan, rounds.map_or(Length::Steps(*steps), Length::Rounds), false)
+}
+
+/// Runs each seed with this feature and whichever others the seed draws.
+pub(super) fn run_preset(feature: Feature, PresetArguments { seeds, shared }: &PresetArguments) -> ExitCode {
+    simulate(shared, *seeds, &|seed| Plan::preset(seed, feature), Length::Rounds(PRESET_ROUNDS), true)
+}
+
+fn simulate(
+    shared: &Shared,
+    seeds: u64,
+    plan: &(dyn Fn(u64) -> Plan + Sync),
+    length: Length,
+    is_preset: bool,
+) -> ExitCode {
+    let Shared { seed, threads, trace, json } = *shared;
     interrupt::watch();
     let (mut totals, mut printed) = (Totals::default(), Ok(()));
     if trace {
-        let mut show = |action| printed = printed.and_then(|()| print(&format!("{action}\n")));
-        totals.add(servers::run_seed(seed, steps, Some(&mut show)));
+        let (plan, mut show) =
+            (plan(seed), |line| printed = printed.and_then(|()| print(&format!("{line}\n"))));
+        show(format!("-- seed {seed} has the features {}", plan.features));
+        totals.add(servers::run_plan(&plan, length, Some(&mut show)));
     } else {
-        let threads = threads.unwrap_or_else(super::cores);
-        totals = servers::run(Campaign { first_seed: seed, seeds, steps, threads }, !json);
+        let campaign =
+            Campaign { first_seed: seed, seeds, steps: 0, threads: threads.unwrap_or_else(super::cores) };
+        totals = servers::run(campaign, plan, length, !json);
     }
     let interrupted = interrupt::is_requested();
     let summary = if json {
-        json::line(&TotalsJson { totals: &totals, interrupted })
+        json::line(&TotalsJson {
+            totals: &totals,
+            counts: is_preset.then_some(&totals.situations),
+            interrupted,
+        })
     } else {
-        format!("{}{totals}\n{}", if interrupted { "interrupted: " } else { "" }, totals.situations())
+        let coverage = if trace || is_preset { String::new() } else { totals.coverage() };
+        format!(
+            "{}{totals}\n{}{coverage}",
+            if interrupted { "interrupted: " } else { "" },
+            totals.situations()
+        )
     };
     match (&totals.failure, printed.and_then(|()| print(&summary))) {
         (Some(failure), _) => fail_with_report(FAILED, failure),

@@ -52,8 +52,10 @@ pub enum Action {
     Elapse(NodeId, Duration),
     /// Advance all clocks. A member notices that at its next input, and its timers fire at its next `Elapse`.
     Pass(Interval),
-    /// Send a request to a member. Tickets are unique and below 2⁶².
+    /// Send a request to a member. Tickets are unique and below 2⁶¹.
     Call(NodeId, Ticket, Call),
+    /// Send requests that reach a member in one turn of its event loop. They get consecutive tickets.
+    Turn(NodeId, Ticket, [Call; 3]),
     /// The client of a request goes away.
     Abandon(NodeId, Ticket),
     /// Fill a member's disk, or free it.
@@ -94,6 +96,24 @@ pub enum Action {
     Destroy(NodeId),
 }
 
+impl Action {
+    /// Whether it is a fault of the network, of a disk or of a process.
+    pub(super) fn is_fault(self) -> bool {
+        use Action::*;
+        matches!(
+            self,
+            Deliver(_, 1..)
+                | Drop(_)
+                | Duplicate(_)
+                | Cut(_, true)
+                | DiskFull(_, true)
+                | FailSnapshotWrites(_, true)
+                | Crash(..)
+                | Destroy(_)
+        )
+    }
+}
+
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
@@ -112,6 +132,9 @@ impl fmt::Display for Action {
             Action::Elapse(id, Duration::ZERO) => write!(f, "{id} checks its timers"),
             Action::Elapse(id, duration) => write!(f, "the clock of {id} advances by {duration:?}"),
             Action::Call(id, ticket, call) => write!(f, "request {ticket} at {id}: {call:?}"),
+            Action::Turn(id, first, calls) => {
+                write!(f, "requests from {first} on at {id}, in one turn: {calls:?}")
+            }
             Action::Abandon(id, ticket) => write!(f, "request {ticket} at {id} is abandoned"),
             Action::DiskFull(id, true) => write!(f, "the disk of {id} fills"),
             Action::DiskFull(id, false) => write!(f, "the disk of {id} has space"),

@@ -93,11 +93,18 @@ impl<E: Flushable, M: Rules, A: Audit> Applier<'_, E, M, A> {
     }
 
     fn load_copy(&mut self, last: EntryId) -> Result<Engine<E>, Violation> {
-        let (id, lineage) = (self.id, self.copies.pop_front());
-        let copy = lineage.and_then(|lineage| Some((lineage, self.stores.get(lineage)?)));
-        let Some((lineage, copy)) = copy.filter(|(_, copy)| copy.content.head.position.applied == last)
-        else {
-            return Err(Property::StoreSurvives.violated(format!("{id} has no copy at checkpoint {last}")));
+        let id = self.id;
+        // A later copy may overtake one that was never loaded.
+        let (lineage, copy) = loop {
+            let Some(lineage) = self.copies.pop_front() else {
+                return Err(
+                    Property::StoreSurvives.violated(format!("{id} has no copy at checkpoint {last}"))
+                );
+            };
+            match self.stores.get(lineage).filter(|copy| copy.content.head.position.applied == last) {
+                Some(copy) => break (lineage, copy),
+                None => self.stores.remove(lineage),
+            }
         };
         let engine = match self.flusher {
             Some(flusher) => flusher.switch(self.stores, lineage, self.empty),

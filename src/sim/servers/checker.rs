@@ -1,24 +1,26 @@
 //! Checks what servers apply and answer against a reference store, and keeps the history that this needs.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::vec::Vec;
-use alloc::{format, vec};
 use core::time::Duration;
 
+use super::accounts::Accounts;
 use super::commands::{level_2_command, read_command};
 use super::engine::{IN_MEMORY, awaits_sweep, content, meta};
 use super::events::{Events, live_keys};
 use super::leases::Leases;
-use super::properties::{Checked, Property, Violation};
+use super::properties::{Checked, Property};
 use super::{Audit, Situation};
 use crate::codec::crc32c;
 use crate::host::metadata::advertised_level;
 use crate::host::{Outcome, Reply, Request, Ticket};
 use crate::kv::{Members, Revision, View};
-use crate::machine::{self, Command, Lease, Level, ReferenceEngine, Refusal, Sizes, TableEngine};
+use crate::machine::{Command, Lease, Level, ReferenceEngine, Sizes, TableEngine};
 use crate::raft::{Bytes, Configuration, Entry, Index, NodeId, Payload};
 use crate::replica::Failure;
 use crate::shard;
+use crate::sim::permissions::decision_of;
 use crate::state_machine::{self, Response, Rules, StateMachine};
 
 /// A request without a reply.
@@ -32,8 +34,6 @@ struct Open {
     deadline: Option<Duration>,
     /// For a sweep: the member's latest compaction when the request began.
     compacted: Option<Revision>,
-    /// The reads that get this request's reply.
-    followers: Vec<Ticket>,
 }
 
 /// What is known of the proposals of one command.
@@ -72,6 +72,7 @@ pub(super) struct Checker<M: Rules> {
     snapshots: BTreeMap<Index, u32>,
     /// The members that were not ready for a `Raise` when it was appended, and have not been upgraded since.
     pub(super) unready: BTreeSet<NodeId>,
+    pub(super) accounts: Accounts,
     pub(super) leases: Leases,
     pub(super) events: Events,
     /// The situations that have not been reported yet.
@@ -106,6 +107,7 @@ impl<M: Rules> Checker<M> {
             self.log.clear();
             self.writes.clear();
             self.leases.trim();
+            self.accounts.trim();
         }
         self.snapshots.clear();
         let bounds = meta(self.reference.engine());
@@ -125,8 +127,18 @@ impl<M: Rules> Checker<M> {
         let (before, revision) = (meta(self.reference.engine()), self.reference.engine().position().revision);
         let keys = (before.level > Level::FIRST && may_have_events(entry))
             .then(|| live_keys(self.reference.engine()));
+        let bytes = if let Payload::Command(bytes) = &entry.payload { Some(bytes) } else { None };
+        let decided = bytes.map(|bytes| self.accounts.expect(self.reference.engine(), bytes));
         let expected = self.reference.apply(entry).expect("simulated commands are valid");
-        let is_denied = expected.as_ref().is_some_and(is_denial);
+        let is_denied = expected.as_ref().is_some_and(|response| decision_of(response).is_err());
+        if let (Some(decided), Some(applied)) = (decided, bytes.zip(expected.as_ref())) {
+            let view = self.reference.engine();
+            let has_changed =
+                self.accounts.follow(decided, applied, (view, view.position().revision > revision))?;
+            self.seen.extend(has_changed.then_some(Situation::AccountsChanged));
+        }
+        self.seen
+            .extend(matches!(entry.payload, Payload::Configuration(_)).then_some(Situation::MembersChanged));
         self.log.push((entry.clone(), expected));
         let (command, view) = (level_2_command(entry), self.reference.engine());
         if let Some(keys) = keys {
@@ -163,22 +175,17 @@ impl<M: Rules> Checker<M> {
         let deadline = matches!(request, Request::Propose(_) | Request::Read).then_some(deadline);
         let compacted = compacted.filter(|_| *request == Request::Sweep);
         let (request, floor) = (request.clone(), self.applied());
-        self.open.insert(ticket, Open { at, request, floor, deadline, compacted, followers: Vec::new() });
+        self.open.insert(ticket, Open { at, request, floor, deadline, compacted });
     }
 
-    /// A member replies while its readers see `view`. Returns the tickets that get this reply.
+    /// A member replies while its readers see `view`. One that has left its configuration may never apply a write.
     pub(super) fn reply<E: TableEngine + Clone>(
         &mut self,
         ticket: Ticket,
         outcome: &Outcome,
         view: &E,
-    ) -> Result<Vec<Ticket>, Violation> {
-        let mut tickets = vec![ticket];
-        tickets.extend(self.open.get(&ticket).into_iter().flat_map(|open| &open.followers));
-        tickets.iter().try_for_each(|ticket| self.end(*ticket, outcome, view)).map(|()| tickets)
-    }
-
-    fn end<E: TableEngine + Clone>(&mut self, ticket: Ticket, outcome: &Outcome, view: &E) -> Checked {
+        has_left: bool,
+    ) -> Checked {
         let Some(Open { at, request, floor, compacted, .. }) = self.open.remove(&ticket) else {
             return Err(Property::ExactlyOnce.violated(format!("request {ticket} got a second reply")));
         };
@@ -188,7 +195,7 @@ impl<M: Rules> Checker<M> {
             (Request::Propose(command), Ok(Reply::Applied(id, response))) => {
                 let is_own = self.writes.get(&command).is_some_and(|fate| fate.applied.contains(&id.index));
                 let expected = self.logged(id.index).and_then(|(_, expected)| expected.as_ref());
-                let is_visible = id.index <= applied;
+                let is_visible = id.index <= applied || has_left;
                 Property::Linearizable.require(is_own && id.index > floor && is_visible && expected == Some(response), describe)
             }
             (Request::Propose(_), Ok(_)) => Err(Property::Linearizable.violated(describe())),
@@ -216,7 +223,7 @@ impl<M: Rules> Checker<M> {
 
     /// The host has agreed to cancel a request, which promises that it has no effect and gets no reply.
     pub(super) fn cancel(&mut self, ticket: Ticket) -> Checked {
-        self.reply(ticket, &Err(Failure::Lost), &ReferenceEngine::default()).map(drop)
+        self.reply(ticket, &Err(Failure::Lost), &ReferenceEngine::default(), false)
     }
 
     /// A member's clock has reached `now`, and the member has had its tick.
@@ -289,11 +296,6 @@ fn may_have_events(entry: &Entry<Bytes>) -> bool {
         Some(!matches!(command, state_machine::Command::Shard(Import { .. } | Purge)))
     })
     .unwrap_or(false)
-}
-
-fn is_denial(response: &Response) -> bool {
-    use machine::Outcome::Refused;
-    matches!(response, Response::Machine(machine::Response { outcome: Refused(Refusal::Auth(_)), .. }))
 }
 
 fn check_advertised(level: Level, configuration: &Configuration, members: &Members) -> Checked {

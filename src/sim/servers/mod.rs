@@ -44,6 +44,6 @@ pub use self::commands::COMMANDS;
 pub use self::coverage::Situation;
 pub use self::engine::Engine;
 pub use self::properties::{Property, Violation};
-pub use self::run::{Report, Run};
+pub use self::run::{Feature, Features, InvalidPlan, PRESET_ROUNDS, Plan, Report, Run, Turns, shrink};
 pub use self::server::Worker;
 pub use self::settings::{Release, Settings};

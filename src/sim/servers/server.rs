@@ -21,7 +21,10 @@ use crate::auth::WatchGuard;
 use crate::checkpoint::copy::Fetch;
 use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::host::admission::{Admission, Identity, Incarnation, LogPosition, Record};
-use crate::host::{ApplyWork, Effect, Host, Input, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork};
+use crate::host::turn::Waiters;
+use crate::host::{
+    ApplyWork, Effect, Host, Input, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork, Ticket,
+};
 use crate::machine::watch::{Message, Watchers};
 use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, Raft};
 use crate::state_machine;
@@ -92,6 +95,8 @@ impl Directory {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Process<E, H, M: state_machine::Rules> {
     pub(super) host: Host<Raft, H>,
+    /// The clients whose requests came together in a turn.
+    pub(super) waiters: Waiters<Ticket>,
     pub(super) admission: Admission<H>,
     pub(super) incarnation: Incarnation,
     /// The position of the log at the start.

@@ -23,6 +23,7 @@ use crate::checkpoint::is_checkpoint;
 use crate::codec::kv::ApplyError;
 use crate::host::admission::{Admission, LogPosition};
 use crate::host::metadata::Metadata;
+use crate::host::turn::Waiters;
 use crate::host::{Config, Effect, Host, Input, Output, Rules};
 use crate::machine::Level;
 use crate::machine::watch::Watchers;
@@ -86,6 +87,7 @@ impl<E: Flushable> Start<'_, E> {
         let mut output = Output::default();
         let process = Process {
             host: Host::start(Duration::ZERO, config, replica, roster.clone(), &mut output),
+            waiters: Waiters::default(),
             admission,
             incarnation,
             position: LogPosition::by(durable),

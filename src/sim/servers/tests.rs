@@ -160,3 +160,22 @@ fn a_member_forgets_removed_peers_and_admits_new_ones() {
     }
     assert_eq!(member_count(&cluster), 1);
 }
+
+/// A removal that fails leaves its mark in the log. The new member applies that mark before any configuration.
+#[test]
+fn a_joining_member_does_not_take_a_refused_removal_for_a_removal() {
+    let mut settings = Settings::new(1);
+    settings.limits.append_entries_max = 1;
+    settings.limits.inflight_appends_max = 1;
+    let mut cluster = Servers::new(settings, ReferenceEngine::default(), 1);
+    let heartbeat = Action::Elapse(LEADER, Timeouts::default().heartbeat);
+    let calls = [(1, Call::Remove(LEADER)), (2, Call::Write), (3, Call::AddLearner)];
+    let calls = calls.map(|(ticket, call)| Action::Call(LEADER, ticket, call));
+    for action in calls.into_iter().chain([Action::Start(FOLLOWER, 2), heartbeat, heartbeat]) {
+        drain(&mut cluster, |_| false);
+        cluster.perform(action);
+    }
+    drain(&mut cluster, |_| false);
+    assert_eq!(cluster.take_replies()[0], (1, Ok(Reply::Rejected(MembershipError::TooFewStarted))));
+    assert_eq!((cluster.unrest(), cluster.configured().count()), (None, 2));
+}

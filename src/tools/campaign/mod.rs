@@ -6,7 +6,6 @@
 pub(crate) mod bench;
 mod coverage;
 pub(crate) mod format;
-pub(crate) mod groups;
 pub(crate) mod interrupt;
 pub(crate) mod observed;
 pub(crate) mod progress;

@@ -181,7 +181,7 @@ pub(super) const LEADER: Scenario = Scenario {
 
 pub(super) const LAGGING: Scenario = Scenario {
     name: "host-region-lagging",
-    pinned: (168, 187),
+    pinned: (154, 173),
     reason: "the voter in the preferred region answers heartbeats, but its log hangs until any moment",
     sequences: &[&[WAIT_A; 4], &[Now(Work(B, Worker::Log))]],
     slow_workers: &[(B, Worker::Log)],

@@ -28,11 +28,13 @@ use super::{Action, Release, Settings, Situation, WatchClient};
 use crate::apply::Flushable;
 use crate::cluster::links::Link;
 use crate::host::admission::LogPosition;
-use crate::host::{Effect, Host, Input, Outcome, Packet, Request, Rules, Ticket};
+use crate::host::turn::drain_effects;
+use crate::host::{CopyWork, Effect, Host, Input, Outcome, Packet, Request, Rules, Ticket};
 use crate::kv::{LeaseId, View};
 use crate::machine::watch::StreamId;
 use crate::machine::{Level, ReferenceEngine};
 use crate::raft::{Bytes, Entry, Index, MemberChange, NodeId, Raft, RequestId};
+use crate::sim::permissions::Permissions;
 use crate::state_machine;
 
 /// A host's ticket for a forwarded change has this bit, the sender's id, and the low bits of the sender's request id.
@@ -109,6 +111,25 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.checker.reference().engine()
     }
 
+    pub(super) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// How often a running member has started.
+    pub(super) fn run_of(&self, id: NodeId) -> Option<u64> {
+        self.process(id).map(|_| self.servers[&id].directory.runs)
+    }
+
+    /// The time since a member has started.
+    pub(super) fn clock(&self, id: NodeId) -> Duration {
+        self.process(id).map_or(Duration::ZERO, |process| process.clock)
+    }
+
+    /// The accounts that a view of this cluster must have.
+    pub(super) fn permissions_of(&self, view: &impl View) -> &Permissions {
+        self.checker.accounts.at(view.position().applied.index)
+    }
+
     /// An entry that a member has applied in this round.
     pub(super) fn committed(&self, index: Index) -> Option<&Entry<Bytes>> {
         self.checker.logged(index).map(|(entry, _)| entry)
@@ -161,11 +182,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
 
     /// Records a violation of [`Property::Progress`], which only the caller can recognise.
     pub fn fail_progress(&mut self, detail: String) {
-        self.fail(Property::Progress, detail);
-    }
-
-    pub(super) fn fail(&mut self, property: Property, detail: String) {
-        self.violation.get_or_insert(property.violated(detail));
+        self.violation.get_or_insert(Property::Progress.violated(detail));
     }
 
     /// Carries out an action and checks the properties. Returns whether there was anything to do.
@@ -227,13 +244,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             Action::Elapse(id, duration) => return self.elapse(id, duration),
             Action::Pass(interval) => self.pass(interval),
             Action::Call(at, ticket, call) => return self.call(at, ticket, call),
-            Action::Abandon(at, ticket) => {
-                if !self.host(at).is_some_and(|host| host.cancellable().any(|waiting| waiting == ticket)) {
-                    return Ok(false);
-                }
-                self.checker.cancel(ticket)?;
-                self.step(at, Input::Cancel(vec![ticket]))?;
-            }
+            Action::Turn(at, first, calls) => return self.call_in_one_turn(at, first, calls),
+            Action::Abandon(at, ticket) => return self.abandon(at, ticket),
             Action::DiskFull(id, is_full) => {
                 let Some(process) = self.process_mut(id) else { return Ok(false) };
                 process.is_disk_full = is_full;
@@ -343,14 +355,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let Some(server) = self.servers.get_mut(&id).filter(|server| server.has_work(worker)) else {
             return Ok(false);
         };
-        let mut worked = Arc::make_mut(server).work(worker, &self.engine, &mut self.checker)?;
+        let worked = Arc::make_mut(server).work(worker, &self.engine, &mut self.checker)?;
         if worked.is_fatal {
             return Ok(self.crash(id, usize::MAX));
         }
+        self.send_to_watches((id, id), worked.messages)?;
         if worker == Worker::Watch && self.settings.is_data_group {
-            self.feed_watchers(id, &mut worked.messages);
+            self.feed_watchers(id)?;
         }
-        self.send_to_watches(id, worked.messages)?;
         worked.fetch.into_iter().for_each(|(donor, fetch)| self.send((id, donor), Body::Copy(fetch)));
         worked.packet.into_iter().for_each(|packet| self.send_packet(packet));
         worked.inputs.into_iter().try_for_each(|input| self.step(id, input))?;
@@ -392,8 +404,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.execute(id, effects)
     }
 
-    fn execute(&mut self, id: NodeId, effects: Vec<Effect>) -> Checked {
-        for effect in effects {
+    fn execute(&mut self, id: NodeId, mut effects: Vec<Effect>) -> Checked {
+        for effect in drain_effects(&mut effects) {
             if let Effect::Write(write) = &effect {
                 let process = self.process(id).expect("only a running member has effects");
                 check_write(process, write, self.settings.timeouts.election)?;
@@ -402,6 +414,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 raise.into_iter().for_each(|index| self.note_raise(id, index));
                 change.map_or(Ok(()), |(previous, next)| self.check_removals(id, &previous, &next))?;
             }
+            self.checker.seen.extend(
+                matches!(effect, Effect::Copy(CopyWork::Declined)).then_some(Situation::CopyDeclined),
+            );
             let server = Arc::make_mut(self.servers.get_mut(&id).expect("it runs"));
             let Some(effect) = server.queue(effect) else { continue };
             let process = server.process.as_mut().expect("it runs");
@@ -428,11 +443,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 Effect::Reply(ticket, outcome) => match self.forwarded.remove(&(id, ticket)) {
                     Some((to, run, request)) => self.send((id, to), Body::Changed(run, request, outcome)),
                     None if ticket & UNCHECKED != 0 => {}
-                    None => {
-                        for ticket in self.checker.reply(ticket, &outcome, process.view())? {
-                            self.replies.push((ticket, outcome.clone()));
-                        }
-                    }
+                    None => self.reply(id, ticket, outcome)?,
                 },
                 _ => {}
             }

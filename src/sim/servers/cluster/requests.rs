@@ -1,19 +1,24 @@
 //! Takes the requests of clients to the hosts, as `node::Client` does.
 
 use alloc::vec;
+use alloc::vec::Vec;
 
 use super::Cluster;
 use crate::apply::Flushable;
-use crate::auth::Caller;
-use crate::host::{Input, Request, Rules, Ticket};
+use crate::auth::{Caller, Summary};
+use crate::host::{Input, Outcome, Request, Rules, Ticket};
 use crate::machine::{Command, Level};
 use crate::raft::NodeId;
-use crate::sim::servers::Call;
+use crate::replica::Failure;
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::call::Need;
 use crate::sim::servers::engine::{IN_MEMORY, meta};
-use crate::sim::servers::properties::Violation;
+use crate::sim::servers::properties::{Checked, Violation};
+use crate::sim::servers::{Call, Situation};
 use crate::state_machine::{self, Proposal};
+
+/// A host's ticket has this bit if [`Waiters`](crate::host::turn::Waiters) has issued it.
+const OF_TURN: Ticket = 1 << 61;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     pub(super) fn call(&mut self, at: NodeId, ticket: Ticket, call: Call) -> Result<bool, Violation> {
@@ -22,14 +27,19 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         {
             self.dismissed.insert(id);
         }
+        self.request_of(at, ticket, call).map_or(Ok(false), |request| self.request(at, ticket, request))
+    }
+
+    /// The request of a call by root, unless the member is down or its API refuses the call.
+    fn request_of(&mut self, at: NodeId, ticket: Ticket, call: Call) -> Option<Request> {
         match call.need(ticket) {
-            Need::Request(request) => self.request(at, ticket, request),
-            Need::Command(Command::Store(command)) => {
-                self.propose(at, ticket, &Command::Store(command), &root(), 0)
+            Need::Request(request) => self.process(at).map(|_| request),
+            Need::Command(command)
+                if !matches!(command, Command::Store(_)) && self.level_at(at) < Some(Level::HISTORY) =>
+            {
+                None
             }
-            // The API refuses any other command at level 1.
-            Need::Command(_) if self.level_at(at) < Some(Level::HISTORY) => Ok(false),
-            Need::Command(command) => self.propose(at, ticket, &command, &root(), 0),
+            Need::Command(command) => self.encode(at, &command, &root(), 0),
         }
     }
 
@@ -43,28 +53,100 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         caller: &Caller,
         clock: u64,
     ) -> bool {
-        self.attempt(|cluster| cluster.propose(at, ticket, command, caller, clock))
+        let request = self.encode(at, command, caller, clock);
+        request.is_some_and(|request| self.attempt(|cluster| cluster.request(at, ticket, request)))
     }
 
-    fn propose(
+    fn encode(
         &mut self,
         at: NodeId,
-        ticket: Ticket,
         command: &impl Proposal,
         caller: &Caller,
         clock: u64,
-    ) -> Result<bool, Violation> {
-        let Some(view) = self.view(at) else { return Ok(false) };
-        let entry = command.entry(view, caller, || clock).expect(IN_MEMORY);
-        self.request(at, ticket, Request::Propose(entry.into()))
+    ) -> Option<Request> {
+        let view = self.view(at)?;
+        let entry = command.entry(view, caller, || clock).expect(IN_MEMORY).into();
+        if *caller != Caller::Anonymous && Summary::of(view).expect(IN_MEMORY).version > 0 {
+            self.checker.accounts.send(&entry, caller);
+        }
+        Some(Request::Propose(entry))
+    }
+
+    fn begin(&mut self, at: NodeId, ticket: Ticket, request: &Request) {
+        let process = self.process(at).expect("only a running member takes a request");
+        let (deadline, compacted) =
+            (process.clock + self.settings.timeouts.patience, meta(process.view()).compacted);
+        self.checker.begin(ticket, at, request, deadline, compacted);
     }
 
     fn request(&mut self, at: NodeId, ticket: Ticket, request: Request) -> Result<bool, Violation> {
-        let Some(process) = self.process(at) else { return Ok(false) };
-        let (deadline, compacted) =
-            (process.clock + self.settings.timeouts.patience, meta(process.view()).compacted);
-        self.checker.begin(ticket, at, &request, deadline, compacted);
+        self.begin(at, ticket, &request);
         self.step(at, Input::Requests(vec![(ticket, request)])).map(|()| true)
+    }
+
+    pub(super) fn call_in_one_turn(
+        &mut self,
+        at: NodeId,
+        first: Ticket,
+        calls: [Call; 3],
+    ) -> Result<bool, Violation> {
+        for (ticket, call) in (first..).zip(calls) {
+            if let Some(request) = self.request_of(at, ticket, call) {
+                self.begin(at, ticket, &request);
+                self.process_mut(at).expect("it runs").waiters.add(request, ticket);
+            }
+        }
+        let Some(Input::Requests(batch)) =
+            self.process_mut(at).and_then(|process| process.waiters.take_batch())
+        else {
+            return Ok(false);
+        };
+        let batch = batch.into_iter().map(|(ticket, request)| (OF_TURN | ticket, request)).collect();
+        self.step(at, Input::Requests(batch)).map(|()| true)
+    }
+
+    /// Gives a host's reply to the clients that wait for it.
+    pub(super) fn reply(&mut self, at: NodeId, ticket: Ticket, outcome: Outcome) -> Checked {
+        let mut replies = Vec::new();
+        if ticket & OF_TURN == 0 {
+            replies.push((ticket, outcome));
+        } else {
+            let waiters = &mut self.process_mut(at).expect("it runs").waiters;
+            let count =
+                waiters.answer(ticket & !OF_TURN, outcome, |ticket, outcome| replies.push((ticket, outcome)));
+            self.checker.seen.extend((count > 1).then_some(Situation::ReadsShared));
+        }
+        let process = self.servers[&at].process.as_ref().expect("it runs");
+        let (view, has_left) = (process.view(), !process.host.replica().node().configuration().contains(at));
+        replies
+            .iter()
+            .try_for_each(|(ticket, outcome)| self.checker.reply(*ticket, outcome, view, has_left))?;
+        self.replies.append(&mut replies);
+        Ok(())
+    }
+
+    /// The client of a request goes away, and so do those of all earlier requests that came in a turn.
+    pub(super) fn abandon(&mut self, at: NodeId, ticket: Ticket) -> Result<bool, Violation> {
+        let Some(host) = self.host(at) else { return Ok(false) };
+        let (mut cancelled, mut gone) = (Vec::new(), Vec::new());
+        for waiting in host.cancellable().collect::<Vec<_>>() {
+            if waiting == ticket {
+                cancelled.push(waiting);
+                gone.push(waiting);
+            } else if waiting & OF_TURN != 0 {
+                let waiters = &mut self.process_mut(at).expect("it runs").waiters;
+                let mut before = waiters.clone();
+                if waiters.forget_if_abandoned(waiting & !OF_TURN, |client| *client <= ticket) {
+                    cancelled.push(waiting);
+                    before.answer(waiting & !OF_TURN, Err(Failure::Lost), |client, _| gone.push(client));
+                }
+            }
+        }
+        // A client that has stayed keeps its request open, and misses its deadline.
+        gone.into_iter()
+            .filter(|client| *client <= ticket)
+            .try_for_each(|client| self.checker.cancel(client))?;
+        if cancelled.is_empty() { Ok(false) } else { self.step(at, Input::Cancel(cancelled)).map(|()| true) }
     }
 
     /// Whether a request still waits for its reply. One that was cancelled, or whose member has stopped, does not.

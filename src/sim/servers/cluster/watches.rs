@@ -14,7 +14,7 @@ use crate::raft::NodeId;
 use crate::shard::{self, Query, Reply};
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::checker::Checker;
-use crate::sim::servers::engine::{Engine, IN_MEMORY, meta};
+use crate::sim::servers::engine::{IN_MEMORY, meta};
 use crate::sim::servers::properties::{Checked, Property, Violation};
 use crate::sim::servers::server::Process;
 use crate::sim::servers::{Situation, WatchClient};
@@ -47,7 +47,12 @@ impl Watch {
     }
 
     /// Checks a message against the reference, and moves past it.
-    fn read<M: state_machine::Rules>(&mut self, message: &Message, checker: &mut Checker<M>) -> Checked {
+    fn read<M: state_machine::Rules>(
+        &mut self,
+        message: &Message,
+        checker: &mut Checker<M>,
+        is_fed: bool,
+    ) -> Checked {
         let (bounds, latest) =
             (meta(checker.reference().engine()), checker.reference().engine().position().revision);
         // The delivery has checked the denial. The client may log in again, and resume.
@@ -73,6 +78,11 @@ impl Watch {
                 return Err(Property::WatchHistory.violated(describe()));
             }
         };
+        // Only the transactions of a sharded cluster change their keys in another order than the reference lists them.
+        let mut events = events.to_vec();
+        for revision in events.chunk_by_mut(|a, b| a.revision == b.revision).filter(|_| is_fed) {
+            revision.sort_by(|a, b| a.key.cmp(&b.key));
+        }
         let expected: Vec<&Event> = checker
             .events
             .between(next, message.revision)
@@ -141,7 +151,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             let view = published.as_ref().unwrap_or(apply.machine().engine());
             guard.create(watchers, (stream, create), view, &mut messages).expect(IN_MEMORY);
         }
-        self.send_to_watches(at, messages).map(|()| true)
+        self.send_to_watches((at, at), messages).map(|()| true)
     }
 
     /// As [`Action::Watch`](crate::sim::servers::Action::Watch), for a caller other than root.
@@ -155,13 +165,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     }
 
     /// Answers the fetches that are due. The replicas take turns, so a page may come from one that lags.
-    pub(super) fn feed_watchers(&mut self, at: NodeId, out: &mut Vec<Message>) {
+    pub(super) fn feed_watchers(&mut self, at: NodeId) -> Checked {
         let watchers = &mut self.process_mut(at).expect("it runs").watchers;
         let fetches: Vec<Fetch> = core::iter::from_fn(|| watchers.next_fetch()).collect();
         for fetch in fetches {
-            let replicas: Vec<&Engine<E>> = self.members().filter_map(|id| self.view(id)).collect();
+            let replicas: Vec<NodeId> = self.configured().chain([at]).collect();
             let now = self.process(at).expect("it runs").clock;
-            let view = replicas[(now.as_millis() as usize + fetch.from.0 as usize) % replicas.len()];
+            let source = replicas[(now.as_millis() as usize + fetch.from.0 as usize) % replicas.len()];
+            let view = self.view(source).expect("it runs");
             let watch = self.watches.values().find(|watch| watch.stream == Some((at, fetch.stream)));
             let caller = &watch.expect("a closed stream has no fetches").caller;
             let (keys, prev_kv) = (fetch.selector.keys.clone(), fetch.selector.prev_kv);
@@ -177,8 +188,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             };
             let process = self.process_mut(at).expect("it runs");
             process.has_watch_work |= matches!(&page, Page::Events { next, .. } if *next > fetch.from);
-            process.watchers.feed(fetch, page, now, out);
+            let mut messages = Vec::new();
+            process.watchers.feed(fetch, page, now, &mut messages);
+            self.send_to_watches((at, source), messages)?;
         }
+        Ok(())
     }
 
     fn close_stream(&mut self, stream: Option<(NodeId, StreamId)>) {
@@ -189,11 +203,21 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         }
     }
 
-    /// Queues messages for their clients.
-    pub(super) fn send_to_watches(&mut self, at: NodeId, messages: Vec<Message>) -> Checked {
+    /// Queues messages for their clients. The member `at` has made them from the view of `source`.
+    pub(super) fn send_to_watches(
+        &mut self,
+        (at, source): (NodeId, NodeId),
+        messages: Vec<Message>,
+    ) -> Checked {
         for message in messages {
             let watch = self.watches.values_mut().find(|watch| watch.stream == Some((at, message.stream)));
-            watch.expect("a closed stream has no messages").unread.push(message);
+            let watch = watch.expect("a closed stream has no messages");
+            // A fed watcher is checked with its first page.
+            if !(self.settings.is_data_group && message.body == Body::Created) {
+                let view = self.servers[&source].process.as_ref().expect("it runs").view();
+                self.checker.accounts.check_message(view, (&watch.caller, &watch.keys), &message.body)?;
+            }
+            watch.unread.push(message);
         }
         Ok(())
     }
@@ -204,7 +228,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let Some((at, stream)) = watch.stream.filter(|_| !watch.unread.is_empty()) else { return Ok(false) };
         let messages = core::mem::take(&mut watch.unread);
         for message in &messages {
-            watch.read(message, &mut self.checker)?;
+            watch.read(message, &mut self.checker, self.settings.is_data_group)?;
             // Its watcher has ended, so later progress reports on the stream say nothing about it.
             if watch.stream.is_none() {
                 self.close_stream(Some((at, stream)));
@@ -229,6 +253,6 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         process.watchers.request_progress(stream, view);
         process.watchers.notify_progress(&mut messages);
         process.has_watch_work = true;
-        self.send_to_watches(at, messages).map(|()| true)
+        self.send_to_watches((at, at), messages).map(|()| true)
     }
 }

@@ -6,18 +6,19 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::{Run, TICK_MS};
+use super::{Shards, TICK_MS};
+use crate::auth::Caller;
 use crate::machine::OpOutcome;
 use crate::replica::Failure;
 use crate::shard::{
     Answer, Call, Change, Command, Coordinator, GroupId, Map, Mover, Next, Pause, Procedure, Query, Recovery,
     Reply, Request, Rules, Step, TxnError,
 };
-use crate::sim::group::{ELECTION_MS, NOT_RUNNING};
 use crate::sim::isolation::workload::{Operation, Outcome};
+use crate::sim::servers::Situation;
 
 /// How long a task waits for the replies of one round.
-const ROUND_MS: u64 = 4 * ELECTION_MS;
+const ROUND_MS: u64 = 320;
 
 /// After how many pauses a task gives up.
 const PAUSES_MAX: u32 = 12;
@@ -30,10 +31,13 @@ pub(super) enum Work<R> {
     Mover(Mover),
     /// Removes a retiring group from the map if it is empty.
     Retirement(GroupId),
+    /// Copies the accounts to a group, and then moves slots to it if a mover follows.
+    CopyAccounts(Call, Option<Mover>),
 }
 
 pub(super) struct Task<R> {
     pub(super) work: Work<R>,
+    caller: Option<Caller>,
     /// It may be stale.
     map: Map,
     /// The number of steps so far. It tells late replies from current ones.
@@ -53,7 +57,8 @@ pub(super) struct Waiter {
 }
 
 pub(super) enum Event {
-    Request(Call, Option<Waiter>),
+    /// A request without a caller is a member's own.
+    Request(Call, Option<Caller>, Option<Waiter>),
     Reply(Waiter, Reply),
     /// Ends a pause, or the wait for the replies of a round.
     Wake {
@@ -84,6 +89,15 @@ impl<R: Rules> Work<R> {
             Work::Client(_, coordinator) => map_output(coordinator.step(map, replies), Some),
             Work::Recovery(recovery) => map_output(recovery.step(map, replies), |()| None),
             Work::Mover(mover) => map_output(mover.step(map, replies), |_| None),
+            Work::CopyAccounts(call, mover) => match (&replies[..], mover.clone()) {
+                ([], _) => (Vec::new(), Next::Round(vec![call.clone()])),
+                ([Reply::Done | Reply::Removed], None) => (Vec::new(), Next::Done(None)),
+                ([Reply::Done | Reply::Removed], Some(mover)) => {
+                    *self = Work::Mover(mover);
+                    self.step(map, Vec::new())
+                }
+                _ => (Vec::new(), Next::Pause(Pause::Unavailable)),
+            },
             Work::Retirement(group) => match &replies[..] {
                 [] => (Vec::new(), Next::Round(vec![(*group, Request::Read(Query::Describe))])),
                 [Reply::Summary(found)] if found.slots.is_empty() && found.locks + found.records == 0 => {
@@ -117,7 +131,7 @@ fn outcome(output: Output) -> Outcome {
     }
 }
 
-impl<R: Rules> Run<R> {
+impl<R: Rules> Shards<R> {
     fn schedule(&mut self, delay_ms: u64, event: Event) {
         let number = self.next_number();
         self.events.insert((self.now_ms + delay_ms, number), event);
@@ -126,23 +140,28 @@ impl<R: Rules> Run<R> {
     /// Sends a request or a reply over the network.
     fn transmit(&mut self, event: Event) {
         if self.random.chance(self.rates.loss) {
-            return self.count("lost_messages");
+            return self.count(Situation::MessageLost);
         }
         let delay_ms_max = if self.random.chance(self.rates.delay) { 2 * ROUND_MS } else { 3 * TICK_MS };
         let delay_ms = self.random.below(delay_ms_max);
         self.schedule(delay_ms, event);
     }
 
-    pub(super) fn send(&mut self, call: Call, waiter: Option<Waiter>) {
+    /// Sends a member's own request, whose reply does not matter.
+    pub(super) fn send(&mut self, call: Call) {
+        self.send_as(call, None, None);
+    }
+
+    fn send_as(&mut self, call: Call, caller: Option<Caller>, waiter: Option<Waiter>) {
         let is_run = matches!(call.1, Request::Propose(Command::Run { .. }));
         let is_duplicated = !is_run && self.random.chance(self.rates.duplication);
         let waiter = waiter.map(|waiter| Waiter { is_duplicated, ..waiter });
         if is_duplicated {
-            self.count("duplicated_requests");
+            self.count(Situation::RequestDuplicated);
             let delay_ms = self.random.below(ROUND_MS);
-            self.schedule(delay_ms, Event::Request(call.clone(), waiter));
+            self.schedule(delay_ms, Event::Request(call.clone(), caller.clone(), waiter));
         }
-        self.transmit(Event::Request(call, waiter));
+        self.transmit(Event::Request(call, caller, waiter));
     }
 
     pub(super) fn reply(&mut self, waiter: Option<Waiter>, reply: Reply) {
@@ -151,17 +170,10 @@ impl<R: Rules> Run<R> {
         self.transmit(Event::Reply(waiter, if is_unknown { Reply::Failed(Failure::Unknown) } else { reply }));
     }
 
+    /// Handles an event of a task, or keeps a request for its group.
     pub(super) fn handle(&mut self, event: Event) {
         match event {
-            Event::Request((group, request), waiter) => {
-                let task = waiter.map(|waiter| waiter.task);
-                self.trace(format_args!("{group:?} gets from task {task:?}: {request:?}"));
-                match self.groups.get_mut(&group) {
-                    Some(group) => group.submit(request, waiter, &mut self.random),
-                    None if self.map.is_removed(group) => self.reply(waiter, Reply::Removed),
-                    None => self.reply(waiter, NOT_RUNNING),
-                }
-            }
+            Event::Request(call, caller, waiter) => self.arrived.push((call, caller, waiter)),
             Event::Reply(Waiter { task: id, round, call, .. }, reply) => {
                 self.trace(format_args!("task {id} gets for call {call} of round {round}: {reply:?}"));
                 self.count_reply(&reply);
@@ -181,21 +193,21 @@ impl<R: Rules> Run<R> {
 
     fn count_reply(&mut self, reply: &Reply) {
         self.count(match reply {
-            Reply::Conflict => "conflicts",
-            Reply::NotOwner => "requests_at_the_wrong_group",
-            Reply::Removed => "requests_to_removed_groups",
-            Reply::Committed(_) => "commits_found_by_asking",
-            Reply::Prepared { verdicts: None, .. } => "queued_readers",
+            Reply::Conflict => Situation::Conflict,
+            Reply::NotOwner => Situation::WrongGroupAsked,
+            Reply::Removed => Situation::RemovedGroupAsked,
+            Reply::Committed(_) => Situation::CommitFound,
+            Reply::Prepared { verdicts: None, .. } => Situation::ReaderQueued,
             _ => return,
         });
     }
 
-    pub(super) fn spawn(&mut self, work: Work<R>, map: Map) {
+    pub(super) fn spawn(&mut self, work: Work<R>, caller: Option<Caller>, map: Map) {
         let id = self.next_number();
         if let Work::Client(operation, _) = &work {
             self.trace(format_args!("task {id} runs T{}", operation.invoked));
         }
-        self.tasks.insert(id, Task { work, map, round: 0, pauses: 0, replies: Vec::new() });
+        self.tasks.insert(id, Task { work, caller, map, round: 0, pauses: 0, replies: Vec::new() });
         self.advance(id);
     }
 
@@ -205,15 +217,15 @@ impl<R: Rules> Run<R> {
         if self.random.chance(self.rates.kill) {
             self.trace(format_args!("task {id} is killed"));
             self.count(if matches!(task.work, Work::Client(..)) {
-                "killed_coordinators"
+                Situation::CoordinatorKilled
             } else {
-                "killed_movers_and_recoveries"
+                Situation::ProcedureKilled
             });
             return self.end(task, None);
         }
         let replies = task.replies.drain(..).map(|reply| reply.unwrap_or(Reply::Failed(Failure::Unknown)));
         let (background, next) = task.work.step(&task.map, replies.collect());
-        background.into_iter().for_each(|call| self.send(call, None));
+        background.into_iter().for_each(|call| self.send_as(call, task.caller.clone(), None));
         task.round += 1;
         let round = task.round;
         let wait_ms = match next {
@@ -224,8 +236,7 @@ impl<R: Rules> Run<R> {
             }
             Next::Pause(pause) => {
                 if pause == Pause::Moved {
-                    task.map =
-                        self.replica_map().filter(|map| map.version > task.map.version).unwrap_or(task.map);
+                    task.map.clone_from(&self.map);
                 }
                 task.pauses += 1;
                 let pause_ms = pause.duration(task.pauses - 1, self.random.next_u64()).as_millis() as u64;
@@ -235,7 +246,11 @@ impl<R: Rules> Run<R> {
             Next::Round(calls) => {
                 task.replies = vec![None; calls.len()];
                 for (at, call) in calls.into_iter().enumerate() {
-                    self.send(call, Some(Waiter { task: id, round, call: at, is_duplicated: false }));
+                    self.send_as(
+                        call,
+                        task.caller.clone(),
+                        Some(Waiter { task: id, round, call: at, is_duplicated: false }),
+                    );
                 }
                 if task.replies.is_empty() { 0 } else { ROUND_MS }
             }

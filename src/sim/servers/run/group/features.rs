@@ -1,17 +1,18 @@
-//! The part of a run above level 1: upgrades and rollbacks, leases, watches and compaction.
+//! The events above level 1: upgrades and rollbacks, leases, watches and compaction.
 
 use alloc::format;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{OPEN_REQUESTS_MAX, Run, TIMEOUTS};
+use super::{Group, OPEN_REQUESTS_MAX};
 use crate::apply::Flushable;
-use crate::host::{Keep, Retention, Rules};
-use crate::kv::LeaseId;
+use crate::host::Rules;
+use crate::kv::{LeaseId, Revision, View};
 use crate::machine::{Level, TICK};
 use crate::raft::NodeId;
-use crate::random::Random;
-use crate::sim::servers::{Action, Call, Property, Release, Settings, Situation, WatchClient};
+use crate::sim::servers::engine::meta;
+use crate::sim::servers::run::plan::{Feature, TIMEOUTS};
+use crate::sim::servers::{Action, Call, Property, Release, Situation, WatchClient};
 use crate::state_machine;
 
 /// The step in which long times pass. It is short enough for a leader to stay.
@@ -20,8 +21,8 @@ const STRIDE: Duration = Duration::from_millis(300);
 /// How late a lease may expire in a healthy cluster.
 const EXPIRY_SLACK: Duration = Duration::from_secs(1);
 
-/// The most times that a client reads its stream before it must have caught up.
-const CATCH_UP_READS_MAX: usize = 20;
+/// The most times that a client reads its stream before it must have caught up, besides once for each revision.
+const CATCH_UP_READS_MAX: u64 = 20;
 
 const WATCH_CLIENTS: u64 = 4;
 
@@ -41,10 +42,28 @@ pub(super) enum Event {
     Watch,
     ReadStream,
     RequestProgress,
+    KeepAlive,
+    TimeToLive,
+    ListLeases,
+    Compact,
+    Sweep,
 }
 
-/// Each event with its highest rate, per thousand steps.
-pub(super) const RATES: [(Event, u64); 11] = [
+impl Event {
+    /// The feature that the event needs, unless every cluster at level 2 has it.
+    fn feature(self) -> Option<Feature> {
+        use Event::*;
+        match self {
+            Upgrade | Rollback => Some(Feature::Upgrades),
+            Grant | Attach | Renew | Revoke | KeepAlive | TimeToLive | ListLeases => Some(Feature::Leases),
+            Watch | ReadStream | RequestProgress => Some(Feature::Watches),
+            Txn | Wait | Compact | Sweep => None,
+        }
+    }
+}
+
+/// Each event with its highest rate, per thousand turns.
+pub(super) const RATES: [(Event, u64); 16] = [
     (Event::Upgrade, 25),
     (Event::Rollback, 12),
     (Event::Txn, 30),
@@ -56,24 +75,14 @@ pub(super) const RATES: [(Event, u64); 11] = [
     (Event::Watch, 40),
     (Event::ReadStream, 80),
     (Event::RequestProgress, 20),
+    (Event::KeepAlive, 40),
+    (Event::TimeToLive, 10),
+    (Event::ListLeases, 5),
+    (Event::Compact, 8),
+    (Event::Sweep, 8),
 ];
 
-/// Draws the releases and the retention. Half of the clusters are new, and the others are amid an upgrade.
-pub(super) fn draw_settings(random: &mut Random, settings: &mut Settings) {
-    settings.release = Release::Latest;
-    if random.chance(500) {
-        let mut release = || *random.pick(&[Release::Old, Release::Old, Release::Held, Release::Latest]);
-        settings.release = release();
-        settings.initial_releases = (0..settings.members).map(|_| release()).collect();
-    }
-    let period = Keep::Period(Duration::from_millis(700));
-    settings.retention = Retention {
-        bytes: *random.pick(&[None, Some((2_000, 1 << 20)), Some((1 << 20, 4_000))]),
-        keep: *random.pick(&[None, Some(Keep::Revisions(2)), Some(Keep::Revisions(10)), Some(period)]),
-    };
-}
-
-impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     pub(super) fn use_feature(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let Some(id) = self.pick(&members) else { return };
@@ -81,6 +90,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
         let lease = self.pick(&self.leases.clone());
         let has_history = self.cluster.level_at(id) >= Some(Level::HISTORY);
         match (event, lease) {
+            _ if event.feature().is_some_and(|feature| !self.has(feature)) => {}
             (Event::Upgrade, _) => self.upgrade(id),
             // A rollback that comes too late only keeps the member down.
             (Event::Rollback, _) if has_history && self.random.chance(900) => {}
@@ -90,11 +100,20 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
             }
             _ if !has_history => {}
             (Event::Wait, _) => (0..self.random.between(1, 8)).for_each(|_| self.pass(STRIDE)),
-            (Event::Watch, _) => self.perform(Action::Watch(client, id)),
+            (Event::Watch, _) => self.watch(client, id),
             (Event::ReadStream, _) => self.perform(Action::ReadStream(client)),
             (Event::RequestProgress, _) => self.perform(Action::RequestProgress(client)),
             _ if self.cluster.open_requests() >= OPEN_REQUESTS_MAX => {}
+            (Event::Sweep, _) => self.call(id, Call::Sweep),
+            // The groups of a sharded cluster take only its own commands.
+            _ if self.has(Feature::Shards) => {}
             (Event::Txn, _) => self.call(id, Call::Txn),
+            (Event::Compact, _) => {
+                let latest = self.cluster.reference().position().revision;
+                let revision = Revision((latest.0 + 1).saturating_sub(self.random.below(8)));
+                self.call(id, Call::Compact(revision));
+            }
+            (Event::ListLeases, _) => self.call(id, Call::ListLeases),
             (Event::Grant, _) | (_, None) => {
                 let ttl_seconds = *self.random.pick(&[1, 1, 1, 1, 1, 2, 2, 3, 7]);
                 self.call(id, Call::Grant(ttl_seconds));
@@ -103,6 +122,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
             }
             (Event::Attach, Some(lease)) => self.call(id, Call::Attach(lease)),
             (Event::Renew, Some(lease)) => self.call(id, Call::Renew(lease)),
+            (Event::KeepAlive, Some(_)) => self.keep_alive(id),
+            (Event::TimeToLive, Some(lease)) => self.call(id, Call::TimeToLive(lease)),
             (Event::Revoke, Some(lease)) => {
                 self.leases.retain(|other| *other != lease);
                 self.call(id, Call::Revoke(lease));
@@ -136,13 +157,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
     }
 
     /// Checks the liveness of leases and watches in a healthy cluster.
-    pub(super) fn probe_features(&mut self) {
+    pub(super) fn probe_features(&mut self, is_thorough: bool) {
         let Some(leader) = self.cluster.leader() else { return };
         if let Some(longest) =
-            self.cluster.leases().map(|(_, ttl)| ttl).max().filter(|_| self.random.chance(500))
+            self.cluster.leases().map(|(_, ttl)| ttl).max().filter(|_| is_thorough && self.random.chance(500))
         {
             self.await_expiry(longest, Property::Progress);
-        } else if self.cluster.level_at(leader) >= Some(Level::HISTORY) && self.random.chance(60) {
+        } else if is_thorough && self.has(Feature::Leases) && self.has_history() && self.random.chance(60) {
             self.age_lease(leader);
         }
         // The leader may have just proposed an expiry or a compaction.
@@ -154,10 +175,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
     fn await_expiry(&mut self, limit: Duration, property: Property) {
         let mut waited = Duration::ZERO;
         while let Some((LeaseId(id), ttl)) = { self.cluster.leases().next() } {
-            if waited > limit + EXPIRY_SLACK {
+            if waited > limit + EXPIRY_SLACK || self.journal.has_failed() {
                 let detail =
                     format!("lease {id} of {ttl:?} had at most {limit:?} left, but outlasts {waited:?}");
-                return self.cluster.fail(property, detail);
+                return self.fail(property, detail);
             }
             self.pass(STRIDE);
             waited += STRIDE;
@@ -198,7 +219,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
     /// Requires every watch to reach the latest revision.
     fn catch_up_watches(&mut self) {
         let members: Vec<NodeId> = self.cluster.configured().collect();
-        for _ in 0..CATCH_UP_READS_MAX {
+        let view = self.cluster.reference();
+        for _ in
+            0..CATCH_UP_READS_MAX + (view.position().revision.0 + 1).saturating_sub(meta(view).first_event.0)
+        {
             for client in self.cluster.lagging_watches() {
                 let is_connected =
                     self.cluster.watched_member(client).is_some_and(|at| members.contains(&at));
@@ -211,7 +235,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
             }
         }
         if let Some(client) = self.cluster.lagging_watches().pop() {
-            self.cluster.fail_progress(format!("watch {client} does not catch up in a healthy cluster"));
+            self.fail_progress(format!("watch {client} does not catch up in a healthy cluster"));
         }
     }
 }

@@ -5,15 +5,13 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Run, TIMEOUTS};
+use super::Group;
 use crate::apply::Flushable;
 use crate::host::{CLOCK_DRIFT_PERCENT, Rules};
 use crate::raft::NodeId;
-use crate::random::Random;
-use crate::sim::servers::{Action, Call, Interval, Release, Settings, Situation};
+use crate::sim::servers::run::plan::{Feature, REGIONS_MAX, TIMEOUTS};
+use crate::sim::servers::{Action, Call, Interval, Situation};
 use crate::state_machine;
-
-pub(super) const REGIONS_MAX: u64 = 3;
 
 /// The values of `read-lease`, in milliseconds. The last two outlast an election.
 const READ_LEASES: [u32; 4] = [0, 300, 1000, 1500];
@@ -35,35 +33,29 @@ pub(super) enum Event {
     SetLease,
 }
 
-/// Each event with its highest rate, per thousand steps.
+/// Each event with its highest rate, per thousand turns.
 pub(super) const RATES: [(Event, u64); 4] =
     [(Event::CutRegion, 10), (Event::ReadAtLeaders, 100), (Event::PauseLeader, 10), (Event::SetLease, 5)];
 
-pub(super) fn draw_settings(random: &mut Random, settings: &mut Settings) {
-    (settings.release, settings.initial_releases) = (Release::Latest, Vec::new());
-    settings.regions = *random.pick(&[2, REGIONS_MAX, REGIONS_MAX]);
-}
-
-impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// Lets real time pass if the clocks advance together. Returns whether they do.
     pub(super) fn pass_together(&mut self, real: Duration) -> bool {
-        if self.has_regions {
+        if self.has(Feature::LeaseReads) {
             self.perform(Action::Pass(Interval::new(real, CLOCK_DRIFT_PERCENT, self.fast_clocks)));
         }
-        self.has_regions
+        self.has(Feature::LeaseReads)
     }
 
-    /// Draws a round's settings and clock rates. Returns the preferred region.
-    pub(super) fn enable_regions(&mut self) -> Option<u64> {
-        self.fast_clocks = self.random.next_u64();
+    /// Draws a round's settings. A cluster at level 1 refuses them.
+    pub(super) fn enable_regions(&mut self) {
         let lease = *self.random.pick(&READ_LEASES[1..]);
         let region = self.random.chance(500).then(|| self.random.below(REGIONS_MAX));
         self.configure_regions(lease, region);
-        region
     }
 
     fn configure_regions(&mut self, lease: u32, region: Option<u64>) {
         self.await_quiescence(0);
+        self.preferred_region = region.filter(|_| self.has_history());
         for call in [Call::ReadLease(lease), Call::LeaderRegion(region)] {
             self.cluster.leader().into_iter().for_each(|leader| self.call(leader, call));
             self.drain();
@@ -98,12 +90,6 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
         }
     }
 
-    fn cut_between(&mut self, inside: &[NodeId], outside: &[NodeId], is_cut: bool) {
-        for link in inside.iter().flat_map(|a| outside.iter().flat_map(|b| [(*a, *b), (*b, *a)])) {
-            self.perform(Action::Cut(link, is_cut));
-        }
-    }
-
     fn pause_leader(&mut self, mut others: Vec<NodeId>) {
         let Some(leader) = self.cluster.leader() else { return };
         others.retain(|id| *id != leader);
@@ -127,11 +113,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
 
     /// Requires the leader of a healthy cluster to reach the preferred region. Then turns both settings off, because the
     /// other checks of liveness allow no time for a transfer or a lease.
-    pub(super) fn probe_regions(&mut self, preferred: Option<u64>) {
+    pub(super) fn probe_regions(&mut self) {
         let mut waited = 0;
-        while let Some(region) = preferred.filter(|region| self.should_move_to(*region)) {
+        while let Some(region) =
+            self.preferred_region.filter(|region| self.should_move_to(*region) && !self.journal.has_failed())
+        {
             if waited == MOVE_HEARTBEATS_MAX {
-                return self.cluster.fail_progress(format!("the leader does not move to region {region}"));
+                return self.fail_progress(format!("the leader does not move to region {region}"));
             }
             self.pass(TIMEOUTS.heartbeat);
             waited += 1;

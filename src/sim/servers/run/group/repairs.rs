@@ -3,13 +3,12 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::regions::REGIONS_MAX;
-use super::{Run, TIMEOUTS};
+use super::Group;
 use crate::apply::Flushable;
 use crate::host::Rules;
 use crate::raft::{Configuration, NodeId};
-use crate::random::Random;
-use crate::sim::servers::{Action, Call, Release, Settings, Situation};
+use crate::sim::servers::run::plan::{REGIONS_MAX, TIMEOUTS};
+use crate::sim::servers::{Action, Call, Situation};
 use crate::state_machine;
 
 /// The values of `dead-after`, in milliseconds. The first is shorter than an election timeout.
@@ -31,7 +30,7 @@ pub(super) enum Event {
     Wait,
 }
 
-/// Each event with its highest rate, per thousand steps.
+/// Each event with its highest rate, per thousand turns.
 pub(super) const RATES: [(Event, u64); 6] = [
     (Event::Hint, 80),
     (Event::Isolate, 10),
@@ -41,14 +40,7 @@ pub(super) const RATES: [(Event, u64); 6] = [
     (Event::Wait, 20),
 ];
 
-/// The cluster is new, and most members that are added offer themselves as spares.
-pub(super) fn draw_settings(random: &mut Random, settings: &mut Settings) {
-    (settings.release, settings.initial_releases) = (Release::Latest, Vec::new());
-    settings.first_spare = Some(NodeId(settings.members + random.between(1, 2)));
-    settings.is_sharded = random.chance(200);
-}
-
-impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     pub(super) fn disturb_steward(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let (Some(id), Some(other)) = (self.pick(&members), self.pick(&members)) else { return };
@@ -64,7 +56,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
             }
             Event::Flap => self.perform(Action::Cut((id, leader), is_on)),
             Event::Release => self.perform(Action::Released(at, id, is_on)),
-            Event::Switch => self.call(id, Call::AutoReplace(is_on)),
+            Event::Switch => {
+                let dead_after = *self.random.pick(&DEAD_AFTER);
+                self.call(id, Call::DeadAfter(dead_after));
+                self.call(id, Call::AutoReplace(is_on));
+            }
             Event::Wait => (0..self.random.between(1, 6)).for_each(|_| self.pass(TIMEOUTS.heartbeat)),
         }
     }
@@ -75,6 +71,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
 
     /// Turns auto-replace on in a healthy cluster, and adds a spare if there is none, or none in `region`.
     pub(super) fn enable_repairs(&mut self, region: Option<u64>) {
+        if !self.has_history() {
+            return;
+        }
         let dead_after = *self.random.pick(&DEAD_AFTER);
         for call in [Call::DeadAfter(dead_after), Call::AutoReplace(true)] {
             self.cluster.leader().into_iter().for_each(|leader| self.call(leader, call));
@@ -119,7 +118,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
             self.pass(TIMEOUTS.heartbeat);
         }
         let waited = TIMEOUTS.heartbeat * REPAIR_HEARTBEATS_MAX as u32;
-        self.cluster.fail_progress(format!("{lost} is still a member after being dead for {waited:?}"));
+        self.fail_progress(format!("{lost} is still a member after being dead for {waited:?}"));
     }
 
     fn report_dead(&mut self, at: NodeId, id: NodeId) {

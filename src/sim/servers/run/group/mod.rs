@@ -1,0 +1,417 @@
+//! One Raft group of a run, with its clients, its operator and its faults.
+//!
+//! Each file below adds the events of one feature, and its checks of progress. The clients that run a protocol of the API
+//! (`locks`, `renewals`, `transactions`, `integrity`) take one step in each turn.
+
+mod faults;
+mod features;
+mod integrity;
+mod locks;
+mod recovery;
+mod regions;
+mod renewals;
+mod repairs;
+mod requests;
+mod transactions;
+mod users;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use self::integrity::Comparison;
+use self::locks::Locks;
+use self::renewals::Renewals;
+pub(super) use self::requests::{Answer, Home};
+use self::transactions::Transaction;
+use super::plan::{Feature, Features, Plan, Stream, mix};
+use super::report::Journal;
+use crate::apply::Flushable;
+use crate::host::{Reply, Rules, Ticket};
+use crate::kv::View;
+use crate::machine::Level;
+use crate::raft::{Bytes, Entry, Index, NodeId, Payload};
+use crate::random::Random;
+use crate::sim::servers::commands::{kind, read_command};
+use crate::sim::servers::engine::meta;
+use crate::sim::servers::{Action, Call, Cluster, Property, Situation, Worker};
+use crate::state_machine;
+
+/// The most requests that wait at once, beside those between groups.
+const OPEN_REQUESTS_MAX: usize = 12;
+
+/// For how many heartbeat intervals the clients of a healthy group may stay busy. This outlasts several leases.
+const CLIENT_HEARTBEATS_MAX: u64 = 600;
+
+/// How often each kind of event happens in one round, per thousand turns.
+#[derive(Default)]
+struct Rates {
+    faults: Vec<(faults::Event, u64)>,
+    features: Vec<(features::Event, u64)>,
+    repairs: Vec<(repairs::Event, u64)>,
+    regions: Vec<(regions::Event, u64)>,
+    users: Vec<(users::Event, u64)>,
+    locks: Vec<(locks::Event, u64)>,
+    /// How many further steps of work each turn has. The requests between groups need many.
+    burst: u64,
+}
+
+/// Draws the rates of one round.
+fn draw_rates<T: Copy, const N: usize>(random: &mut Random, highest: [(T, u64); N]) -> Vec<(T, u64)> {
+    highest.map(|(event, most)| (event, random.below(most + 1) * random.below(2))).into()
+}
+
+fn draw_event<T: Copy>(random: &mut Random, rates: &[(T, u64)]) -> Option<T> {
+    let mut point = random.below(1000);
+    let drawn = rates.iter().find(|(_, rate)| point.checked_sub(*rate).map(|rest| point = rest).is_none());
+    drawn.map(|(event, _)| *event)
+}
+
+pub(super) struct Group<E, H, M: state_machine::Rules> {
+    pub(super) cluster: Cluster<E, H, M>,
+    number: u16,
+    features: Features,
+    journal: Journal,
+    random: Random,
+    rates: Rates,
+    next_ticket: Ticket,
+    /// The number of successful calls, without those of `awaited`.
+    succeeded: u64,
+    /// The requests whose answer a client will take, each with its member.
+    awaited: BTreeMap<Ticket, NodeId>,
+    answers: BTreeMap<Ticket, Answer<E>>,
+    /// The last entry that was counted.
+    followed: Index,
+    /// The committed entries that the links have not checked yet, if the run has links.
+    pub(super) committed: Vec<Entry<Bytes>>,
+    /// The members' time in microseconds since 1970.
+    pub(super) now_micros: u64,
+    /// The features that have taken effect since the first fault of the phase.
+    used: Option<BTreeSet<Feature>>,
+    is_fault_phase: bool,
+    /// The members that were added, whether or not they have started.
+    added: Vec<NodeId>,
+    stalled: BTreeSet<(NodeId, Worker)>,
+    /// Which clocks are fast in this round, and where the leader should be, if the group has regions.
+    fast_clocks: u64,
+    preferred_region: Option<u64>,
+    /// The tickets of the latest grants, the newest first.
+    leases: Vec<Ticket>,
+    /// The version of the accounts at each user's latest login.
+    logins: BTreeMap<&'static str, u64>,
+    locks: Locks,
+    renewals: Option<Renewals>,
+    transaction: Option<Transaction<E>>,
+    comparison: Option<Comparison>,
+}
+
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
+    /// Starts a group. It has no faults before its first [round](Group::begin_round).
+    pub(super) fn new(number: u16, plan: &Plan, engine: E, journal: Journal) -> Self {
+        let mut random = Random::new(mix(plan.stream(Stream::Settings, number.into()), 1));
+        let (settings, mut features) = (plan.settings(number), plan.features.clone());
+        if settings.is_data_group {
+            features.0.remove(&Feature::Repairs);
+        }
+        Group {
+            cluster: Cluster::new(settings, engine, random.next_u64()),
+            number,
+            features,
+            journal,
+            random,
+            rates: Rates::default(),
+            next_ticket: 0,
+            succeeded: 0,
+            awaited: BTreeMap::new(),
+            answers: BTreeMap::new(),
+            followed: Index::ZERO,
+            committed: Vec::new(),
+            now_micros: 0,
+            used: None,
+            is_fault_phase: false,
+            added: Vec::new(),
+            stalled: BTreeSet::new(),
+            fast_clocks: 0,
+            preferred_region: None,
+            leases: Vec::new(),
+            logins: BTreeMap::new(),
+            locks: Locks::default(),
+            renewals: None,
+            transaction: None,
+            comparison: None,
+        }
+    }
+
+    fn has(&self, feature: Feature) -> bool {
+        self.features.has(feature)
+    }
+
+    fn has_groups(&self) -> bool {
+        self.has(Feature::Shards) || self.has(Feature::Links)
+    }
+
+    /// Whether the log has reached level 2.
+    fn has_history(&self) -> bool {
+        meta(self.cluster.reference()).level >= Level::HISTORY
+    }
+
+    /// Begins the stream of random numbers for one purpose.
+    fn reseed(&mut self, seed: u64, purpose: u64) {
+        self.random = Random::new(mix(seed, u64::from(self.number) << 8 | purpose));
+    }
+
+    /// Turns the features on, and draws the rates of a fault phase.
+    pub(super) fn begin_round(&mut self, seed: u64) {
+        self.reseed(seed, 0);
+        let (burst, random) = (u64::from(self.has_groups()), &mut self.random);
+        self.rates = Rates {
+            faults: draw_rates(random, faults::RATES),
+            features: draw_rates(random, features::RATES),
+            repairs: draw_rates(random, repairs::RATES),
+            regions: draw_rates(random, regions::RATES),
+            users: draw_rates(random, users::RATES),
+            locks: draw_rates(random, locks::RATES),
+            burst: *random.pick(&[8, 20, 60]) * burst + *random.pick(&[0, 0, 0, 3]),
+        };
+        // A request across groups needs all of them, so most groups are spared the faults that last.
+        if self.random.chance(650) && self.has_groups() {
+            self.rates.faults.retain(|(event, _)| !event.lasts());
+        }
+        self.fast_clocks = self.random.next_u64();
+        if self.has(Feature::Repairs) {
+            self.reseed(seed, 1);
+            self.await_quiescence(0);
+            self.enable_repairs(None);
+        }
+        if self.has(Feature::LeaseReads) {
+            self.reseed(seed, 2);
+            self.enable_regions();
+        }
+        if self.has(Feature::Users) {
+            self.reseed(seed, 3);
+            self.enable_users();
+        }
+        self.is_fault_phase = true;
+    }
+
+    /// One turn of a fault phase: at most one event of each feature, and a fault or a step of work.
+    pub(super) fn turn(&mut self, seed: u64) {
+        self.reseed(seed, 0);
+        draw_event(&mut self.random, &self.rates.features)
+            .into_iter()
+            .for_each(|event| self.use_feature(event));
+        if self.takes_turn(seed, Feature::Repairs) {
+            draw_event(&mut self.random, &self.rates.repairs)
+                .into_iter()
+                .for_each(|event| self.disturb_steward(event));
+        }
+        if self.takes_turn(seed, Feature::LeaseReads) {
+            draw_event(&mut self.random, &self.rates.regions)
+                .into_iter()
+                .for_each(|event| self.disturb_regions(event));
+        }
+        if self.takes_turn(seed, Feature::Users) {
+            draw_event(&mut self.random, &self.rates.users)
+                .into_iter()
+                .for_each(|event| self.use_accounts(event));
+        }
+        if self.takes_turn(seed, Feature::Locks) {
+            draw_event(&mut self.random, &self.rates.locks)
+                .into_iter()
+                .for_each(|event| self.use_lock(event));
+        }
+        self.reseed(seed, 1);
+        match draw_event(&mut self.random, &self.rates.faults) {
+            Some(event) => self.happen(event),
+            None => self.progress(),
+        }
+        for _ in 0..self.rates.burst {
+            let Some(action) = self.pick_work() else { break };
+            self.perform(action);
+        }
+        self.reseed(seed, 2);
+        self.step_clients();
+    }
+
+    fn takes_turn(&mut self, seed: u64, feature: Feature) -> bool {
+        self.has(feature) && {
+            self.reseed(seed, 3 + feature as u64);
+            true
+        }
+    }
+
+    /// Returns whether a client is still busy.
+    fn step_clients(&mut self) -> bool {
+        self.step_locks() | self.step_renewals() | self.step_transaction() | self.step_comparison()
+    }
+
+    /// Ends the fault phase, and waits until the group is quiescent and its clients have their answers.
+    pub(super) fn end_faults(&mut self, seed: u64) {
+        self.reseed(seed, 0);
+        self.is_fault_phase = false;
+        let mut used = self.used.take().unwrap_or_default();
+        used.insert(Feature::Level1);
+        used.retain(|feature| self.has(*feature));
+        self.journal
+            .report()
+            .pairs
+            .extend(Feature::pairs().filter(|(a, b)| used.contains(a) && used.contains(b)));
+
+        // Links need level 2 in every cluster.
+        if self.has(Feature::Upgrades) && (self.random.chance(400) || self.has(Feature::Links)) {
+            self.upgrade_all();
+        }
+        self.recover();
+        if self.has(Feature::LeaseReads) {
+            self.probe_regions();
+        }
+        for waited in 0.. {
+            if !self.step_clients() || self.journal.has_failed() {
+                return;
+            } else if waited == CLIENT_HEARTBEATS_MAX {
+                return self.fail_progress(format!("a client does not finish: {:?}", self.locks));
+            }
+            self.beat();
+        }
+    }
+
+    /// Checks that a healthy group makes progress, and forgets its history.
+    pub(super) fn end_round(&mut self, is_thorough: bool) {
+        self.await_quiescence(0);
+        if is_thorough && self.random.chance(300) {
+            self.stall_leader();
+            self.recover();
+        }
+        if is_thorough && self.has(Feature::Repairs) && self.has_history() && self.random.chance(500) {
+            self.lose_member();
+        }
+        self.probe();
+        self.probe_features(is_thorough);
+        self.probe_comparisons();
+        self.forget_answers();
+        self.cluster.close_round();
+        self.observe();
+    }
+
+    fn perform(&mut self, action: Action) {
+        if self.step(format_args!("{action}"), |cluster| cluster.perform(action)) {
+            let is_crash = matches!(action, Action::Crash(..));
+            self.journal.count(Situation::MemberCrashed, is_crash.into());
+            if self.is_fault_phase && action.is_fault() {
+                self.used.get_or_insert_default();
+            }
+        }
+    }
+
+    /// Traces and takes one step of the cluster. Returns whether the step had anything to do.
+    fn step(&mut self, line: fmt::Arguments<'_>, step: impl FnOnce(&mut Cluster<E, H, M>) -> bool) -> bool {
+        // It is traced first, in case it panics.
+        self.trace(line);
+        let is_done = step(&mut self.cluster);
+        if is_done {
+            self.journal.report().steps += 1;
+            self.observe();
+        } else {
+            self.journal.retract();
+        }
+        is_done
+    }
+
+    fn trace(&self, line: fmt::Arguments<'_>) {
+        if self.has_groups() {
+            self.journal.trace(format_args!("group {}: {line}", self.number));
+        } else {
+            self.journal.trace(line);
+        }
+    }
+
+    /// Takes what the latest step has produced.
+    fn observe(&mut self) {
+        if let Some(violation) = self.cluster.violation() {
+            return self.fail(violation.property, violation.detail.clone());
+        }
+        self.cluster.take_situations().into_iter().for_each(|situation| self.count(situation));
+        while self.followed < self.cluster.reference().position().applied.index {
+            self.followed = self.followed.next();
+            let entry = self.cluster.committed(self.followed).expect("the history ends only with a round");
+            if let Payload::Configuration(configuration) = &entry.payload {
+                self.trace(format_args!("  entry {} is applied: {configuration}", entry.id));
+            } else if let Some(kind) = read_command(entry, |command| Some(kind(&command))) {
+                self.trace(format_args!("  entry {} is applied: {kind}", entry.id));
+                *self.journal.report().commands.entry(kind).or_default() += 1;
+            }
+            self.committed.extend(self.features.has(Feature::Links).then(|| entry.clone()));
+        }
+        for (ticket, outcome) in self.cluster.take_replies() {
+            self.trace(format_args!("  request {ticket} ends with {outcome:?}"));
+            let has_succeeded = !matches!(outcome, Ok(Reply::Rejected(_)) | Err(_));
+            self.journal.report().succeeded += u64::from(has_succeeded);
+            self.journal.report().failed += u64::from(!has_succeeded);
+            self.added.extend(if let Ok(Reply::Added(id)) = outcome { Some(id) } else { None });
+            match self.awaited.remove(&ticket) {
+                Some(at) => self.keep_answer(at, ticket, outcome),
+                None => self.succeeded += u64::from(has_succeeded),
+            }
+        }
+    }
+
+    pub(super) fn count(&mut self, situation: Situation) {
+        self.journal.count(situation, 1);
+        self.used.iter_mut().for_each(|used| used.extend(shown_by(situation)));
+    }
+
+    fn fail(&self, property: Property, detail: String) {
+        let group = if self.has_groups() { format!("in group {}: ", self.number) } else { String::new() };
+        self.journal.fail(property, group + &detail);
+    }
+
+    fn fail_progress(&self, detail: String) {
+        self.fail(Property::Progress, detail);
+    }
+
+    fn require(&self, property: Property, holds: bool, detail: impl FnOnce() -> String) {
+        if !holds {
+            self.fail(property, detail());
+        }
+    }
+
+    /// A write that any group takes.
+    fn write(&self) -> Call {
+        if self.has(Feature::Shards) { Call::Touch } else { Call::Write }
+    }
+
+    fn call(&mut self, at: NodeId, call: Call) {
+        self.next_ticket += 1;
+        self.perform(Action::Call(at, self.next_ticket, call));
+    }
+
+    fn start(&mut self, id: NodeId) {
+        let random = self.random.next_u64();
+        self.perform(Action::Start(id, random));
+    }
+
+    fn pick<T: Copy>(&mut self, all: &[T]) -> Option<T> {
+        (!all.is_empty()).then(|| *self.random.pick(all))
+    }
+}
+
+/// The feature that has taken effect when a situation occurs.
+fn shown_by(situation: Situation) -> Option<Feature> {
+    use Situation::*;
+    Some(match situation {
+        GroupChanged => Feature::Shards,
+        Merge => Feature::Links,
+        Flush | CopyInstalled => Feature::Disk,
+        AccountsChanged | RequestDenied | WatchDenied => Feature::Users,
+        LeaseRenewed | LeaseRevoked | LeaseExpired => Feature::Leases,
+        WatchEvents => Feature::Watches,
+        LockAcquired => Feature::Locks,
+        LeaseRead => Feature::LeaseReads,
+        MembersChanged => Feature::Membership,
+        MemberDeclaredDead | VoterReplaced | LearnerEvicted => Feature::Repairs,
+        Upgrade | Rollback => Feature::Upgrades,
+        _ => return None,
+    })
+}

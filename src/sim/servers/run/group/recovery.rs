@@ -1,0 +1,141 @@
+//! Ends the faults of a group, and checks that it then makes progress.
+
+use alloc::format;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::Group;
+use crate::apply::Flushable;
+use crate::host::CLOCK_DRIFT_PERCENT;
+use crate::host::Rules;
+use crate::raft::NodeId;
+use crate::raft::progress::Flow;
+use crate::sim::servers::run::plan::{Feature, TIMEOUTS};
+use crate::sim::servers::{Action, Call, Worker};
+use crate::state_machine;
+
+/// More steps than this while the clocks stand still are a livelock.
+const DRAIN_STEPS_MAX: u64 = 100_000;
+
+/// The longest recovery phase, in heartbeat intervals.
+const RECOVERY_HEARTBEATS_MAX: u64 = 1200;
+
+/// For how many heartbeat intervals a cluster must be quiescent. After two election timeouts no stale timer is left.
+const QUIET_HEARTBEATS: u64 = 9;
+
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
+    /// Delivers all messages and does all work.
+    pub(in crate::sim::servers::run) fn drain(&mut self) {
+        for _ in 0..DRAIN_STEPS_MAX {
+            let next = self.cluster.next_unless(|worker| self.stalled.contains(worker));
+            let Some(action) = next.filter(|_| !self.journal.has_failed()) else {
+                return;
+            };
+            self.perform(action);
+            // Most transfers happen here, and are too short for a random event to hit one.
+            if let Action::Deliver((follower, leader), _) = action
+                && self.is_amid_transfer(leader, follower)
+                && self.random.chance(200)
+            {
+                self.call(leader, Call::Defragment);
+            }
+        }
+        self.fail_progress("livelock: message delivery does not terminate".into());
+    }
+
+    fn is_amid_transfer(&self, leader: NodeId, follower: NodeId) -> bool {
+        let progress =
+            self.cluster.host(leader).and_then(|host| host.replica().node().progress()?.get(&follower));
+        progress.is_some_and(|progress| matches!(progress.flow, Flow::Snapshot { offset: 1.., .. }))
+    }
+
+    /// Advances each clock in turn, and lets the cluster react.
+    pub(super) fn pass(&mut self, duration: Duration) {
+        // The checks of liveness count on even a slow clock to advance that far.
+        let real = (duration * 100 / (100 - CLOCK_DRIFT_PERCENT)) + Duration::from_micros(1);
+        let duration = if self.pass_together(real) { Duration::ZERO } else { duration };
+        for id in self.cluster.members().collect::<Vec<_>>() {
+            self.perform(Action::Elapse(id, duration));
+            self.drain();
+        }
+    }
+
+    /// Lets one heartbeat interval pass.
+    pub(in crate::sim::servers::run) fn beat(&mut self) {
+        self.pass(TIMEOUTS.heartbeat);
+    }
+
+    /// Ends all faults and waits until the cluster is quiescent.
+    pub(super) fn recover(&mut self) {
+        self.stalled.clear();
+        for link in self.cluster.cuts().collect::<Vec<_>>() {
+            self.perform(Action::Cut(link, false));
+        }
+        for id in self.cluster.members().collect::<Vec<_>>() {
+            self.start(id);
+            self.perform(Action::DiskFull(id, false));
+            self.perform(Action::FailSnapshotWrites(id, false));
+            self.cluster
+                .hints(id)
+                .into_iter()
+                .for_each(|hinted| self.perform(Action::Hint(id, hinted, false)));
+        }
+        self.pass(TIMEOUTS.heartbeat);
+        self.await_quiescence(QUIET_HEARTBEATS - 1);
+    }
+
+    /// Waits until the cluster is quiescent, and has been for this many heartbeat intervals.
+    pub(super) fn await_quiescence(&mut self, heartbeats: u64) {
+        let mut quiet = 0;
+        for _ in 0..RECOVERY_HEARTBEATS_MAX {
+            if self.has(Feature::Upgrades) {
+                self.upgrade_stopped();
+            }
+            quiet = if self.cluster.unrest().is_none() { quiet + 1 } else { 0 };
+            if quiet > heartbeats || self.journal.has_failed() {
+                return;
+            }
+            self.pass(TIMEOUTS.heartbeat);
+        }
+        let unrest = self.cluster.unrest().unwrap_or_else(|| "the leader keeps changing".into());
+        self.fail_progress(format!("the cluster does not recover: {unrest}"));
+    }
+
+    /// Stalls the leader's log or store in a healthy cluster. Writes must resume within five election timeouts.
+    pub(super) fn stall_leader(&mut self) {
+        let Some(host) = self.cluster.leader().and_then(|leader| self.cluster.host(leader)) else { return };
+        let (leader, voters) =
+            (host.replica().node().id(), host.replica().node().configuration().voters.clone());
+        let others: Vec<NodeId> =
+            self.cluster.configured().filter(|id| *id != leader && voters.contains(id)).collect();
+        let Some(at) = self.pick(&others).filter(|_| 2 * others.len() > voters.len()) else { return };
+        let worker = *self.random.pick(&[Worker::Log, Worker::Apply]);
+        self.stalled.insert((leader, worker));
+        let before = self.succeeded;
+        for _ in 0..5 * TIMEOUTS.election.div_duration_f32(TIMEOUTS.heartbeat) as u64 {
+            self.call(at, self.write());
+            self.pass(TIMEOUTS.heartbeat);
+            if self.succeeded > before {
+                return;
+            }
+        }
+        self.fail_progress(format!(
+            "no write succeeds at {at} while the {worker:?} worker of {leader} is stalled"
+        ));
+    }
+
+    /// Requires a write and a read to succeed at every member, without any timeout.
+    pub(super) fn probe(&mut self) {
+        for id in self.cluster.configured().collect::<Vec<_>>() {
+            for call in [self.write(), Call::Read] {
+                let expected = self.succeeded + 1;
+                self.call(id, call);
+                self.drain();
+                if self.succeeded < expected {
+                    self.fail_progress(format!("{call:?} does not succeed at {id} in a healthy cluster"));
+                }
+            }
+        }
+        self.pass(TIMEOUTS.heartbeat);
+    }
+}

@@ -1,0 +1,123 @@
+//! Keep-alive streams at one member, whose renewals the shipped [`Renewal`] batches.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::{Group, Home};
+use crate::apply::Flushable;
+use crate::auth::Caller;
+use crate::host::renewals::{BATCH_LEASES, Next, Renewal, RenewalError, Renewed};
+use crate::host::{Rules, Ticket};
+use crate::kv::LeaseId;
+use crate::machine::Lease;
+use crate::raft::NodeId;
+use crate::replica::Failure;
+use crate::sim::servers::call::lease_of;
+use crate::sim::servers::engine::IN_MEMORY;
+use crate::sim::servers::run::plan::{TIMEOUTS, tiny};
+use crate::sim::servers::{Property, Situation};
+use crate::state_machine;
+
+/// The most groups that wait for an entry.
+const WAITING_MAX: usize = 6;
+
+/// The keep-alives of one stream: each lease, with its time to live if it existed when they were sent.
+type KeepAlives = Vec<(LeaseId, Option<u64>)>;
+
+pub(super) struct Renewals {
+    home: Home,
+    leases_max: usize,
+    waiting: VecDeque<KeepAlives>,
+    /// The renewal under way, when it began, and the ticket of its attempt.
+    current: Option<(Renewal<KeepAlives>, Duration, Option<Ticket>)>,
+    /// When the next attempt or renewal may begin.
+    resume_at: Duration,
+}
+
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
+    fn ttl_seconds(&self, id: LeaseId) -> Option<u64> {
+        Lease::get(self.cluster.reference(), id).expect(IN_MEMORY).map(|lease| lease.ttl_seconds)
+    }
+
+    /// A stream sends keep-alives for some leases. They go to `at` unless another member is still batching.
+    pub(super) fn keep_alive(&mut self, at: NodeId) {
+        let Some(home) = self.home(at) else { return };
+        let ids: Vec<LeaseId> =
+            (0..self.random.between(1, 3)).map(|_| lease_of(*self.random.pick(&self.leases))).collect();
+        let group = ids.into_iter().map(|id| (id, self.ttl_seconds(id))).collect();
+        let leases_max = tiny(&mut self.random, BATCH_LEASES, &[1, 3]);
+        let idle =
+            Renewals { home, leases_max, waiting: VecDeque::new(), current: None, resume_at: Duration::ZERO };
+        let waiting = &mut self.renewals.get_or_insert(idle).waiting;
+        waiting.extend((waiting.len() < WAITING_MAX).then_some(group));
+    }
+
+    /// Returns whether keep-alives still wait.
+    pub(super) fn step_renewals(&mut self) -> bool {
+        let Some(mut state) = self.renewals.take().filter(|state| self.view_at(state.home).is_some()) else {
+            return false;
+        };
+        let (at, now) = (state.home.id, self.cluster.clock(state.home.id));
+        let term = self.cluster.host(at).expect("it has a view").replica().node().term();
+        state.current = match state.current.take() {
+            current if now < state.resume_at => current,
+            None if state.waiting.is_empty() => return false,
+            None => {
+                let groups = core::iter::from_fn(|| state.waiting.pop_front());
+                let groups = groups.map(|group| (group.iter().map(|(id, _)| *id).collect(), group));
+                Some((Renewal::new(groups, state.leases_max, now, TIMEOUTS.patience), now, None))
+            }
+            Some((mut renewal, began, None)) => {
+                let ticket = self.submit(at, &renewal.attempt(term), &Caller::Anonymous);
+                Some((renewal, began, Some(ticket)))
+            }
+            Some((renewal, began, Some(ticket))) => {
+                let answer = self.take_answer(ticket).map(|answer| answer.into_response());
+                match answer.or(renewal.is_overtaken(term).then_some(Err(Failure::Unknown))) {
+                    None => Some((renewal, began, Some(ticket))),
+                    Some(outcome) => match renewal.take_outcome(outcome, now) {
+                        Next::Repeat(renewal, resume_at) => {
+                            self.require(
+                                Property::ApiProtocol,
+                                now < began + TIMEOUTS.patience && resume_at > now,
+                                || format!("a renewal that began at {began:?} is repeated at {resume_at:?}"),
+                            );
+                            self.count(Situation::RenewalRepeated);
+                            state.resume_at = resume_at;
+                            Some((renewal, began, None))
+                        }
+                        Next::Done(answers, resume_at) => {
+                            answers
+                                .iter()
+                                .for_each(|(group, renewed)| self.check_renewed(group, renewed, now - began));
+                            state.resume_at = resume_at;
+                            None
+                        }
+                    },
+                }
+            }
+        };
+        self.renewals = Some(state);
+        true
+    }
+
+    /// A stream gets the times to live of its own leases. The loss of a leader fails it only after the request timeout.
+    fn check_renewed(&self, group: &KeepAlives, renewed: &Renewed, waited: Duration) {
+        let fits =
+            |((id, before), ttl): (&(LeaseId, Option<u64>), &u64)| match (*before, self.ttl_seconds(*id)) {
+                (Some(granted), Some(_)) => *ttl == granted,
+                (Some(granted), None) | (None, Some(granted)) => [0, granted].contains(ttl),
+                (None, None) => true,
+            };
+        let is_right = match renewed {
+            Ok((_, ttls)) => ttls.len() == group.len() && group.iter().zip(ttls).all(fits),
+            Err(RenewalError::Failed(Failure::Unknown | Failure::Lost)) => waited >= TIMEOUTS.patience,
+            Err(error) => *error != RenewalError::LevelTooLow,
+        };
+        self.require(Property::ApiProtocol, is_right, || {
+            format!("keep-alives of {group:?} get {renewed:?} after {waited:?}")
+        });
+    }
+}
