@@ -15,6 +15,7 @@
 //! | [`machine`] | models of history, leases and watches in the state machine |
 //! | [`host`] | the model of the host |
 //! | [`store`] | models of the key-value store alone |
+//! | [`servers`] | the actor model over whole servers |
 //! | [`actors`] | the actor model: production replicas as stateright actors |
 //! | [`refinement`] | the abstract cluster, and the check that replicas refine it |
 //! | [`checker`] | exhaustive search, random walks, history checks, reports, traces |
@@ -100,6 +101,7 @@ pub mod machine;
 pub mod properties;
 pub mod refinement;
 pub mod search;
+pub mod servers;
 pub mod shard;
 pub mod store;
 pub mod suite;

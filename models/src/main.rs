@@ -55,6 +55,10 @@ enum Command {
     Check {
         #[command(flatten)]
         selection: Selection,
+        /// Run every model: also the scenarios of host, machine, engine, shard, geo and auth, with the deep ones if
+        /// --deep is given. Prints one table with a total.
+        #[arg(long, conflicts_with_all = ["configurations", "quick", "bug", "property", "budgets"])]
+        all: bool,
         /// Print one JSON object with the reports.
         #[arg(long)]
         json: bool,
@@ -218,8 +222,8 @@ enum Command {
 
 fn main() -> ExitCode {
     match Arguments::parse().command {
-        Command::Check { selection, json, states_max, save, sharding } => {
-            let status = check::check(&selection, &sharding, json, states_max, save.as_deref());
+        Command::Check { selection, all, json, states_max, save, sharding } => {
+            let status = check::check(&selection, all, &sharding, json, states_max, save.as_deref());
             ExitCode::from(status.unwrap_or_else(refuse))
         }
         Command::Difference { configuration, file, write, budgets } => {

@@ -4,7 +4,7 @@ use dkv::raft::{Limits, Timer};
 use dkv::replica::Rules;
 
 use super::witnesses::Witness;
-use super::{Actors, Budgets, State};
+use super::{Actors, Budgets, Process, SystemState, Value};
 
 /// Limits on where and when partitions and timeouts happen. Proposals, deliveries, heals, crashes and
 /// restarts happen at any moment.
@@ -31,7 +31,7 @@ impl Restrictions {
         crashes: 0,
     };
 
-    pub(super) fn allow_partition<R: Rules>(&self, state: &State<R>, id: usize) -> bool {
+    pub(super) fn allow_partition<P: Process>(&self, state: &SystemState<P>, id: usize) -> bool {
         (state.links().is_empty() || !self.idle_partitions)
             && self
                 .partitioned
@@ -39,7 +39,7 @@ impl Restrictions {
                 .is_none_or(|next| *next == id)
     }
 
-    pub(super) fn allow_timeout<R: Rules>(&self, state: &State<R>, id: usize, timer: Timer) -> bool {
+    pub(super) fn allow_timeout<P: Process>(&self, state: &SystemState<P>, id: usize, timer: Timer) -> bool {
         let follows_fault =
             || (state.crashes > 0 || state.cut_off().next().is_some()) && !state.is_cut_off(id);
         (state.links().is_empty() || !self.idle_timers.contains(&timer))
@@ -61,10 +61,11 @@ pub(crate) struct Bounds {
 
 impl Bounds {
     /// The model. If `R` has injected bugs, the active one applies.
-    pub(crate) fn model<R: Rules>(&self) -> Actors<R> {
+    pub(crate) fn model<R: Rules + Value>(&self) -> Actors<R> {
         let budgets = Budgets::of(self.proposals, self.partitions, self.elections, self.heartbeats);
         let model = Actors::new(self.members, Limits::default(), budgets);
-        Actors { restrictions: self.restrictions, witnesses: self.witnesses, ..model }
+        let witnesses = self.witnesses.iter().map(|witness| witness.condition()).collect();
+        Actors { restrictions: self.restrictions, witnesses, ..model }
     }
 }
 

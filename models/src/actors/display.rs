@@ -5,32 +5,29 @@
 use std::fmt;
 
 use dkv::raft::Timer;
-use dkv::replica::{Rules, StateMachine};
-use stateright::actor::ActorModelAction;
+use stateright::actor::{ActorModelAction, Id};
 
-use super::{Action, Budgets, Ghost, PROPERTIES, Packet, REFINES, Response, State};
+use super::{Action, Budgets, Ghost, PROPERTIES, Process, REFINES, SystemState, link};
 use crate::cluster::diagram::{Drawn, Event, Fate};
 use crate::cluster::shorthand::{self, Flight};
-use crate::inputs::commands;
 use crate::refinement::spec;
 use crate::support::interned::content_hash;
 
-impl fmt::Display for Action {
+impl<P: Process> fmt::Display for Action<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = |actor: &Id| format!("n{}", usize::from(*actor) + P::FIRST_ID);
         match self {
             Action::Move(ActorModelAction::Deliver { src, dst, msg }) => {
-                write!(f, "deliver n{}→n{} {}", usize::from(*src), usize::from(*dst), shorthand::packet(msg))
+                write!(f, "deliver {}→{} {}", name(src), name(dst), P::packet_text(msg))
             }
-            Action::Move(ActorModelAction::Timeout(id, timer)) => {
-                write!(f, "fire {timer:?} of n{}", usize::from(*id))
-            }
+            Action::Move(ActorModelAction::Timeout(id, timer)) => write!(f, "fire {timer:?} of {}", name(id)),
             Action::Move(ActorModelAction::SelectRandom { actor, random, .. }) => {
-                write!(f, "propose {} at n{}", commands::text(*random), usize::from(*actor))
+                write!(f, "propose {} at {}", P::request_text(random), name(actor))
             }
-            Action::Move(ActorModelAction::Crash(id)) => write!(f, "crash n{}", usize::from(*id)),
-            Action::Move(ActorModelAction::Recover(id)) => write!(f, "restart n{}", usize::from(*id)),
+            Action::Move(ActorModelAction::Crash(id)) => write!(f, "crash {}", name(id)),
+            Action::Move(ActorModelAction::Recover(id)) => write!(f, "restart {}", name(id)),
             Action::Move(other) => write!(f, "{other:?}"),
-            Action::Partition(id) => write!(f, "partition n{id}"),
+            Action::Partition(id) => write!(f, "partition {}", name(&Id::from(*id))),
             Action::Heal => write!(f, "heal"),
         }
     }
@@ -45,27 +42,31 @@ impl fmt::Display for Budgets {
 }
 
 /// What the Explorer shows.
-impl<R: Rules> fmt::Debug for State<R> {
+impl<P: Process> fmt::Debug for SystemState<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Ghost { cluster, spent, violated } = &self.history;
         for (server, is_down) in self.actor_states.iter().zip(&self.crashed) {
             writeln!(f, "{}{}", server.node(), if *is_down { " DOWN" } else { "" })?;
         }
-        shorthand::network(f, &self.flights(), cluster.cuts.iter().copied())?;
-        writeln!(f, "committed: {}", shorthand::entries(&*self.committed))?;
+        let mut flights = self.flights();
+        flights.iter_mut().for_each(|flight| (flight.from, flight.to) = link::<P>(flight.from, flight.to));
+        shorthand::network(f, &flights, cluster.cuts.iter().copied())?;
+        writeln!(f, "committed: {}", shorthand::entries_by(&*self.committed, P::command_text))?;
         writeln!(f, "stores:")?;
         for server in &self.actor_states {
-            let value = server.store.query(&()).ok().and_then(|found| found.kvs.into_iter().next());
-            let value =
-                value.map_or("empty".to_owned(), |pair| format!("k={}", pair.record.value.escape_ascii()));
+            let value = server.store_text();
             let (id, applied, hash) =
-                (server.node().id(), server.store.applied().index, content_hash(&server.snapshot()) >> 32);
+                (server.node().id(), server.applied(), content_hash(&server.snapshot()) >> 32);
             writeln!(f, "  {id} {value} applied={applied} snapshot={hash:08x}")?;
         }
         if self.checks(REFINES) {
             writeln!(f, "abstract cluster{}:", if self.holds(REFINES) { "" } else { ", before this step" })?;
             for (id, spec::Replica { prefix, tail, known }) in &cluster.replicas {
-                writeln!(f, "  n{id} prefix={prefix} known={known} tail={}", shorthand::entries(tail))?;
+                writeln!(
+                    f,
+                    "  n{id} prefix={prefix} known={known} tail={}",
+                    shorthand::entries_by(tail, P::command_text)
+                )?;
             }
         }
         let crashes = if self.crashes > 0 { format!(", {} crashes", self.crashes) } else { String::new() };
@@ -83,29 +84,31 @@ impl<R: Rules> fmt::Debug for State<R> {
     }
 }
 
-impl<R: Rules> Drawn for State<R> {
-    type Action = Action;
-    type Response = Response;
+impl<P: Process> Drawn for SystemState<P> {
+    type Action = Action<P>;
+    type Packet = String;
+
+    const FIRST_ID: usize = P::FIRST_ID;
 
     fn lifelines(&self) -> usize {
         self.actor_states.len()
     }
 
-    fn flights(&self) -> Vec<Flight<Response>> {
+    fn flights(&self) -> Vec<Flight<String>> {
         let flights = self.links().iter().flat_map(|(&(from, to), queue)| {
             queue.iter().map(move |packet| Flight {
                 from: from.into(),
                 to: to.into(),
-                packet: Packet::clone(packet),
+                packet: P::packet_text(packet),
             })
         });
         flights.collect()
     }
 
-    fn event(&self, action: &Action) -> Event<Response> {
+    fn event(&self, action: &Action<P>) -> Event<String> {
         match *action {
             Action::Move(ActorModelAction::Deliver { src, dst, ref msg }) => Event::Packet(
-                Flight { from: src.into(), to: dst.into(), packet: Packet::clone(msg) },
+                Flight { from: src.into(), to: dst.into(), packet: P::packet_text(msg) },
                 Fate::Delivered,
             ),
             Action::Move(

@@ -1,22 +1,19 @@
-//! One stateright actor: the production replica, the production store and a disk.
+//! A bare replica as a member: the production replica, the production store and a disk.
 //!
-//! A packet is a message, a timer is a timer, and a client's proposal is a choice of the actor. Writes are
-//! durable at once and committed entries are applied at once, so a step ends when the replica has nothing
-//! left to do.
+//! Writes are durable at once, and committed entries are applied at once.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Deref;
-use std::sync::Arc;
 
 use dkv::kv::Shipped;
-use dkv::raft::{Configuration, Durable, Index, Limits, NodeId, Payload, RequestId, Timer};
+use dkv::raft::{Configuration, Durable, Index, Limits, Node, NodeId, Payload, RequestId};
 use dkv::replica::{Effects, Input, Replica, Request, Rules, SnapshotPolicy, StateMachine};
-use stateright::actor::{self, Actor, Id, Out, model_timeout};
+use stateright::actor::{Id, Out, model_timeout};
 
+use super::process::{Event, Process, Runner, Value};
 use super::{Command, Packet, Response};
-use crate::inputs::commands::Letters;
-use crate::support::cache::Remembered;
+use crate::cluster::shorthand;
+use crate::inputs::commands::{self, Letters};
 use crate::support::hashed::Hashed;
 
 type Disk = Hashed<Durable<Command>>;
@@ -25,8 +22,8 @@ type Disk = Hashed<Durable<Command>>;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Server<R: Rules> {
     replica: Replica<Command, Response, R>,
-    pub(super) store: Letters<Shipped>,
-    pub(super) disk: Disk,
+    store: Letters<Shipped>,
+    disk: Disk,
 }
 
 impl<R: Rules> Deref for Server<R> {
@@ -36,43 +33,7 @@ impl<R: Rules> Deref for Server<R> {
     }
 }
 
-/// An input of a member.
-#[derive(Hash)]
-pub(super) enum Event {
-    Packet(Hashed<Packet>),
-    Timeout(Timer),
-    /// A client proposes a command. The command's number is also the id of the request.
-    Propose(Command),
-}
-
-/// A member after an event, and its output.
-pub(super) struct Step<R: Rules> {
-    pub(super) server: Hashed<Server<R>>,
-    pub(super) out: Out<Member<R>>,
-}
-
-impl<R: Rules> Server<R> {
-    /// The bytes of the store's snapshot.
-    pub(super) fn snapshot(&self) -> Vec<u8> {
-        self.store.snapshot().expect("a store in memory can be encoded")
-    }
-
-    pub(super) fn step(before: &Hashed<Server<R>>, event: &Event) -> Step<R> {
-        let input = match event {
-            Event::Packet(packet) => Input::Packet(Packet::clone(packet)),
-            Event::Timeout(timer) => Input::Timeout(*timer),
-            Event::Propose(command) => {
-                Input::Request(Request::Propose(vec![(RequestId(u64::from(*command)), *command)]))
-            }
-        };
-        let mut out = Out::new();
-        let server = before.changed(|server| {
-            let effects = server.replica.step(input);
-            server.finish(effects, &mut out);
-        });
-        Step { server, out }
-    }
-
+impl<R: Rules + Value> Server<R> {
     /// Carries out effects, and those that follow from the reports of the disk and the store.
     fn finish(&mut self, effects: Effects<Command, Response>, out: &mut Out<Member<R>>) {
         let mut reports = VecDeque::new();
@@ -125,58 +86,83 @@ fn id_of(id: NodeId) -> Id {
 }
 
 /// The actor. Its state is a [`Server`], and its storage is that server's disk.
-pub struct Member<R: Rules> {
-    pub(super) voters: Configuration,
-    pub(super) limits: Limits,
-    pub(super) steps: Remembered<Arc<Step<R>>>,
-}
+pub type Member<R> = Runner<Server<R>>;
 
-impl<R: Rules> Member<R> {
-    fn take(&self, state: &mut Cow<Hashed<Server<R>>>, event: &Event, out: &mut Out<Self>) {
-        let step = self.steps.of(&(&*state, event), || Arc::new(Server::step(state, event)));
-        for command in step.out.iter() {
-            match command {
-                actor::Command::Send(to, packet) => out.send(*to, packet.clone()),
-                actor::Command::SetTimer(timer, _) => out.set_timer(*timer, model_timeout()),
-                actor::Command::CancelTimer(timer) => out.cancel_timer(*timer),
-                actor::Command::Save(disk) => out.save(disk.clone()),
-                actor::Command::ChooseRandom(..) => unreachable!("the model offers the proposals"),
-            }
-        }
-        *state = Cow::Owned(step.server.clone());
-    }
-}
-
-impl<R: Rules> Actor for Member<R> {
-    type Msg = Hashed<Packet>;
-    type Timer = Timer;
-    type State = Hashed<Server<R>>;
+impl<R: Rules + Value> Process for Server<R> {
+    type Rules = R;
+    type Command = Command;
+    type Packet = Packet;
+    /// The command's number is also the id of the request.
+    type Request = Command;
     type Storage = Disk;
-    type Random = Command;
+    type Setup = (Configuration, Limits);
+
+    const FIRST_ID: usize = 0;
 
     /// The cluster bootstraps with member 0 as the leader of term 1. A restart keeps only the disk.
-    fn on_start(&self, id: Id, saved: &Option<Disk>, out: &mut Out<Self>) -> Self::State {
-        let (id, policy) = (NodeId(usize::from(id) as u64), SnapshotPolicy::default());
-        let disk = saved.clone().unwrap_or_else(|| Durable::genesis(NodeId(0), self.voters.clone()).into());
+    fn start(
+        (voters, limits): &Self::Setup,
+        at: usize,
+        saved: Option<&Disk>,
+        out: &mut Out<Member<R>>,
+    ) -> Self {
+        let (id, policy) = (NodeId(at as u64), SnapshotPolicy::default());
+        let disk = saved.cloned().unwrap_or_else(|| Durable::genesis(NodeId(0), voters.clone()).into());
         let (replica, effects) = match saved {
-            None => Replica::bootstrap(id, self.limits, policy, &disk),
-            Some(_) => Replica::restore(id, self.limits, policy, &disk, Index::ZERO),
+            None => Replica::bootstrap(id, *limits, policy, &disk),
+            Some(_) => Replica::restore(id, *limits, policy, &disk, Index::ZERO),
         };
         out.save(disk.clone());
         let mut server = Server { replica, store: Letters::default(), disk };
         server.finish(effects, out);
-        server.into()
+        server
     }
 
-    fn on_msg(&self, _: Id, state: &mut Cow<Self::State>, _: Id, packet: Self::Msg, out: &mut Out<Self>) {
-        self.take(state, &Event::Packet(packet), out);
+    fn handle(&mut self, event: &Event<Self>, out: &mut Out<Member<R>>) {
+        let effects = self.replica.step(match event {
+            Event::Packet(packet) => Input::Packet(Packet::clone(packet)),
+            Event::Timeout(timer) => Input::Timeout(*timer),
+            Event::Propose(command) => {
+                Input::Request(Request::Propose(vec![(RequestId(u64::from(*command)), *command)]))
+            }
+        });
+        self.finish(effects, out);
     }
 
-    fn on_timeout(&self, _: Id, state: &mut Cow<Self::State>, timer: &Timer, out: &mut Out<Self>) {
-        self.take(state, &Event::Timeout(*timer), out);
+    fn request(&self, _: &Self::Setup, number: u8) -> Option<Command> {
+        self.node().is_leader().then_some(number)
     }
 
-    fn on_random(&self, _: Id, state: &mut Cow<Self::State>, command: &Command, out: &mut Out<Self>) {
-        self.take(state, &Event::Propose(*command), out);
+    fn node(&self) -> &Node<Command, R> {
+        self.replica.node()
+    }
+
+    fn disk(&self) -> &Durable<Command> {
+        &self.disk
+    }
+
+    fn applied(&self) -> Index {
+        self.store.applied().index
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        self.store.snapshot().expect("a store in memory can be encoded")
+    }
+
+    fn command_text(command: &Command) -> String {
+        commands::text(*command).to_string()
+    }
+
+    fn packet_text(packet: &Packet) -> String {
+        shorthand::packet(packet)
+    }
+
+    fn request_text(request: &Command) -> String {
+        Self::command_text(request)
+    }
+
+    fn store_text(&self) -> String {
+        let value = self.store.query(&()).ok().and_then(|found| found.kvs.into_iter().next());
+        value.map_or("empty".to_owned(), |pair| format!("k={}", pair.record.value.escape_ascii()))
     }
 }

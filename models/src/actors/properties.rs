@@ -3,42 +3,57 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use dkv::raft::{Entry, Index, Timer};
-use dkv::replica::{Rules, StateMachine};
+use dkv::raft::{Entry, EntryId, Index, Timer};
 use stateright::actor::{self, Id};
 
-use super::member::{Event, Server};
-use super::{Command, Packet};
+use super::process::{Event, Process, Runner};
 use crate::cluster::shorthand;
 use crate::support::cache::Remembered;
 use crate::support::hashed::Hashed;
 
-pub(super) type Servers<R> = [Arc<Hashed<Server<R>>>];
+pub(super) type Servers<P> = [Arc<Hashed<P>>];
 /// The packets in flight on each directed link. No queue is empty.
-pub(super) type Links = BTreeMap<(Id, Id), VecDeque<Hashed<Packet>>>;
+pub(super) type Links<P> = BTreeMap<(Id, Id), VecDeque<Hashed<<P as Process>::Packet>>>;
 /// Why a property does not hold.
 pub(super) type Verdict = Result<(), Arc<str>>;
 
+type Log<P> = [Entry<<P as Process>::Command>];
 /// The log on which a fair run converged, or why it did not.
-pub(super) type Converged = Result<Arc<[Entry<Command>]>, Arc<str>>;
+pub(super) type Converged<P> = Result<Arc<Log<P>>, Arc<str>>;
 
 /// Committed entries are never lost. `committed` holds every entry that any replica has ever committed.
 ///
 /// - Each of them is on the disks of a majority.
 /// - The leader of the latest term has all of them.
 /// - No replica commits another entry at the same index.
-pub(super) fn committed_never_lost<R: Rules>(servers: &Servers<R>, committed: &[Entry<Command>]) -> Verdict {
+///
+/// A replica that has purged an entry still has it if the purged part of its log ends in a committed entry. Its
+/// disk has it if a restart also [recovers the state](Process::keeps_purged_entries).
+pub(super) fn committed_never_lost<P: Process>(servers: &Servers<P>, committed: &Log<P>) -> Verdict {
     let latest_term = servers.iter().map(|server| server.node().term()).max();
+    let is_committed = |id: EntryId| committed.iter().any(|entry| entry.id == id);
     for entry in committed {
         let index = entry.id.index;
-        let lost =
-            |how: String| Err(format!("{} was committed, but {how}", shorthand::entries([entry])).into());
-        let copies = servers.iter().filter(|server| server.disk.entry(index) == Some(entry)).count();
+        let lost = |how: String| {
+            Err(format!("{} was committed, but {how}", shorthand::entries_by([entry], P::command_text))
+                .into())
+        };
+        let has_purged = |server: &P, purged: EntryId| {
+            index <= purged.index
+                && is_committed(purged)
+                && server.entry(index).is_none_or(|own| own == entry)
+        };
+        let is_on_disk = |server: &P| {
+            server.disk().entry(index) == Some(entry)
+                || server.keeps_purged_entries() && has_purged(server, server.disk().purged)
+        };
+        let copies = servers.iter().filter(|server| is_on_disk(server)).count();
         if 2 * copies <= servers.len() {
             return lost(format!("is on only {copies} of {} disks", servers.len()));
         }
-        for node in servers.iter().map(|server| server.node()) {
-            if node.log().entry(index) == Some(entry) {
+        for server in servers {
+            let node = server.node();
+            if node.log().entry(index) == Some(entry) || has_purged(server, node.log().purged()) {
                 continue;
             }
             if node.is_leader() && Some(node.term()) == latest_term {
@@ -58,17 +73,19 @@ pub(super) fn committed_never_lost<R: Rules>(servers: &Servers<R>, committed: &[
 /// A checker cannot decide "eventually" on a graph whose paths join, so this follows one fair run. It
 /// delivers the packets in flight, and then fires the timers in rounds. Runs from nearby states merge after a
 /// packet or two, and `known` has the outcomes of the rest.
-pub(super) fn healed_replicas_converge<R: Rules>(
-    servers: &Servers<R>,
-    links: &Links,
-    committed: &[Entry<Command>],
-    known: &Remembered<Converged>,
+pub(super) fn healed_replicas_converge<P: Process>(
+    actors: &[Runner<P>],
+    servers: &Servers<P>,
+    links: &Links<P>,
+    committed: &Log<P>,
+    known: &Remembered<Converged<P>>,
 ) -> Verdict {
-    let log = converge_within(DELIVERIES_MAX, servers, links, known)?;
+    let log = converge_within(DELIVERIES_MAX, actors, servers, links, known)?;
     if log.starts_with(committed) {
         return Ok(());
     }
-    let (log, committed) = (shorthand::entries(&*log), shorthand::entries(committed));
+    let (log, committed) =
+        (shorthand::entries_by(&*log, P::command_text), shorthand::entries_by(committed, P::command_text));
     Err(format!("after a heal, the replicas converge on {log}, but {committed} was committed").into())
 }
 
@@ -79,18 +96,19 @@ const ROUNDS_MAX: usize = 24;
 /// The heartbeat intervals in an election timeout.
 const ROUNDS_PER_TIMEOUT: usize = 3;
 
-fn converge_within<R: Rules>(
+fn converge_within<P: Process>(
     deliveries: usize,
-    servers: &Servers<R>,
-    links: &Links,
-    known: &Remembered<Converged>,
-) -> Converged {
+    actors: &[Runner<P>],
+    servers: &Servers<P>,
+    links: &Links<P>,
+    known: &Remembered<Converged<P>>,
+) -> Converged<P> {
     known.of(&(servers, links), || {
-        let mut run = FairRun { servers: servers.to_vec(), links: links.clone() };
+        let mut run = FairRun { actors, servers: servers.to_vec(), links: links.clone() };
         match run.deliver() {
-            false => run.pass_time().map(|()| run.servers[0].node().log().entries().cloned().collect()),
+            false => run.pass_time().and_then(|()| run.log()),
             true if deliveries == 0 => Err(endless()),
-            true => converge_within(deliveries - 1, &run.servers, &run.links, known),
+            true => converge_within(deliveries - 1, actors, &run.servers, &run.links, known),
         }
     })
 }
@@ -100,11 +118,11 @@ fn endless() -> Arc<str> {
 }
 
 /// Whether there is a leader, and every replica has applied its whole log and has the leader's snapshot.
-pub(super) fn have_converged<R: Rules>(servers: &Servers<R>) -> Result<(), String> {
+pub(super) fn have_converged<P: Process>(servers: &Servers<P>) -> Result<(), String> {
     let leader = servers.iter().find(|server| server.node().is_leader()).ok_or("there is no leader")?;
     let last = servers.iter().map(|server| server.node().log().last().index).max().unwrap_or(Index::ZERO);
     for server in servers {
-        let applied = server.store.applied().index;
+        let applied = server.applied();
         if applied != last {
             return Err(format!("{} has applied {applied} of {last} entries", server.node().id()));
         }
@@ -119,20 +137,34 @@ pub(super) fn have_converged<R: Rules>(servers: &Servers<R>) -> Result<(), Strin
 }
 
 /// A healed cluster that runs on without budgets.
-struct FairRun<R: Rules> {
-    servers: Vec<Arc<Hashed<Server<R>>>>,
-    links: Links,
+struct FairRun<'a, P: Process> {
+    actors: &'a [Runner<P>],
+    servers: Vec<Arc<Hashed<P>>>,
+    links: Links<P>,
 }
 
-impl<R: Rules> FairRun<R> {
-    fn step(&mut self, id: usize, event: &Event) {
-        let step = Server::step(&self.servers[id], event);
-        for command in step.out {
+impl<P: Process> FairRun<'_, P> {
+    fn step(&mut self, id: usize, event: &Event<P>) {
+        let step = self.actors[id].step(&self.servers[id], event);
+        for command in step.out.iter() {
             if let actor::Command::Send(to, packet) = command {
-                self.links.entry((id.into(), to)).or_default().push_back(packet);
+                self.links.entry((id.into(), *to)).or_default().push_back(packet.clone());
             }
         }
-        self.servers[id] = Arc::new(step.server);
+        self.servers[id] = Arc::new(step.server.clone());
+    }
+
+    /// The log of replicas that have converged, including the purged entries. Their snapshot must be that of this log.
+    fn log(&self) -> Converged<P> {
+        let entry = |index| self.servers.iter().find_map(|server| server.entry(Index(index))).cloned();
+        let log: Arc<Log<P>> = (1..=self.servers[0].applied().0).map_while(entry).collect();
+        if P::snapshot_after(&log).is_some_and(|expected| expected != self.servers[0].snapshot()) {
+            let log = shorthand::entries_by(&*log, P::command_text);
+            return Err(
+                format!("after a heal, the replicas converge on another state than that of {log}").into()
+            );
+        }
+        Ok(log)
     }
 
     /// Delivers the first packet of the first busy link. Returns whether there was one.
@@ -147,7 +179,7 @@ impl<R: Rules> FairRun<R> {
     }
 
     fn fire(&mut self, id: usize, timer: Timer) {
-        if self.servers[id].node().timers().contains(timer) {
+        if self.servers[id].has_timer(timer) {
             self.step(id, &Event::Timeout(timer));
         }
     }

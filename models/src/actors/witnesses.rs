@@ -3,10 +3,9 @@
 
 use dkv::raft::{Index, Payload, Term};
 use dkv::replica::Rules;
-use stateright::Property;
 
 use super::properties::have_converged;
-use super::{Actors, Command, State};
+use super::{Command, Process, Server, Sometimes, State, Value};
 use crate::refinement::spec;
 
 /// A situation that must be reachable.
@@ -29,9 +28,8 @@ pub(crate) enum Witness {
 }
 
 impl Witness {
-    pub(super) fn property<R: Rules + Send + Sync + 'static>(self) -> Property<Actors<R>> {
-        type Condition<R> = fn(&Actors<R>, &State<R>) -> bool;
-        let (name, condition): (_, Condition<R>) = match self {
+    pub(super) fn condition<R: Rules + Value>(self) -> Sometimes<Server<R>> {
+        match self {
             Witness::CommitsWhileOneIsCutOff => ("commits_while_one_is_cut_off", |_, state| {
                 let last = state.committed.last();
                 state.cut_off().any(|id| {
@@ -42,7 +40,7 @@ impl Witness {
                 let cluster = &state.history.cluster;
                 let len = cluster.committed.len();
                 let is_equal = |replica: &spec::Replica<_>| replica.known == len && replica.tail.is_empty();
-                is_healed(state)
+                state.is_healed()
                     && len >= usize::from(model.budgets.proposals)
                     && cluster.replicas.values().all(is_equal)
             }),
@@ -88,8 +86,8 @@ impl Witness {
             }),
             // `healed_replicas_converge` then shows that these followers catch up.
             Witness::FollowersBehindAtHeal => ("healed_while_two_followers_lack_the_commit", |_, state| {
-                let empty = state.actor_states.iter().filter(|server| server.disk.entries.is_empty());
-                is_healed(state)
+                let empty = state.actor_states.iter().filter(|server| server.disk().entries.is_empty());
+                state.is_healed()
                     && state.links().is_empty()
                     && !state.committed.is_empty()
                     && empty.count() == 2
@@ -97,7 +95,7 @@ impl Witness {
             Witness::AllConvergeAfterHeal => ("all_converge_after_heal", |model, state| {
                 state.history.spent.partitions == model.budgets.partitions
                     && commands(state).count() == usize::from(model.budgets.proposals)
-                    && has_converged(state)
+                    && state.has_converged()
             }),
             Witness::CommitSurvivesLeaderCrash => ("commit_survives_the_leaders_crash", |_, state| {
                 let is_new_commit = state.committed.last().is_some_and(|last| last.id.term > Term(1));
@@ -109,21 +107,12 @@ impl Witness {
                     && commands(state).count() > 0
                     && have_converged(&state.actor_states).is_ok()
             }),
-        };
-        Property::sometimes(name, condition)
+        }
     }
 }
 
-fn is_healed<R: Rules>(state: &State<R>) -> bool {
-    state.history.spent.partitions > 0 && state.history.cluster.cuts.is_empty()
-}
-
-fn has_converged<R: Rules>(state: &State<R>) -> bool {
-    is_healed(state) && have_converged(&state.actor_states).is_ok()
-}
-
 /// The term of each committed proposal.
-fn commands<R: Rules>(state: &State<R>) -> impl Iterator<Item = Term> {
+fn commands<R: Rules + Value>(state: &State<R>) -> impl Iterator<Item = Term> {
     let commands =
         state.committed.iter().filter(|entry| matches!(entry.payload, Payload::<Command>::Command(_)));
     commands.map(|entry| entry.id.term)
@@ -131,6 +120,6 @@ fn commands<R: Rules>(state: &State<R>) -> impl Iterator<Item = Term> {
 
 /// Whether the replicas have converged without one of the proposals. A leader had appended it, so it was
 /// overwritten.
-fn has_lost_a_proposal<R: Rules>(state: &State<R>) -> bool {
-    commands(state).count() < usize::from(state.history.spent.proposals) && has_converged(state)
+fn has_lost_a_proposal<R: Rules + Value>(state: &State<R>) -> bool {
+    commands(state).count() < usize::from(state.history.spent.proposals) && state.has_converged()
 }

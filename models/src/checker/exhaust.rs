@@ -183,7 +183,7 @@ where
     let model = make();
     let pace = model.counters().pace.clone();
     let watched = watch.begin(name, expected, &pace);
-    let checker = joined(search(Witnessed::new(model), states_max).spawn_dfs(), &pace);
+    let checker = joined(search(Witnessed::new(model), states_max.or(watch.states_max)).spawn_dfs(), &pace);
     drop(watched);
     let seconds = start.elapsed().as_secs_f64();
     let bytes = resident_bytes().zip(resident_before).map(|(after, before)| after.saturating_sub(before));

@@ -27,9 +27,9 @@ use dkv_models::suite::{Order, check_all_under_active_bug};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::names;
 use super::process::{cores, prepare, say, stop_when_interrupted};
 use super::sharding::{Outcome, Plan, Sharding};
+use super::{all, names};
 
 /// Bounds that are not those of the configurations.
 #[derive(Args)]
@@ -105,9 +105,7 @@ impl Selection {
     fn configurations(&self) -> Result<Vec<Configuration>, String> {
         for layer in self.layers() {
             self.budgets.refuse_for(&layer)?;
-            if self.bug.is_some() && !layer.has_replicas() {
-                return Err(format!("--bug needs production replicas, and {} has none", layer.name));
-            }
+            self.bug.map(|_| names::require_replicas(&layer)).transpose()?;
         }
         if self.property.is_some() {
             self.configurations.iter().try_for_each(|name| names::require_actors(name))?;
@@ -125,7 +123,10 @@ impl Selection {
     /// The models beside the direct one. With a bug or other bounds a set has none of them.
     fn layers(&self) -> Vec<AuxiliaryModel> {
         let is_wanted = |layer: &AuxiliaryModel| match self.configurations.as_slice() {
-            [] if self.property.is_some() => layer.set <= self.set() && layer.has_replicas(),
+            [] if self.property.is_some() => {
+                layer.set <= self.set()
+                    && if self.bug.is_some() { layer.has_replicas() } else { layer.has_actors() }
+            }
             [] => layer.set <= self.set() && self.bug.is_none() && self.budgets.is_empty(),
             names => names.contains(&layer.name),
         };
@@ -150,8 +151,8 @@ impl Selection {
 }
 
 /// The relative cost of a configuration, from its pinned transitions. Other budgets keep much the same ratios.
-fn pinned_cost(name: &str) -> u64 {
-    match auxiliary::named(name) {
+fn pinned_cost(name: &str, layers: &[AuxiliaryModel]) -> u64 {
+    match layers.iter().find(|layer| layer.name == name) {
         Some(model) => model.cost() as u64,
         None => configurations::named(name).and_then(|it| it.pinned).map_or(0, |(_, steps)| steps as u64),
     }
@@ -219,7 +220,7 @@ impl Run {
         )
     }
 
-    fn json(&self) -> Value {
+    fn json(&self, report: fn(&Report) -> Value) -> Value {
         let run = RunJson {
             distinct_states: self.states(),
             seconds: self.seconds,
@@ -228,7 +229,7 @@ impl Run {
             peak_bytes: peak_bytes(),
             truncated: self.is_truncated(),
             not_begun: &self.not_begun,
-            configurations: self.reports.iter().map(Report::json).collect(),
+            configurations: self.reports.iter().map(report).collect(),
         };
         serde_json::to_value(run).expect("every key is a string")
     }
@@ -247,27 +248,33 @@ impl Run {
     }
 }
 
-/// Exhausts what is selected, and returns the exit status.
+/// Exhausts what is selected, with the scenarios of all other models if `is_all` is set, and returns the exit status.
 pub(crate) fn check(
     selection: &Selection,
+    is_all: bool,
     sharding: &Sharding,
     json: bool,
     states_max: Option<NonZeroUsize>,
     save: Option<&Path>,
 ) -> Result<u8, String> {
     let (mut wanted, mut layers) = (selection.configurations()?, selection.layers());
+    if is_all {
+        layers.extend(all::scenarios(selection.set()));
+    }
     prepare(save)?;
     sharding.prepare()?;
     let names: Vec<&str> = wanted.iter().map(|it| it.name).chain(layers.iter().map(|it| it.name)).collect();
     let (options, planned) = (selection.options(&names), names.len());
-    let assigned = sharding.shard.select(names, |name| pinned_cost(name));
+    let assigned = sharding.shard.select(names, |name| pinned_cost(name, &layers));
     wanted.retain(|configuration| assigned.contains(&configuration.name));
     layers.retain(|layer| assigned.contains(&layer.name));
     if !json {
-        say(&Report::head());
+        say(&if is_all { all::head() } else { Report::head() });
     }
     let run = run(selection, &wanted, &layers, states_max, |report| {
-        if !json && report.verdict == Verdict::Holds && is_of_actors(report) {
+        if !json && is_all {
+            say(&all::row(report));
+        } else if !json && report.verdict == Verdict::Holds && is_of_actors(report) {
             let properties = selection.property.map_or(actors::PROPERTIES.join(", "), str::to_owned);
             say(&format!("{}: {properties}", report.line()));
         } else if !json {
@@ -286,7 +293,12 @@ pub(crate) fn check(
             }
         }
     });
-    say(&if json { run.json().to_string() } else { run.summary() });
+    say(&match (json, is_all) {
+        (true, true) => run.json(all::json).to_string(),
+        (true, false) => run.json(Report::json).to_string(),
+        (false, true) => all::total(&run.reports, run.not_begun.len(), run.seconds),
+        (false, false) => run.summary(),
+    });
     let plan = Plan { command: "check", options, planned, assigned: assigned.len() };
     sharding.finish(plan, run.reports.iter().map(outcome))?;
     let has_path = |report: &Report| matches!(report.verdict, Verdict::Violated { trace: Some(_), .. });
@@ -296,7 +308,7 @@ pub(crate) fn check(
     let is_changed = |report: &&Report| matches!(report.verdict, Verdict::Changed { .. });
     let is_violated = run.reports.iter().any(|report| matches!(report.verdict, Verdict::Violated { .. }));
     // A layer has nothing that `difference` could read.
-    let cost = |report: &&Report| (auxiliary::named(report.name).is_some(), report.distinct_states);
+    let cost = |report: &&Report| (configurations::named(report.name).is_none(), report.distinct_states);
     match (selection.bug, run.reports.iter().filter(is_changed).min_by_key(cost)) {
         // Whatever breaks a property changes counts elsewhere; and a program reads in the report which.
         (None, _) if is_violated || json => {}
@@ -314,13 +326,17 @@ pub(crate) fn check(
 }
 
 fn is_of_actors(report: &Report) -> bool {
-    auxiliary::named(report.name).is_some_and(|model| model.has_replicas())
+    auxiliary::named(report.name).is_some_and(|model| model.has_actors())
 }
 
 /// What to do about counts that are not those of the last review.
 fn on_changed_counts(name: &str) -> String {
     let program = program();
     let (find, write) = match auxiliary::named(name) {
+        None if name.contains('/') => (
+            String::new(),
+            format!("update the counts in models/src/{} and models/RESULTS.md", all::split(name).0),
+        ),
         Some(_) => (
             String::new(),
             "update the counts in models/src/suite/auxiliary.rs and models/RESULTS.md".to_owned(),
@@ -452,7 +468,7 @@ fn run(
     states_max: Option<NonZeroUsize>,
     on_report: impl Fn(&Report) + Sync,
 ) -> Run {
-    let watch = Arc::new(Watch::default());
+    let watch = Arc::new(Watch::capped(states_max));
     stop_when_interrupted(&watch);
     let (start, start_core) = (Instant::now(), process_seconds());
     let threads = selection.threads();

@@ -46,6 +46,7 @@ pub(crate) fn explore(
     name.filter(|_| property.is_some()).map(names::require_actors).transpose()?;
     let served = if let Some(layer) = name.and_then(auxiliary::named) {
         budgets.refuse_for(&layer)?;
+        bug.map(|_| names::require_replicas(&layer)).transpose()?;
         explorer::serve_actors(&layer.checking(property), bug, address, say)
     } else {
         let saved = bug.and_then(explorer::saved_path_of).map(|trace| trace.configuration);

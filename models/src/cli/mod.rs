@@ -1,5 +1,6 @@
 //! The subcommands of `cargo model`. This folder belongs to the binary, not to the library.
 
+mod all;
 pub(crate) mod bugs;
 pub(crate) mod check;
 pub(crate) mod explore;

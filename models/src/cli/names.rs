@@ -8,7 +8,7 @@ use dkv_models::actors::PROPERTIES;
 use dkv_models::bugs::Bug;
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::shard::{self, bugs::ShardBug};
-use dkv_models::suite::auxiliary;
+use dkv_models::suite::auxiliary::{self, AuxiliaryModel};
 
 /// From this likeness on a name may be meant, of 0 for nothing in common to 1 for the same.
 const LIKENESS_MIN: f64 = 0.75;
@@ -30,13 +30,13 @@ pub(crate) fn direct(wanted: &str) -> Result<&'static str, String> {
 
 /// The name of a configuration of the direct model or of the actor model, or of a scenario of the shard model.
 pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
-    if auxiliary::named(wanted).is_some_and(|layer| !layer.has_replicas()) {
+    if auxiliary::named(wanted).is_some_and(|layer| !layer.has_actors()) {
         return Err(
             "the Explorer shows only the direct, actor and shard models; use `check --config` for this model"
                 .to_owned(),
         );
     }
-    let actors = auxiliary::ALL.iter().filter(|layer| layer.has_replicas());
+    let actors = auxiliary::ALL.iter().filter(|layer| layer.has_actors());
     let scenarios = shard::SCENARIOS.iter().map(|scenario| scenario.name);
     configuration(wanted, &actors.map(|layer| layer.name).chain(scenarios).collect::<Vec<_>>())
 }
@@ -87,11 +87,20 @@ pub(crate) fn property(wanted: &str) -> Result<&'static str, String> {
 
 /// Refuses `--property` for a configuration of another model.
 pub(crate) fn require_actors(name: &str) -> Result<(), String> {
-    match auxiliary::named(name).is_some_and(|model| model.has_replicas()) {
+    match auxiliary::named(name).is_some_and(|model| model.has_actors()) {
         true => Ok(()),
         false => Err(format!(
             "--property applies only to the actor model, and {name} is not one of its configurations"
         )),
+    }
+}
+
+/// Refuses a bug of consensus for a model that cannot have one.
+pub(crate) fn require_replicas(model: &AuxiliaryModel) -> Result<(), String> {
+    match (model.has_replicas(), model.has_actors()) {
+        (true, _) => Ok(()),
+        (false, true) => Err(format!("--bug needs bare replicas, and {} runs whole servers", model.name)),
+        (false, false) => Err(format!("--bug needs production replicas, and {} has none", model.name)),
     }
 }
 

@@ -14,10 +14,14 @@ use super::process::{say, stop_when_interrupted};
 /// The bugs of one model. The type also stands for that model.
 pub(crate) trait Bug: Copy + Send + Sync + 'static {
     const ALL: &[Self];
+    /// The model's subcommand.
+    const MODEL: &str;
 
     /// The names of the model's scenarios, and whether each is deep.
     fn scenarios() -> impl Iterator<Item = (&'static str, bool)>;
     fn check(scenario: &str, bug: Option<Self>, watch: &Watch) -> Report;
+    /// The pinned numbers of states and transitions.
+    fn pinned(scenario: &str) -> (usize, usize);
     fn name(self) -> &'static str;
     /// Without a scenario, only the simulation finds the bug.
     fn scenario(self) -> Option<&'static str>;
@@ -28,6 +32,7 @@ macro_rules! model {
     ($module:ident, $bug:ident, $is_deep:expr) => {
         impl Bug for $module::bugs::$bug {
             const ALL: &[Self] = Self::ALL;
+            const MODEL: &str = stringify!($module);
 
             fn scenarios() -> impl Iterator<Item = (&'static str, bool)> {
                 let is_deep: fn(&$module::Scenario) -> bool = $is_deep;
@@ -37,6 +42,11 @@ macro_rules! model {
             fn check(name: &str, bug: Option<Self>, watch: &Watch) -> Report {
                 let scenario = $module::SCENARIOS.iter().find(|scenario| scenario.name == name);
                 scenario.expect("the name is from the same list").check(bug, watch)
+            }
+
+            fn pinned(name: &str) -> (usize, usize) {
+                let scenario = $module::SCENARIOS.iter().find(|scenario| scenario.name == name);
+                scenario.expect("the name is from the same list").pinned
             }
 
             fn name(self) -> &'static str {

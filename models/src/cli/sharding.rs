@@ -12,14 +12,16 @@ use super::report::Report;
 
 /// The source that a report depends on. `build.rs` leaves the binary's files out of its digest, because an edit
 /// to one would otherwise rebuild the library.
-const SOURCE: [&str; 9] = [
+const SOURCE: [&str; 11] = [
     env!("DKV_SOURCE_DIGEST"),
     include_str!("../main.rs"),
+    include_str!("all.rs"),
     include_str!("bugs.rs"),
     include_str!("check.rs"),
     include_str!("names.rs"),
     include_str!("process.rs"),
     include_str!("report.rs"),
+    include_str!("scenarios.rs"),
     include_str!("sharding.rs"),
     include_str!("simulate.rs"),
 ];

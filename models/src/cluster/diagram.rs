@@ -5,7 +5,7 @@
 
 use std::fmt::{Display, Write as _};
 
-use crate::cluster::shorthand::{self, Flight};
+use crate::cluster::shorthand::{Flight, Text};
 
 const COLUMN: usize = 260;
 const ROW: usize = 26;
@@ -16,15 +16,18 @@ const TOP: usize = 40;
 pub(crate) trait Drawn {
     /// What leads to the next state.
     type Action: Display;
-    /// What the state machine answers, which packets may carry.
-    type Response: Clone + PartialEq;
+    /// What members send each other.
+    type Packet: Text;
+
+    /// The id of the member on the first lifeline.
+    const FIRST_ID: usize = 0;
 
     /// How many members there are.
     fn lifelines(&self) -> usize;
     /// What is on the links: link by link, the oldest first.
-    fn flights(&self) -> Vec<Flight<Self::Response>>;
+    fn flights(&self) -> Vec<Flight<Self::Packet>>;
     /// Where an action that is possible in this state happens.
-    fn event(&self, action: &Self::Action) -> Event<Self::Response>;
+    fn event(&self, action: &Self::Action) -> Event<Self::Packet>;
     /// The property that the step into this state broke.
     fn broken(&self) -> Option<&'static str>;
 }
@@ -69,7 +72,7 @@ pub(crate) fn svg<S: Drawn>(path: &[(S, Option<S::Action>)]) -> String {
     );
     for id in 0..members {
         let x = column(id);
-        label(&mut svg, x, TOP - 18, "middle", &format!("n{id}"));
+        label(&mut svg, x, TOP - 18, "middle", &format!("n{}", id + S::FIRST_ID));
         let bottom = height - ROW / 2;
         let _ = write!(svg, "<line x1='{x}' y1='{}' x2='{x}' y2='{bottom}' stroke-opacity='0.4'/>", TOP - 10);
     }
@@ -117,7 +120,7 @@ fn follow<A: Clone + PartialEq>(under_way: &mut Vec<UnderWay<A>>, flights: &[Fli
 
 fn draw<S: Drawn>(
     svg: &mut String,
-    under_way: &mut Vec<UnderWay<S::Response>>,
+    under_way: &mut Vec<UnderWay<S::Packet>>,
     before: &S,
     action: &S::Action,
     row: usize,
@@ -140,7 +143,7 @@ fn draw<S: Drawn>(
             };
             arrow(svg, (x1, line(since)), (end, y), look);
             let (x, anchor) = if x2 > x1 { (x2 - 8, "end") } else { (x2 + 8, "start") };
-            label(svg, x, y - 5, anchor, &format!("{}{more}", shorthand::packet(&flight.packet)));
+            label(svg, x, y - 5, anchor, &format!("{}{more}", flight.packet.text()));
         }
         Event::At(id) => {
             let _ = write!(svg, "<circle cx='{}' cy='{y}' r='4'/>", column(id));

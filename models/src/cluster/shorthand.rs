@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use dkv::raft::{Entry, Message, NodeId, Payload, RequestId};
+use dkv::raft::{self, Entry, Message, NodeId, Payload, RequestId};
 use dkv::replica::{Failure, Forward, Packet, Reply};
 
 use crate::cluster::member::Told;
@@ -11,20 +11,37 @@ use crate::inputs::requests;
 
 /// A packet on a link.
 #[derive(Clone, PartialEq)]
-pub(crate) struct Flight<A> {
+pub(crate) struct Flight<P> {
     pub(crate) from: usize,
     pub(crate) to: usize,
-    pub(crate) packet: Packet<Command, A>,
+    pub(crate) packet: P,
+}
+
+/// A packet that has a short text.
+pub(crate) trait Text: Clone + PartialEq {
+    fn text(&self) -> String;
+}
+
+impl<A: Clone + PartialEq> Text for Packet<Command, A> {
+    fn text(&self) -> String {
+        packet(self)
+    }
+}
+
+impl Text for String {
+    fn text(&self) -> String {
+        self.clone()
+    }
 }
 
 /// A line for each link that carries something, and one for the directions that are cut, if any are.
-pub(crate) fn network<A>(
+pub(crate) fn network<P: Text>(
     f: &mut fmt::Formatter<'_>,
-    flights: &[Flight<A>],
+    flights: &[Flight<P>],
     cuts: impl Iterator<Item = (usize, usize)>,
 ) -> fmt::Result {
     for link in flights.chunk_by(|one, next| (one.from, one.to) == (next.from, next.to)) {
-        let packets: Vec<String> = link.iter().map(|flight| packet(&flight.packet)).collect();
+        let packets: Vec<String> = link.iter().map(|flight| flight.packet.text()).collect();
         writeln!(f, "n{}→n{}: {}", link[0].from, link[0].to, packets.join(", "))?;
     }
     let cuts: Vec<String> = cuts.map(|(from, to)| format!("n{from}↛n{to}")).collect();
@@ -33,10 +50,19 @@ pub(crate) fn network<A>(
 
 /// A packet: `Append(0@0 +[1@1=a] c0)`.
 pub(crate) fn packet<A>(packet: &Packet<Command, A>) -> String {
+    packet_by(packet, letter)
+}
+
+fn letter(command: &Command) -> String {
+    commands::text(*command).to_string()
+}
+
+/// The same for other commands, given their text.
+pub(crate) fn packet_by<C: raft::Command, A>(packet: &Packet<C, A>, text: fn(&C) -> String) -> String {
     match packet {
-        Packet::Raft { envelope, .. } => message(&envelope.message),
+        Packet::Raft { envelope, .. } => message(&envelope.message, text),
         Packet::Forward { forward: Forward::Propose { request, command, .. }, .. } => {
-            format!("Forward({request:?} {})", commands::text(*command))
+            format!("Forward({request:?} {})", text(command))
         }
         Packet::Forward { forward: Forward::Answer { request, outcome }, .. } => match outcome {
             Ok((id, _)) => format!("Answer({request:?} applied {id})"),
@@ -45,10 +71,10 @@ pub(crate) fn packet<A>(packet: &Packet<Command, A>) -> String {
     }
 }
 
-fn message(message: &Message<Command>) -> String {
+fn message<C: raft::Command>(message: &Message<C>, text: fn(&C) -> String) -> String {
     match message {
         Message::AppendEntries { prev, entries: new, leader_commit } => {
-            format!("Append({prev} +{} c{leader_commit})", entries(new))
+            format!("Append({prev} +{} c{leader_commit})", entries_by(new, text))
         }
         Message::AppendAccepted { matched } => format!("Accepted({matched})"),
         Message::AppendRefused { prev, conflict_index, .. } => {
@@ -62,8 +88,16 @@ fn message(message: &Message<Command>) -> String {
 
 /// Entries: `[1@1=a 2@1=b]`.
 pub(crate) fn entries<'a>(entries: impl IntoIterator<Item = &'a Entry<Command>>) -> String {
-    let entry = |entry: &Entry<Command>| match &entry.payload {
-        Payload::Command(command) => format!("{}={}", entry.id, commands::text(*command)),
+    entries_by(entries, letter)
+}
+
+/// The same for other commands, given their text.
+pub(crate) fn entries_by<'a, C: 'a>(
+    entries: impl IntoIterator<Item = &'a Entry<C>>,
+    text: fn(&C) -> String,
+) -> String {
+    let entry = |entry: &Entry<C>| match &entry.payload {
+        Payload::Command(command) => format!("{}={}", entry.id, text(command)),
         Payload::Noop => format!("{}=noop", entry.id),
         Payload::Configuration(members) => format!("{}={members}", entry.id),
     };

@@ -3,7 +3,6 @@
 use std::fmt;
 
 use dkv::cluster::Worker;
-use dkv::kv::Response;
 
 use crate::cluster::diagram::{Drawn, Event, Fate};
 use crate::cluster::member::Subject;
@@ -69,13 +68,13 @@ impl<P: Subject> fmt::Debug for State<P> {
 
 impl<P: Subject> Drawn for State<P> {
     type Action = Action;
-    type Response = Response;
+    type Packet = Packet;
 
     fn lifelines(&self) -> usize {
         self.count()
     }
 
-    fn flights(&self) -> Vec<Flight<Response>> {
+    fn flights(&self) -> Vec<Flight<Packet>> {
         let flights = self.directions().flat_map(|(from, to)| {
             let packets = self.queue(from, to).into_iter().flat_map(|queue| &queue.packets);
             packets.map(move |packet| Flight { from, to, packet: Packet::clone(packet) })
@@ -83,7 +82,7 @@ impl<P: Subject> Drawn for State<P> {
         flights.collect()
     }
 
-    fn event(&self, action: &Action) -> Event<Response> {
+    fn event(&self, action: &Action) -> Event<Packet> {
         let (way, fate) = match *action {
             Action::Deliver(way) => (way, Fate::Delivered),
             Action::Duplicate(way) => (way, Fate::Duplicated),

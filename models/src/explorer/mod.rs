@@ -103,7 +103,8 @@ fn serve_dyn(
 /// The address has no meaning, or nothing can listen there.
 ///
 /// # Panics
-/// The layer [has no replicas](AuxiliaryModel::has_replicas).
+/// The layer [has no actors](AuxiliaryModel::has_actors), or there is a bug and the layer
+/// [has no replicas](AuxiliaryModel::has_replicas).
 pub fn serve_actors(
     layer: &AuxiliaryModel,
     bug: Option<Bug>,
@@ -125,7 +126,10 @@ fn serve_actors_dyn(
         let address = free(address)?;
         show_saved_paths(address, say)?;
         say(&format!("{name} at http://{address}"));
-        layer.actors::<Raft>().checker().serve(address);
+        match layer.servers() {
+            Some(servers) => _ = servers.checker().serve(address),
+            None => _ = layer.actors::<Raft>().checker().serve(address),
+        }
         return Ok(());
     };
     let model = || with_bug(Some(bug), || layer.actors::<Injected>());

@@ -3,6 +3,7 @@
 //! The reported speed is the average since the run began.
 
 use std::io::Write as _;
+use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -70,6 +71,8 @@ impl Progress {
 pub struct Watch {
     running: Mutex<Vec<Running>>,
     stopped: AtomicBool,
+    /// The cap of the runs under stateright's checker that have none of their own.
+    pub(crate) states_max: Option<NonZeroUsize>,
 }
 
 #[derive(Debug)]
@@ -94,6 +97,12 @@ impl Drop for Watched<'_> {
 }
 
 impl Watch {
+    /// A watch under which stateright's checker ends each run after this many transitions.
+    #[must_use]
+    pub fn capped(states_max: Option<NonZeroUsize>) -> Watch {
+        Watch { states_max, ..Watch::default() }
+    }
+
     fn running(&self) -> MutexGuard<'_, Vec<Running>> {
         self.running.lock().expect("nobody panics with it")
     }

@@ -1,7 +1,8 @@
 //! The auxiliary models by name: the abstract cluster, the actor model, the store and its B+tree.
 //!
 //! They are exhausted and reported like the [configurations](crate::configurations) of the direct model. Only
-//! the actor model supports injected bugs and the Explorer. Its states show the abstract cluster too.
+//! the actor model supports injected bugs and the Explorer. Its actors are bare replicas or whole servers, and its
+//! states show the abstract cluster too.
 
 use std::num::NonZeroUsize;
 
@@ -9,13 +10,15 @@ use dkv::raft::Raft;
 use dkv::replica::Rules;
 
 use crate::actors::configurations::{self, unrestricted};
-use crate::actors::{Actors, Budgets, NO_PANIC};
+use crate::actors::{Actors, Budgets, NO_PANIC, Value};
 use crate::bugs::{self, Injected};
 use crate::checker::exhaust::watched;
 use crate::checker::report::{Report, Verdict};
 use crate::configurations::Set;
 use crate::refinement::spec::explore::Bounds;
 use crate::search::progress::Watch;
+use crate::servers::bugs::ServerBug;
+use crate::servers::{self, Servers};
 use crate::store::sequences::Sequences;
 use crate::store::trees::Trees;
 
@@ -39,14 +42,30 @@ enum Bound {
     Abstract(usize, u8),
     /// The bounds, and the only property that is checked if the others are off.
     Actors(configurations::Bounds, Option<&'static str>),
+    /// The same over whole servers, and their bug.
+    Servers(servers::configurations::Bounds, Option<&'static str>, Option<ServerBug>),
+    /// A scenario of a model that pins its own counts.
+    Scenario(Check),
     /// So many commands in a row.
     Sequences(u8),
     /// So many changes in a row.
     Trees(u8),
 }
 
+/// Exhausts the scenario with a name.
+#[derive(Clone, Copy, Debug)]
+struct Check(fn(&str, &Watch) -> Report);
+
+impl PartialEq for Check {
+    fn eq(&self, other: &Check) -> bool {
+        std::ptr::fn_addr_eq(self.0, other.0)
+    }
+}
+
+impl Eq for Check {}
+
 /// All auxiliary models.
-pub const ALL: [AuxiliaryModel; 15] = [
+pub const ALL: [AuxiliaryModel; 23] = [
     AuxiliaryModel {
         name: "actors-conflict",
         reason: "the actor model: a cut-off leader's entry is overwritten, and a committed one survives",
@@ -102,6 +121,62 @@ pub const ALL: [AuxiliaryModel; 15] = [
         set: Set::Deep,
         frozen: (1_511_104, 4_293_863),
         bounds: Bound::Actors(configurations::CRASH, None),
+    },
+    AuxiliaryModel {
+        name: "servers-lease",
+        reason: "the actor model over whole servers: a lease expires and the history is compacted",
+        set: Set::Quick,
+        frozen: (23_094, 62_138),
+        bounds: Bound::Servers(servers::configurations::LEASE, None, None),
+    },
+    AuxiliaryModel {
+        name: "servers-auth",
+        reason: "the actor model over whole servers: a revocation races with a user's put",
+        set: Set::Quick,
+        frozen: (49_447, 138_373),
+        bounds: Bound::Servers(servers::configurations::AUTH, None, None),
+    },
+    AuxiliaryModel {
+        name: "servers-copy",
+        reason: "the actor model over whole servers: a member on disk heals by a copy",
+        set: Set::Quick,
+        frozen: (205_743, 582_206),
+        bounds: Bound::Servers(servers::configurations::COPY, None, None),
+    },
+    AuxiliaryModel {
+        name: "servers-failover",
+        reason: "the actor model over whole servers: members on disk change their leader",
+        set: Set::Quick,
+        frozen: (37_499, 80_542),
+        bounds: Bound::Servers(servers::configurations::FAILOVER, None, None),
+    },
+    AuxiliaryModel {
+        name: "servers-lease-wide",
+        reason: "the actor model over whole servers: a lease, a compaction and a leader change",
+        set: Set::Deep,
+        frozen: (450_017, 1_042_069),
+        bounds: Bound::Servers(servers::configurations::LEASE_WIDE, None, None),
+    },
+    AuxiliaryModel {
+        name: "servers-renewal",
+        reason: "the actor model over whole servers: a renewal races with the expiry",
+        set: Set::Deep,
+        frozen: (377_368, 1_267_586),
+        bounds: Bound::Servers(servers::configurations::RENEWAL, None, None),
+    },
+    AuxiliaryModel {
+        name: "servers-auth-wide",
+        reason: "the actor model over whole servers: a revocation, a user's put and a leader change",
+        set: Set::Deep,
+        frozen: (1_142_189, 2_932_410),
+        bounds: Bound::Servers(servers::configurations::AUTH_WIDE, None, None),
+    },
+    AuxiliaryModel {
+        name: "servers-copy-wide",
+        reason: "the actor model over whole servers: two puts, a copy and a leader change",
+        set: Set::Deep,
+        frozen: (785_593, 2_068_883),
+        bounds: Bound::Servers(servers::configurations::COPY_WIDE, None, None),
     },
     AuxiliaryModel {
         name: "abstract-quick",
@@ -167,7 +242,36 @@ pub fn budgets(proposals: u8, partitions: u8, elections: u8, heartbeats: u8) -> 
 }
 
 impl AuxiliaryModel {
-    /// Whether it is of the actor model, whose replicas can have a bug and which the Explorer can show.
+    /// A scenario of another model, so that it can run in a set. `check` gets this name.
+    #[must_use]
+    pub fn of_scenario(
+        name: &'static str,
+        set: Set,
+        pinned: (usize, usize),
+        check: fn(&str, &Watch) -> Report,
+    ) -> AuxiliaryModel {
+        AuxiliaryModel { name, reason: "", set, frozen: pinned, bounds: Bound::Scenario(Check(check)) }
+    }
+
+    /// The name of the model that it is a configuration of.
+    #[must_use]
+    pub fn model(&self) -> &'static str {
+        match self.bounds {
+            Bound::Abstract(..) => "abstract",
+            Bound::Actors(..) => "actors",
+            Bound::Servers(..) => "servers",
+            Bound::Scenario(_) => "scenario",
+            Bound::Sequences(_) | Bound::Trees(_) => "store",
+        }
+    }
+
+    /// Whether it is of the actor model, which the Explorer can show.
+    #[must_use]
+    pub fn has_actors(&self) -> bool {
+        matches!(self.bounds, Bound::Actors(..) | Bound::Servers(..))
+    }
+
+    /// Whether its actors are bare replicas, which can have a bug of consensus.
     #[must_use]
     pub fn has_replicas(&self) -> bool {
         matches!(self.bounds, Bound::Actors(..))
@@ -176,20 +280,36 @@ impl AuxiliaryModel {
     /// How many transitions of the direct model take about as long as exhausting this one.
     #[must_use]
     pub fn cost(&self) -> usize {
-        20 * self.frozen.1
+        let weight = if matches!(self.bounds, Bound::Servers(..) | Bound::Scenario(_)) { 100 } else { 20 };
+        weight * self.frozen.1
     }
 
-    /// The same model, but the actor model [checks only this property](Actors::checking).
+    /// The same model, but the actor model [checks only this property](crate::actors::System::checking).
     #[must_use]
     pub fn checking(mut self, property: Option<&'static str>) -> AuxiliaryModel {
-        if let Bound::Actors(_, only) = &mut self.bounds {
+        if let Bound::Actors(_, only) | Bound::Servers(_, only, _) = &mut self.bounds {
             *only = property;
         }
         self
     }
 
+    /// The same model, but whole servers have this bug.
+    #[must_use]
+    pub fn injecting(mut self, bug: ServerBug) -> AuxiliaryModel {
+        if let Bound::Servers(_, _, injected) = &mut self.bounds {
+            *injected = Some(bug);
+        }
+        self
+    }
+
+    /// The actor model within its bounds, if its actors are whole servers.
+    pub(crate) fn servers(&self) -> Option<Servers> {
+        let Bound::Servers(bounds, only, bug) = self.bounds else { return None };
+        Some(bounds.model(bug).checking(only))
+    }
+
     /// The actor model within its bounds, with the bug that is active now if `R` has bugs. It must [have replicas](AuxiliaryModel::has_replicas).
-    pub(crate) fn actors<R: Rules>(&self) -> Actors<R> {
+    pub(crate) fn actors<R: Rules + Value>(&self) -> Actors<R> {
         let Bound::Actors(bounds, only) = self.bounds else {
             panic!("{} is not a configuration of the actor model", self.name)
         };
@@ -208,10 +328,10 @@ impl AuxiliaryModel {
         match self.bounds {
             _ if report.verdict != Verdict::Holds => {}
             // A panic ends a path without violating the chosen property, so that pass may be vacuous.
-            Bound::Actors(_, Some(only)) if only != NO_PANIC => {
+            Bound::Actors(_, Some(only)) | Bound::Servers(_, Some(only), _) if only != NO_PANIC => {
                 report = self.checking(Some(NO_PANIC)).exhaust(states_max, watch);
             }
-            Bound::Actors(_, Some(_)) => {}
+            Bound::Actors(_, Some(_)) | Bound::Servers(_, Some(_), _) => {}
             _ if counts != self.frozen => report.verdict = Verdict::Changed { pinned: self.frozen },
             _ => {}
         }
@@ -228,6 +348,10 @@ impl AuxiliaryModel {
                 None => watched(name, expected, states_max, watch, &|| self.actors::<Raft>()),
                 Some(_) => watched(name, expected, states_max, watch, &|| self.actors::<Injected>()),
             },
+            Bound::Servers(..) => {
+                watched(name, expected, states_max, watch, &|| self.servers().expect("it has servers"))
+            }
+            Bound::Scenario(Check(check)) => Report { name, ..check(name, watch) },
             Bound::Sequences(length) => {
                 watched(name, expected, states_max, watch, &|| Sequences::new(length))
             }

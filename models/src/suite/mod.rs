@@ -47,8 +47,7 @@ pub fn check_all<P: Subject>(
         None => counts::reviewed(configurations[*at].name).map_or(0, |(_, transitions)| transitions),
     });
     let is_leading = |at: usize| {
-        order == Order::LargestFirst
-            && at.checked_sub(count).is_some_and(|layer| layers[layer].has_replicas())
+        order == Order::LargestFirst && at.checked_sub(count).is_some_and(|layer| layers[layer].has_actors())
     };
     if order == Order::LargestFirst {
         runs.reverse();

@@ -16,6 +16,7 @@ use dkv_models::configurations::named;
 use dkv_models::explorer::{TRACES, guide, saved_paths};
 use dkv_models::inputs::budgets::Budget;
 use dkv_models::properties::{CONVERGENCE, STEPWISE};
+use dkv_models::suite::auxiliary;
 use serde_json::Value;
 
 use crate::browser::{Browser, Guest, PATIENCE, request};
@@ -229,6 +230,46 @@ fn actors_commit_while_one_is_cut_off_and_heal() {
     let (state, svg) = take("heal", &["n2 prefix=0 known=0 tail=[]"]);
     assert!(!state.contains("cut:") && !state.contains("n0→n2"), "what was on a cut link is lost: {state}");
     assert_eq!(svg.matches("marker-end").count(), 2, "an arrow for each packet that arrived: {svg}");
+}
+
+#[test]
+fn a_server_on_disk_heals_by_a_copy() {
+    let _alone = alone();
+    let (_guest, port, _) = serve(&["servers-copy"], |line| line.starts_with("servers-copy at "));
+    let (mut path, mut taken, mut last) = ("/.states/0".to_owned(), Vec::new(), Value::Null);
+    for action in ["partition n3", "propose put k=1 at n1", "heal", "fire Heartbeat of n1"] {
+        // The action, and then all deliveries.
+        for prefix in [action].into_iter().chain(std::iter::repeat("deliver ")) {
+            let steps = get(port, &path);
+            let is_wanted =
+                |step: &&Value| step["action"].as_str().is_some_and(|text| text.starts_with(prefix));
+            let Some(step) = steps.as_array().expect("a list").iter().find(is_wanted) else {
+                assert_ne!(prefix, action, "{steps}");
+                break;
+            };
+            path = format!("{path}/{}", step["actionIndex"]);
+            taken.push(step["action"].clone());
+            last = step.clone();
+        }
+    }
+    assert!(taken.contains(&"deliver n3→n1 FetchRows".into()), "{taken:?}");
+    let (state, svg) = (last["state"].as_str().expect("text"), last["svg"].as_str().expect("text"));
+    assert!(state.lines().any(|line| line.starts_with("  n3 k=1 ") && line.contains(" copied ")), "{state}");
+    assert!(
+        state.contains("every property holds:") && svg.contains(">n3<") && svg.contains(">Rows<"),
+        "{state}{svg}"
+    );
+}
+
+#[test]
+fn every_configuration_of_whole_servers_opens() {
+    let _alone = alone();
+    for model in auxiliary::ALL.iter().filter(|model| model.model() == "servers") {
+        let (_guest, port, _) = serve(&[model.name], |line| line.starts_with(&format!("{} at ", model.name)));
+        let (status, steps) = (get(port, "/.status").to_string(), get(port, "/.states/0").to_string());
+        assert!(status.contains(NEVER_LOST) && status.contains(CONVERGES), "{status}");
+        assert!(steps.contains("partition n1") && steps.contains("propose "), "{steps}");
+    }
 }
 
 #[test]

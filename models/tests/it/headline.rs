@@ -7,6 +7,7 @@ use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::checker::report::Verdict;
 use dkv_models::configurations::Set;
 use dkv_models::search::progress::Watch;
+use dkv_models::servers::bugs::ServerBug;
 use dkv_models::suite::auxiliary;
 
 fn run(arguments: &str) -> (Option<i32>, String) {
@@ -18,9 +19,9 @@ fn run(arguments: &str) -> (Option<i32>, String) {
 /// Status 0 also means that every witness was met, and that the counts are the pinned ones.
 #[test]
 fn the_smallest_configuration_of_each_kind_holds_and_is_reported_first() {
-    let quick = auxiliary::ALL.iter().filter(|model| model.has_replicas() && model.set == Set::Quick);
+    let quick = auxiliary::ALL.iter().filter(|model| model.has_actors() && model.set == Set::Quick);
     let options: Vec<_> = quick.map(|model| format!("--config {}", model.name)).collect();
-    assert_eq!(options.len(), 5);
+    assert_eq!(options.len(), 9);
     let (status, output) = run(&format!("check --threads 2 --config quick-disk {}", options.join(" ")));
     assert_eq!(status, Some(0), "{output}");
     let rows: Vec<_> = output.lines().filter(|line| line.contains("all hold")).collect();
@@ -80,9 +81,39 @@ fn one_property_is_chosen_by_name() {
     for (arguments, message) in [
         ("check --property liveness", "the actor model's properties are committed_never_lost, "),
         ("check --config quick --property no_panic", "applies only to the actor model"),
+        ("check --config servers-copy --bug conflict-kept", "servers-copy runs whole servers"),
+        ("explore servers-copy --bug conflict-kept", "servers-copy runs whole servers"),
         ("explore quick --property no_panic", "applies only to the actor model"),
     ] {
         let (status, output) = run(arguments);
         assert!(status == Some(2) && output.contains(message), "{arguments}: {output}");
+    }
+}
+
+#[test]
+fn injected_bugs_of_whole_servers_break_each_property() {
+    for bug in ServerBug::ALL {
+        let model = auxiliary::named(bug.scenario()).expect("it exists").injecting(*bug);
+        for property in bug.breaks() {
+            let report = model.checking(Some(property)).check(None, &Watch::default());
+            let Verdict::Violated { broken, path, .. } = &report.verdict else {
+                panic!("{}: {}", bug.name(), report.line())
+            };
+            println!("{}: {} steps: {broken}", bug.name(), path.len());
+            assert_eq!(broken.property, *property, "{}: {broken}", bug.name());
+        }
+    }
+}
+
+#[test]
+fn the_results_have_every_configuration_of_the_actor_model() {
+    let results = include_str!("../../RESULTS.md").replace(',', "");
+    for model in auxiliary::ALL.iter().filter(|model| model.has_actors()) {
+        let (name, counts) =
+            (format!("| `{}` |", model.name), format!("| {} | {} |", model.frozen.0, model.frozen.1));
+        assert!(
+            results.lines().any(|row| row.starts_with(&name) && row.contains(&counts)),
+            "{name} {counts}"
+        );
     }
 }

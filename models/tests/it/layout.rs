@@ -17,6 +17,7 @@ const LAYERS: &[&str] = &[
     "checker",
     "refinement",
     "actors",
+    "servers",
     "store",
     "host",
     "machine",

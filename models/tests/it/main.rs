@@ -2,6 +2,7 @@
 //!
 //! They form one binary, because each test binary would compile the cluster with the injected rules again.
 
+mod all_models;
 mod bounds;
 #[path = "../../../tests/it/browser.rs"]
 mod browser;

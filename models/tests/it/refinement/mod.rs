@@ -3,5 +3,6 @@
 
 mod actors;
 mod replayed;
+mod servers;
 mod simulated;
 mod spec;
