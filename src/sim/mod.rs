@@ -30,7 +30,7 @@
 //! # Not simulated
 //!
 //! State machine failures, disks that lose synced data, corruption on the wire, real threads, real time,
-//! watches and leases. `docs/internals/verification.md` describes what simulation cannot show.
+//! watches and leases ([`servers`] has those). `docs/internals/verification.md` describes what simulation cannot show.
 
 mod absence;
 pub mod action;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use dkv::codec::{from_bytes, to_bytes};
 use dkv::host::seeds::{self, Answer, Candidate, Next, Terms, cluster_id};
 use dkv::sim::servers::Property::{OneCluster, Progress};
 use stateright::{Model, Property};
@@ -84,7 +85,13 @@ impl State {
     fn resume(&self, seed: usize) -> Bootstrap {
         let Seed { number, recorded, .. } = &self.seeds[seed];
         let terms = Terms::new((0..self.seeds.len()).map(|seed| format!("seed-{seed}:1")).collect(), 0);
-        Bootstrap::new(Candidate::new(*number, String::new(), String::new()), terms, recorded.clone())
+        let own = (Candidate::new(*number, String::new(), String::new()), terms);
+        // The other seeds get both over the wire.
+        assert_eq!(
+            (from_bytes(&to_bytes(&own.0)), from_bytes(&to_bytes(&own.1))),
+            (Ok(own.0.clone()), Ok(own.1.clone()))
+        );
+        Bootstrap::new(own.0, own.1, recorded.clone())
     }
 
     fn open_directory(&mut self, seed: usize) {

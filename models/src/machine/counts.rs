@@ -103,10 +103,17 @@ impl Explored for CountsModel {
         let bounds: Vec<Bytes> = self.letters().map(|letter| vec![letter].into()).collect();
         let between = |from: &Bytes, until: &Bytes| KeyRange::Between(from.clone(), until.clone());
         let closed = bounds.iter().flat_map(|from| bounds.iter().map(move |until| between(from, until)));
+        // A member on disk stores its buckets, and one that loads a snapshot builds them anew.
+        let stored =
+            Counts::from_buckets(counts.buckets().map(|(start, size)| (start.clone(), size)).collect());
+        if stored.as_ref() != Some(counts) {
+            return Some(format!("{counts:?} is read back as {stored:?}"));
+        }
+        let built = Counts::of(keys.iter());
         bounds.iter().cloned().map(KeyRange::From).chain(closed).find_map(|range| {
-            let found = counts.count(&range, |from| keys_from(keys, from));
+            let found = [counts, &built].map(|counts| counts.count(&range, |from| keys_from(keys, from)));
             let expected = keys.iter().filter(|key| range.contains(key)).count() as u64;
-            (found != expected).then(|| format!("{range:?} counts {found} keys, not {expected}"))
+            (found != [expected; 2]).then(|| format!("{range:?} counts {found:?} keys, not {expected}"))
         })
     }
 }

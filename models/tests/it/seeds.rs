@@ -1,17 +1,26 @@
 //! Runs the simulators with fixed seeds: a range for each, and those in `tests/seeds/failed.txt`, which once failed.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use dkv::host::Shipped;
 use dkv::machine::ReferenceEngine;
+use dkv::sim::servers::{Feature, Plan, Property, Situation};
 use dkv::sim::{Run, links, servers, shards};
+use dkv::state_machine::RuleSet;
 
 use crate::cases::{caught, root, size};
 
 /// The tests of injected bugs run the seeds from 0 on.
 const FIRST_SEED: u64 = 1_000_000;
 
-/// Runs one seed as `dkv sim` does. The simulators of shards and links have a fixed length, and ignore `steps`.
+fn run_servers(plan: Plan, steps: u64) -> servers::Report {
+    let mut run = servers::Run::<_, Shipped>::of_plan(plan, ReferenceEngine::default());
+    while run.report().steps < steps && run.round() {}
+    run.report()
+}
+
+/// Runs one seed as `dkv sim` does. The presets for shards and links have a fixed length, and ignore `steps`.
 fn simulate(simulator: &str, seed: u64, steps: u64) {
     match simulator {
         "raft" => {
@@ -20,9 +29,7 @@ fn simulate(simulator: &str, seed: u64, steps: u64) {
             assert!(report.steps >= steps, "it ran to its end");
         }
         "servers" => {
-            let mut run = servers::Run::<_, Shipped>::new(seed, ReferenceEngine::default());
-            while run.report().steps < steps && run.round() {}
-            assert_eq!(run.report().violation, None);
+            assert_eq!(run_servers(Plan::of_seed(seed), steps).violation, None);
         }
         "shards" => assert_eq!(shards::Run::<shards::SmallPages>::new(seed, false).run().violations, []),
         "links" => assert_eq!(links::Run::new(seed, false).run().violations, []),
@@ -54,9 +61,70 @@ fn long_runs_of_raft_are_clean() {
     assert_all_clean("raft", 2, size(50_000, 1_000_000));
 }
 
+/// The short variant has too few seeds for the rare combinations. If a change makes one of them rarer, raise its rate.
 #[test]
-fn runs_of_servers_are_clean() {
-    assert_all_clean("servers", size(100, 2000), 2000);
+fn runs_of_servers_are_clean_and_reach_everything() {
+    let (mut commands, mut situations, mut pairs) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for seed in FIRST_SEED..FIRST_SEED + size(100, 2000) {
+        let replay = format!("To see its steps, run: dkv sim servers --seed {seed} --trace");
+        let report = caught(|| run_servers(Plan::of_seed(seed), 2000))
+            .unwrap_or_else(|panic| panic!("{panic}\n{replay}"));
+        assert_eq!(report.violation, None, "{replay}");
+        commands.extend(report.commands.into_keys());
+        situations.extend(report.situations.into_keys());
+        pairs.extend(report.pairs);
+    }
+    let unreached = (
+        Vec::from_iter(servers::COMMANDS.iter().filter(|command| !commands.contains(*command))),
+        Vec::from_iter(Situation::ALL.iter().filter(|situation| !situations.contains(*situation))),
+        Vec::from_iter(Feature::pairs().filter(|pair| !pairs.contains(pair))),
+    );
+    assert!(unreached.0.len() + unreached.1.len() + unreached.2.len() <= size(40, 0), "{unreached:?}");
+}
+
+#[test]
+fn a_plan_of_servers_survives_its_text_form() {
+    for seed in 0..10 {
+        let mut plan = Plan::of_seed(seed);
+        plan.turns = Some((0..2000).filter(|turn| turn % 7 != seed % 7).collect());
+        let mut parsed = Plan::of_seed(seed);
+        parsed.features = plan.features.to_string().parse().expect("it is valid");
+        parsed.turns = plan.turns.as_ref().map(|turns| turns.to_string().parse().expect("it is valid"));
+        assert_eq!(parsed, plan);
+        assert_eq!(run_servers(parsed, 1), run_servers(plan, 1), "seed {seed}");
+    }
+    for text in ["shards,links", "level-1,users", "disks", ""] {
+        assert!(text.parse::<servers::Features>().is_err(), "{text}");
+    }
+    assert!(["3-1", "1,", "-1", "x"].iter().all(|text| text.parse::<servers::Turns>().is_err()));
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct UncheckedWatchers;
+
+impl dkv::auth::Rules for UncheckedWatchers {
+    fn reviews_watchers() -> bool {
+        false
+    }
+}
+
+#[test]
+fn a_failure_of_servers_shrinks_to_the_features_and_turns_that_it_needs() {
+    let fails = |plan: &Plan| {
+        type Rules = RuleSet<dkv::machine::Shipped, UncheckedWatchers>;
+        let mut run = servers::Run::<_, Shipped, Rules>::of_plan(plan.clone(), ReferenceEngine::default());
+        !run.round() && run.report().violation.is_some_and(|found| found.property == Property::Authorized)
+    };
+    let is_rich =
+        |plan: &Plan| plan.features.to_string().split(',').count() > 4 && !plan.features.has(Feature::Shards);
+    let plan = (0..3000).map(Plan::of_seed).filter(is_rich).find(fails).expect("a seed finds the bug");
+    let shrunk = servers::shrink(plan, 1, fails);
+    assert!(fails(&shrunk));
+    assert_eq!(shrunk.features.to_string(), "users,watches");
+    let mut run = servers::Run::<_, Shipped>::of_plan(shrunk, ReferenceEngine::default()).traced();
+    assert!(run.round(), "the shipped rules pass");
+    let turns = run.take_trace().iter().filter(|line| line.starts_with("-- turn")).count();
+    assert!(turns < 40, "{turns} turns are left");
 }
 
 #[test]

@@ -11,15 +11,16 @@ use super::engine::{IN_MEMORY, awaits_sweep, content, meta};
 use super::events::{Events, live_keys};
 use super::leases::Leases;
 use super::properties::{Checked, Property};
+use super::responses::{check_quota, check_response};
 use super::{Audit, Situation};
 use crate::codec::crc32c;
 use crate::host::metadata::advertised_level;
 use crate::host::{Outcome, Reply, Request, Ticket};
 use crate::kv::{Members, Revision, View};
 use crate::machine::{Command, Lease, Level, ReferenceEngine, Sizes, TableEngine};
-use crate::raft::{Bytes, Configuration, Entry, Index, NodeId, Payload};
+use crate::raft::{Bytes, Configuration, Entry, Index, NodeId, Payload, Term};
 use crate::replica::Failure;
-use crate::shard;
+use crate::shard::{self, Slots};
 use crate::sim::permissions::decision_of;
 use crate::state_machine::{self, Response, Rules, StateMachine};
 
@@ -72,6 +73,10 @@ pub(super) struct Checker<M: Rules> {
     snapshots: BTreeMap<Index, u32>,
     /// The members that were not ready for a `Raise` when it was appended, and have not been upgraded since.
     pub(super) unready: BTreeSet<NodeId>,
+    /// The term of the latest read lease.
+    pub(super) read_lease: Option<Term>,
+    /// The slots that a move waits for, because they have locks.
+    draining: Option<Slots>,
     pub(super) accounts: Accounts,
     pub(super) leases: Leases,
     pub(super) events: Events,
@@ -139,10 +144,16 @@ impl<M: Rules> Checker<M> {
         }
         self.seen
             .extend(matches!(entry.payload, Payload::Configuration(_)).then_some(Situation::MembersChanged));
+        expected.iter().try_for_each(check_response)?;
+        if let Some(Response::Shard(_, reply)) = &expected {
+            self.follow_move(entry, reply)?;
+        }
         self.log.push((entry.clone(), expected));
         let (command, view) = (level_2_command(entry), self.reference.engine());
         if let Some(keys) = keys {
-            self.events.record(revision.next(), command.as_ref(), (keys, live_keys(view)));
+            let after = live_keys(view);
+            read_command(entry, |command| Some(check_quota(command, [&keys, &after]))).transpose()?;
+            self.events.record(revision.next(), command.as_ref(), (keys, after));
         }
         self.seen.extend(is_denied.then_some(Situation::RequestDenied));
         let Some(command) = command.filter(|_| !is_denied) else { return Ok(()) };
@@ -153,10 +164,34 @@ impl<M: Rules> Checker<M> {
                 check_advertised(after.level, configuration, view.members())?;
                 self.seen.push(Situation::LevelRaised);
             }
+            Command::ReadLease { term, .. } => self.read_lease = Some(term),
             Command::Compact(_) if after != before => self.seen.push(Situation::Compaction),
             _ => {}
         }
         self.leases.follow((entry, &command), (before, view), &mut self.seen)
+    }
+
+    /// A move that waits for locks must keep new ones out, or steady traffic would starve it.
+    fn follow_move(&mut self, entry: &Entry<Bytes>, reply: &shard::Reply) -> Checked {
+        let command = read_command(entry, |command| {
+            if let state_machine::Command::Shard(it) = command { Some(it) } else { None }
+        });
+        match (command, reply) {
+            (Some(shard::Command::Freeze { slots, .. }), shard::Reply::Conflict) => {
+                self.draining = Some(slots)
+            }
+            (Some(shard::Command::Release(_)), _) => self.draining = None,
+            (Some(shard::Command::Prepare { part, .. }), shard::Reply::Prepared { index, .. })
+                if *index == entry.id.index =>
+            {
+                let is_draining =
+                    self.draining.as_ref().is_some_and(|slots| slots.intersects(&part.scope.slots));
+                Property::Progress
+                    .require(!is_draining, || format!("entry {index} locks slots that a move waits for"))?;
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// A member takes a request. `compacted` is its latest compaction.

@@ -121,6 +121,11 @@ impl Copier {
         (self.call, self.call_at) = (self.call + 1, next_at);
     }
 
+    /// Whether the copy is complete, and the host does not know yet.
+    pub(super) fn has_report(&self) -> bool {
+        self.report.is_some()
+    }
+
     pub(super) fn has_work(&self, now: Duration) -> bool {
         let is_due =
             |(_, last): (NodeId, EntryId)| self.call_at <= now || self.recipient.next(last.index).is_none();

@@ -3,14 +3,18 @@
 //! network and clock.
 //!
 //! The rest of [`sim`](super) checks Raft's invariants on bare replicas. This module checks what clients and operators
-//! see of a server. A [`Cluster`] carries out [`Action`]s and checks each [`Property`]; it draws no random numbers.
-//! [`Run`] draws the actions from a seed. The stateright model in `models/src/host` enumerates them instead.
+//! see of a server.
 //!
-//! The cluster is generic over the store's engine. `dkv sim` gives it the server's own, and compares every response
-//! with that of the reference engine. Both use the same [rules](crate::machine::Rules), so only a property can detect a
-//! bug that is injected there.
+//! | layer | job | used by |
+//! |---|---|---|
+//! | `server`, `start`, `applier`, `stores`, `copier` | one server: its directory, its process and its workers | the actor model, through [`Member`] |
+//! | [`Cluster`] | the servers of one Raft group and their network. It carries out [`Action`]s and checks each [`Property`], and draws no random numbers. | the model of the host, which enumerates the actions |
+//! | [`Run`] | draws a [`Plan`] and the actions of one or more groups from a seed | `dkv sim servers` |
 //!
-//! Left out: sockets, the write-ahead log's bytes (`dkv sim logs` covers them) and the API layer.
+//! The cluster is generic over the engine in memory. `dkv sim` gives it the server's own, and compares every response
+//! with that of the reference engine. Both run the same state machine, so only a property can detect a bug in that.
+//!
+//! Left out: sockets, gRPC, the quota, redb and fjall, and the write-ahead log's bytes (`dkv sim logs` covers them).
 
 mod accounts;
 mod action;
@@ -28,6 +32,7 @@ mod leases;
 mod member;
 mod properties;
 mod repairs;
+mod responses;
 mod run;
 mod server;
 mod settings;

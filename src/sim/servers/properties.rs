@@ -23,7 +23,7 @@ pub enum Property {
     SnapshotFiles,
     /// Time passes between the attempts to write a snapshot that keep failing.
     RetriesBackOff,
-    /// A leader's new snapshot does not restart a transfer that is advancing.
+    /// A transfer that is advancing does not pause, and a leader's new snapshot does not restart it.
     TransferCompletes,
     /// A leader changes the voters only if it has recently heard from a quorum of the new ones.
     QuorumReachable,
@@ -71,7 +71,10 @@ pub enum Property {
     /// A member whose log names a checkpoint finds a store that the log continues, and no store is beyond the log's end.
     StoreSurvives,
     /// A member reports the leases that it has applied, none with more than its time to live. A sweep ends before its reply.
+    /// A response survives its encoding, and the budgets of replies and of the store count what they must.
     RepliesMatchStore,
+    /// A bare replica that replays a member's recording takes the same steps.
+    RecordingReplays,
     /// A request takes effect, and a watch gets events, exactly if a naive reference of the accounts allows it.
     Authorized,
     /// A corruption check never accuses a healthy member, and detects a changed key if a majority gives evidence.
@@ -125,6 +128,7 @@ impl Property {
             Property::OneCluster => "one_cluster",
             Property::StoreSurvives => "store_survives",
             Property::RepliesMatchStore => "replies_match_store",
+            Property::RecordingReplays => "recording_replays",
             Property::Authorized => "authorized",
             Property::CorruptionVerdict => "corruption_verdict",
             Property::MutualExclusion => "mutual_exclusion",

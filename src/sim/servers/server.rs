@@ -3,7 +3,9 @@
 //! This is the counterpart of `node::group`. Each [`Worker`] stands for a thread, and works only when told to. A server
 //! knows no other server, so both the simulation and an actor of a model can run it.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 use core::time::Duration;
@@ -11,7 +13,7 @@ use core::time::Duration;
 use super::applier::{Applier, End, SnapshotJob};
 use super::copier::{self, Copier, CopyMessage, Piece};
 use super::engine::{Engine, IN_MEMORY, content};
-use super::properties::Violation;
+use super::properties::{Property, Violation};
 use super::repairs::Observer;
 use super::snapshots::SnapshotFaults;
 use super::stores::{Flusher, Stores};
@@ -23,11 +25,12 @@ use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::host::admission::{Admission, Identity, Incarnation, LogPosition, Record};
 use crate::host::turn::Waiters;
 use crate::host::{
-    ApplyWork, Effect, Host, Input, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork, Ticket,
+    ApplyWork, Effect, Host, Input, Output, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork, Ticket,
 };
 use crate::machine::watch::{Message, Watchers};
 use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, Raft};
-use crate::state_machine;
+use crate::replica::Replica;
+use crate::{kv, state_machine};
 
 /// A thread of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -95,6 +98,8 @@ impl Directory {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Process<E, H, M: state_machine::Rules> {
     pub(super) host: Host<Raft, H>,
+    /// The replica that replays the recording, if there is one.
+    pub(super) replay: Option<Box<Replica<Bytes, kv::Response, Raft>>>,
     /// The clients whose requests came together in a turn.
     pub(super) waiters: Waiters<Ticket>,
     pub(super) admission: Admission<H>,
@@ -125,7 +130,24 @@ pub(super) struct Process<E, H, M: state_machine::Rules> {
     pub(super) observer: Observer,
 }
 
-impl<E: Flushable, H, M: state_machine::Rules> Process<E, H, M> {
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Process<E, H, M> {
+    /// Steps the host, and returns its effects.
+    pub(super) fn step(&mut self, input: Input) -> Result<Vec<Effect>, Violation> {
+        let mut output = Output { journal: self.replay.as_ref().map(|_| Vec::new()), ..Output::default() };
+        self.host.step_into(self.clock, input, &mut output);
+        self.check_recording(output)
+    }
+
+    /// Replays the recorded steps of an output, and returns its effects.
+    pub(super) fn check_recording(&mut self, output: Output) -> Result<Vec<Effect>, Violation> {
+        for (input, recorded) in output.journal.into_iter().flatten() {
+            let replayed = self.replay.as_mut().map(|replica| replica.step(input));
+            Property::RecordingReplays
+                .require(replayed == recorded, || format!("{recorded:?} is replayed as {replayed:?}"))?;
+        }
+        Ok(output.effects)
+    }
+
     /// The state that readers see.
     pub(super) fn view(&self) -> &Engine<E> {
         self.published.as_ref().unwrap_or(self.apply.machine().engine())

@@ -65,6 +65,8 @@ pub struct Settings {
     pub kept_rows_max: u64,
     /// Whether this is a data group of a sharded cluster. Its watchers are then fed by any of its replicas.
     pub is_data_group: bool,
+    /// Whether each member records the steps of its replica, and a second replica replays them.
+    pub is_recorded: bool,
     /// The size limits of every state machine.
     pub sizes: Sizes,
     /// The thresholds of every host and apply loop.
@@ -93,6 +95,7 @@ impl Settings {
             rows_per_piece: 1 << 10,
             kept_rows_max: 1 << 20,
             is_data_group: false,
+            is_recorded: false,
             sizes: Sizes::PRODUCTION,
             thresholds: Thresholds::default(),
         }

@@ -1,6 +1,7 @@
 //! The snapshot worker of a simulated server, its faults, and the checks of how the host handles them.
 
 use alloc::format;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::applier::SnapshotJob;
@@ -9,9 +10,9 @@ use super::server::{Process, Worked};
 use crate::checkpoint::is_checkpoint;
 use crate::cluster::disk::Disk;
 use crate::codec::crc32c;
-use crate::host::{Input, Packet, ReplicaInput, Rules, SnapshotFault, SnapshotWork};
+use crate::host::{Effect, Input, Packet, ReplicaInput, Rules, SnapshotFault, SnapshotWork};
 use crate::raft::progress::Flow;
-use crate::raft::{Bytes, EntryId, Message};
+use crate::raft::{Bytes, EntryId, Message, NodeId};
 use crate::state_machine;
 
 /// More failed writes than this at one instant cannot all have been queued before the first failure.
@@ -22,6 +23,8 @@ const FAILURES_AT_ONCE_MAX: u32 = 8;
 pub(super) struct SnapshotFaults {
     pub(super) writes_fail: bool,
     damaged: Option<EntryId>,
+    /// Whether the host has reported any failure of a snapshot. It may then pause its transfers.
+    has_reported: bool,
     /// When a write last failed, and how many failed at that instant.
     failures: (Duration, u32),
     /// When the worker last sent a chunk other than a first one, and the furthest such chunk.
@@ -112,6 +115,37 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
         });
         let is_intact = last == self.snapshot() && self.snapshot_faults.damaged != Some(last);
         (at == self.clock && is_receiving && is_intact).then_some(last)
+    }
+
+    /// The followers that this leader sends a snapshot to, each with the offset of its next chunk.
+    pub(super) fn transfers(&self) -> Vec<(NodeId, EntryId, u64)> {
+        let followers = self.host.replica().node().progress().into_iter().flatten();
+        let transfers = followers.filter_map(|(id, follower)| match follower.flow {
+            Flow::Snapshot { last, offset } => Some((*id, last, offset)),
+            _ => None,
+        });
+        transfers.collect()
+    }
+
+    /// A transfer that has advanced since `before` must go on at once.
+    pub(super) fn check_next_chunks(
+        &mut self,
+        before: &[(NodeId, EntryId, u64)],
+        effects: &[Effect],
+    ) -> Checked {
+        self.snapshot_faults.has_reported |=
+            effects.iter().any(|effect| matches!(effect, Effect::SnapshotFailed(..)));
+        if before.is_empty() || self.snapshot_faults.has_reported {
+            return Ok(());
+        }
+        let size_bytes = self.host.replica().node().log().snapshot().size_bytes;
+        self.transfers().into_iter().try_for_each(|(to, last, offset)| {
+            let has_advanced = offset < size_bytes && before.iter().any(|old| (old.0, old.1) == (to, last) && old.2 < offset);
+            let is_chunk = |effect: &Effect| matches!(effect, Effect::Snapshot(SnapshotWork::Send(envelope)) if envelope.to == to);
+            Property::TransferCompletes.require(!has_advanced || effects.iter().any(is_chunk), || {
+                format!("the transfer of snapshot {last} to {to} pauses at byte {offset} without a fault")
+            })
+        })
     }
 
     pub(super) fn check_transfer(&self, protected: Option<EntryId>) -> Checked {

@@ -1,5 +1,6 @@
 //! How a simulated server starts from its directory. This is the counterpart of `node::group::Restored`.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -27,8 +28,8 @@ use crate::host::turn::Waiters;
 use crate::host::{Config, Effect, Host, Input, Output, Rules};
 use crate::machine::Level;
 use crate::machine::watch::Watchers;
-use crate::raft::{EntryId, NodeId};
-use crate::replica::Replica;
+use crate::raft::{Bytes, EntryId, Index, NodeId, Raft};
+use crate::replica::{Effects, Replica};
 use crate::state_machine::{self, StateMachine};
 
 /// What a start needs besides the directory.
@@ -62,7 +63,7 @@ impl<E: Flushable> Start<'_, E> {
         directory: &mut Directory,
         audit: &mut impl Audit,
     ) -> Result<Option<Started<E, H, M>>, Violation> {
-        let Start { id, settings, random, .. } = *self;
+        let Start { settings, random, .. } = *self;
         let (engine, flusher) = self.open_engine::<M>(directory, audit)?;
         let (durable, mut store) = (directory.disk.synced(), StateMachine::<_, M>::open(engine));
         let is_old = self.release == Release::Old;
@@ -77,16 +78,14 @@ impl<E: Flushable> Start<'_, E> {
         let report = store.take_report().expect(IN_MEMORY);
         let (admission, incarnation) =
             Admission::begin(directory.record.clone(), directory.positions.clone(), random);
-        let Settings { limits, snapshots, flush_bytes, thresholds, .. } = *settings;
-        let replica = if id.0 <= settings.members && directory.runs == 0 {
-            Replica::bootstrap(id, limits, snapshots, durable)
-        } else {
-            Replica::restore(id, limits, snapshots, durable, store.applied().index)
-        };
+        let Settings { flush_bytes, thresholds, is_recorded, .. } = *settings;
+        let replica = self.replica(directory, store.applied().index);
+        let replay = is_recorded.then(|| Box::new(self.replica(directory, store.applied().index).0));
         let config = Config { timers: directory.timers.clone(), ..self.config(incarnation.generation) };
-        let mut output = Output::default();
-        let process = Process {
+        let mut output = Output { journal: is_recorded.then(Vec::new), ..Output::default() };
+        let mut process = Process {
             host: Host::start(Duration::ZERO, config, replica, roster.clone(), &mut output),
+            replay,
             waiters: Waiters::default(),
             admission,
             incarnation,
@@ -111,7 +110,22 @@ impl<E: Flushable> Start<'_, E> {
             observer: Observer::default(),
         };
         directory.runs += 1;
-        Ok(Some((process, output.effects, report.map(Input::Machine))))
+        let effects = process.check_recording(output)?;
+        Ok(Some((process, effects, report.map(Input::Machine))))
+    }
+
+    fn replica<A: Clone + Ord>(
+        &self,
+        directory: &Directory,
+        applied: Index,
+    ) -> (Replica<Bytes, A, Raft>, Effects<Bytes, A>) {
+        let (&Settings { limits, snapshots, members, .. }, durable) =
+            (self.settings, directory.disk.synced());
+        if self.id.0 <= members && directory.runs == 0 {
+            Replica::bootstrap(self.id, limits, snapshots, durable)
+        } else {
+            Replica::restore(self.id, limits, snapshots, durable, applied)
+        }
     }
 
     fn config(&self, generation: u64) -> Config {

@@ -80,11 +80,29 @@ fn concurrent_requests_add_one_peer_url_once() {
     assert_eq!((member_count(&cluster), outcomes.len()), (4, 2));
 }
 
-/// This seed found a damaged snapshot that the quorum depended on, so that no later entry could commit.
+/// The quorum depends on a follower that needs the damaged snapshot, so no later entry can commit.
 #[test]
 fn a_damaged_snapshot_is_repaired_without_a_quorum() {
-    let mut run = super::Run::<_, Shipped>::new(73, ReferenceEngine::default());
-    assert!(run.round(), "{:?}", run.report().violation);
+    let (mut cluster, lagging) = (started(3), NodeId(3));
+    let heartbeats = |count| alloc::vec![Action::Elapse(LEADER, Timeouts::default().heartbeat); count];
+    let actions = [
+        alloc::vec![Action::Cut((LEADER, lagging), true), Action::Call(LEADER, 1, Call::Write)],
+        heartbeats(25),
+        alloc::vec![
+            Action::Call(LEADER, 2, Call::Defragment),
+            Action::Crash(FOLLOWER, 0),
+            Action::DamageSnapshot(LEADER)
+        ],
+        alloc::vec![Action::Cut((LEADER, lagging), false), Action::Call(LEADER, 3, Call::Write)],
+        heartbeats(50),
+    ];
+    for action in actions.concat() {
+        cluster.perform(action);
+        drain(&mut cluster, |_| false);
+    }
+    let snapshot = cluster.host(lagging).expect("it runs").replica().node().log().snapshot().last;
+    assert!(snapshot.index.0 > 0, "the follower has needed the snapshot");
+    assert!(matches!(cluster.take_replies().pop(), Some((3, Ok(_)))), "{:?}", cluster.violation());
 }
 
 /// Each of them transfers leadership before it removes itself, and each is the other's best successor.
@@ -131,8 +149,12 @@ fn a_lease_outlasts_a_stall_of_the_leader() {
 fn a_few_seeds_replace_voters_and_evict_learners() {
     use super::Situation::{LearnerEvicted, LostMemberRemoved, RunningMemberRemoved, VoterReplaced};
     let mut unseen = alloc::vec![VoterReplaced, LearnerEvicted, RunningMemberRemoved, LostMemberRemoved];
-    for seed in (3..200).step_by(4) {
-        let mut run = super::Run::<_, Shipped>::new(seed, ReferenceEngine::default());
+    for seed in 0..100 {
+        let plan = super::Plan {
+            features: "membership,repairs".parse().expect("it is valid"),
+            ..super::Plan::of_seed(seed)
+        };
+        let mut run = super::Run::<_, Shipped>::of_plan(plan, ReferenceEngine::default());
         assert!(run.round(), "seed {seed}: {:?}", run.report().violation);
         unseen.retain(|situation| !run.report().situations.contains_key(situation));
         if unseen.is_empty() {
@@ -169,9 +191,13 @@ fn a_joining_member_does_not_take_a_refused_removal_for_a_removal() {
     settings.limits.inflight_appends_max = 1;
     let mut cluster = Servers::new(settings, ReferenceEngine::default(), 1);
     let heartbeat = Action::Elapse(LEADER, Timeouts::default().heartbeat);
-    let calls = [(1, Call::Remove(LEADER)), (2, Call::Write), (3, Call::AddLearner)];
-    let calls = calls.map(|(ticket, call)| Action::Call(LEADER, ticket, call));
-    for action in calls.into_iter().chain([Action::Start(FOLLOWER, 2), heartbeat, heartbeat]) {
+    let join = [
+        Action::Call(LEADER, 2, Call::Write),
+        Action::Call(LEADER, 3, Call::AddLearner),
+        Action::Start(FOLLOWER, 2),
+    ];
+    let removal = [Action::Call(LEADER, 1, Call::Remove(LEADER))];
+    for action in [&removal[..], &[heartbeat; 100], &join, &[heartbeat; 5]].concat() {
         drain(&mut cluster, |_| false);
         cluster.perform(action);
     }

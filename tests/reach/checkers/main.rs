@@ -17,8 +17,10 @@ use dkv::host::Shipped;
 use dkv::machine::ReferenceEngine;
 use dkv::sim::{links, servers, shards};
 use dkv_models::checker::report::{Report, Verdict};
+use dkv_models::configurations::Set;
 use dkv_models::properties::NO_PANIC;
 use dkv_models::search::progress::Watch;
+use dkv_models::suite::auxiliary;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -41,9 +43,12 @@ fn checkers() -> Vec<Checker> {
     all.extend(model!(shard, "shard", is_deep));
     all.extend(model!(geo, "geo", is_deep));
     all.extend(model!(auth, "auth state_machine"));
-    all.extend(simulation("sim-servers", "host apply state_machine machine", 0..100, 20, simulate_servers));
-    all.extend(simulation("sim-shards", "shard", 0..10, 5, simulate_shards));
-    all.extend(simulation("sim-links", "geo", 0..10, 5, simulate_links));
+    let of_servers =
+        auxiliary::ALL.iter().filter(|model| model.model() == "servers" && model.set == Set::Quick);
+    all.extend(of_servers.map(|model| search("servers", model.name, "", |watch| model.check(None, watch))));
+    all.extend(simulation("sim-servers", "host apply state_machine machine", 0..800, 50, simulate_servers));
+    all.extend(simulation("sim-shards", "shard", 0..20, 5, simulate_shards));
+    all.extend(simulation("sim-links", "geo", 0..20, 5, simulate_links));
     all
 }
 

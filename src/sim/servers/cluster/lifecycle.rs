@@ -64,6 +64,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         if let Some((peer, refusal)) = self.probe_peers(id, process.incarnation, process.position).pop() {
             return Err(Property::OwnDirectoryAdmitted.violated(format!("{peer} refuses {id}: {refusal}")));
         }
+        let node = process.host.replica().node();
+        let is_sole_voter = !node.configuration().is_joint() && node.configuration().voters.iter().eq([&id]);
+        Property::Progress.require(
+            !is_sole_voter || node.is_leader() || process.host.deadline() == Some(process.clock),
+            || format!("{id} is the only voter, and waits for an election timeout"),
+        )?;
         process.admission.confirm();
         directory.record = process.admission.record().clone();
         let server = self.server_mut(id).expect("it was inserted");

@@ -26,6 +26,7 @@ use super::properties::{Checked, Property, Violation};
 use super::server::{Process, Server, Worker};
 use super::{Action, Release, Settings, Situation, WatchClient};
 use crate::apply::Flushable;
+use crate::checkpoint::is_checkpoint;
 use crate::cluster::links::Link;
 use crate::host::admission::LogPosition;
 use crate::host::turn::drain_effects;
@@ -118,6 +119,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// How often a running member has started.
     pub(super) fn run_of(&self, id: NodeId) -> Option<u64> {
         self.process(id).map(|_| self.servers[&id].directory.runs)
+    }
+
+    /// Whether a member's copy is complete, and its host does not know yet.
+    pub(super) fn has_unreported_copy(&self, id: NodeId) -> bool {
+        self.process(id).is_some_and(|process| process.copier.has_report())
     }
 
     /// The time since a member has started.
@@ -399,8 +405,17 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let process = self.process_mut(id).expect("only a running member steps");
         let protected = process.protected_snapshot(&input);
         process.observer.watch(process.clock, process.host.replica().node(), &input);
-        let effects = process.host.step(process.clock, input);
+        let (is_request, transfers) = (matches!(input, Input::Requests(_)), process.transfers());
+        let effects = process.step(input)?;
         process.check_transfer(protected)?;
+        process.check_next_chunks(&transfers, &effects)?;
+        if is_request && effects.iter().any(|effect| matches!(effect, Effect::ReadServed { by_lease: true }))
+        {
+            let term = process.host.replica().node().term();
+            Property::Linearizable.require(self.checker.read_lease == Some(term), || {
+                format!("{id} reads from a lease, although its term {term} has committed none")
+            })?;
+        }
         self.execute(id, effects)
     }
 
@@ -471,6 +486,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 return Some(format!("all members are upgraded, but {id} is at level {level}"));
             } else if level > Level::FIRST && awaits_sweep::<_, M>(store, meta(store).compacted) {
                 return Some(format!("{id} has not swept its compacted history"));
+            }
+            let (snapshot, is_on_disk) = (node.log().snapshot(), store.backlog_bytes().is_some());
+            if level > Level::FIRST
+                && is_checkpoint(snapshot) != is_on_disk
+                && (Index(1)..applied).contains(&snapshot.last.index)
+            {
+                return Some(format!("{id} keeps a snapshot of the kind that its engine does not write"));
             }
             (!host.is_idle()).then(|| format!("a request or procedure is still in progress at {id}"))
         })

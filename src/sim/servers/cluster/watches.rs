@@ -138,12 +138,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         (create.start, create.progress_notify, create.selector.prev_kv) = (watch.next, true, true);
         (watch.stream, watch.unread, watch.caller) = (Some((at, stream)), Vec::new(), caller.clone());
         self.watches.insert(client, watch);
-        let (is_fed, mut messages) = (self.settings.is_data_group, Vec::new());
+        let (is_fed, sizes, mut messages) = (self.settings.is_data_group, self.settings.sizes, Vec::new());
         let Process { watchers, guard, apply, published, has_watch_work, .. } =
             self.process_mut(at).expect("it runs");
         *has_watch_work = true;
         if is_fed {
-            watchers.open_fed(stream, CREDIT_BYTES);
+            watchers.open_fed_with_sizes(stream, CREDIT_BYTES, sizes);
             watchers.create_fed(stream, create, Ok(latest), &mut messages);
         } else {
             watchers.open(stream, CREDIT_BYTES);

@@ -364,4 +364,5 @@ fn draw_limits(random: &mut Random, settings: &mut Settings) {
         bytes: *random.pick(&[None, Some((2_000, 1 << 20)), Some((1 << 20, 4_000))]),
         keep: *random.pick(&[None, Some(Keep::Revisions(2)), Some(Keep::Revisions(10)), Some(period)]),
     };
+    settings.is_recorded = random.chance(100);
 }

@@ -129,10 +129,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             (Event::Convert, _) if !self.has(Feature::Disk) => self.progress(),
             (Event::Write, _) => self.call(id, self.write()),
             (Event::Turn, _) => {
-                let (write, first) = (self.write(), self.next_ticket + 1);
+                let write = self.write();
                 let calls = [(); 3].map(|()| *self.random.pick(&[write, Call::Read, Call::Read]));
-                self.next_ticket += calls.len() as u64;
-                self.perform(Action::Turn(id, first, calls));
+                self.call_in_one_turn(id, calls);
             }
             (Event::Txn, _) => self.begin_transaction(id),
             (Event::Compare, _) => self.begin_comparison(id),
@@ -246,7 +245,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let added = self.added.clone();
         match (self.random.below(6), self.pick(&added)) {
             (0, _) if (added.len() as u64) < ADDED_MAX => {
-                let call = *self.random.pick(&[Call::AddVoter, Call::AddVoter, Call::AddLearner]);
+                let call =
+                    *self.random.pick(&[Call::AddVoter, Call::AddVoter, Call::AddLearner, Call::AddTwin]);
                 self.call(at, call);
             }
             (1 | 2, Some(id)) => self.start(id),

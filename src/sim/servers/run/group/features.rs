@@ -168,6 +168,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
         // The leader may have just proposed an expiry or a compaction.
         self.await_quiescence(0);
+        if self.has(Feature::Watches)
+            && !self.has(Feature::Shards)
+            && self.has_history()
+            && self.random.chance(100)
+        {
+            self.probe_crowd(leader);
+        }
         self.catch_up_watches();
     }
 

@@ -3,6 +3,7 @@
 //! Each file below adds the events of one feature, and its checks of progress. The clients that run a protocol of the API
 //! (`locks`, `renewals`, `transactions`, `integrity`) take one step in each turn.
 
+mod crowd;
 mod faults;
 mod features;
 mod integrity;
@@ -302,6 +303,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             if self.is_fault_phase && action.is_fault() {
                 self.used.get_or_insert_default();
             }
+            // A random stall would hardly ever hit the moment at which the host may still change its goal.
+            if let Action::Work(id, Worker::Copy) = action
+                && self.is_fault_phase
+                && self.cluster.has_unreported_copy(id)
+                && self.random.chance(300)
+            {
+                self.stalled.insert((id, Worker::Copy));
+            }
         }
     }
 
@@ -312,9 +321,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let is_done = step(&mut self.cluster);
         if is_done {
             self.journal.report().steps += 1;
-            self.observe();
         } else {
             self.journal.retract();
+        }
+        // The start of the cluster may have failed before the first step.
+        if is_done || self.cluster.violation().is_some() {
+            self.observe();
         }
         is_done
     }
@@ -385,6 +397,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     fn call(&mut self, at: NodeId, call: Call) {
         self.next_ticket += 1;
         self.perform(Action::Call(at, self.next_ticket, call));
+    }
+
+    fn call_in_one_turn(&mut self, at: NodeId, calls: [Call; 3]) {
+        let first = self.next_ticket + 1;
+        self.next_ticket += calls.len() as u64;
+        self.perform(Action::Turn(at, first, calls));
     }
 
     fn start(&mut self, id: NodeId) {

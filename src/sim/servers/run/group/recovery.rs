@@ -124,7 +124,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         ));
     }
 
-    /// Requires a write and a read to succeed at every member, without any timeout.
+    /// Requires a write and a read to succeed at every member, and several at once at one, without any timeout.
     pub(super) fn probe(&mut self) {
         for id in self.cluster.configured().collect::<Vec<_>>() {
             for call in [self.write(), Call::Read] {
@@ -134,6 +134,17 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
                 if self.succeeded < expected {
                     self.fail_progress(format!("{call:?} does not succeed at {id} in a healthy cluster"));
                 }
+            }
+        }
+        let members: Vec<NodeId> = self.cluster.configured().collect();
+        if let Some(id) = self.pick(&members) {
+            let (calls, expected) = ([self.write(), self.write(), Call::Read], self.succeeded + 3);
+            self.call_in_one_turn(id, calls);
+            self.drain();
+            if self.succeeded < expected {
+                self.fail_progress(format!(
+                    "one of three requests of a turn does not succeed at {id} in a healthy cluster"
+                ));
             }
         }
         self.pass(TIMEOUTS.heartbeat);

@@ -1,0 +1,65 @@
+//! Many watchers with overlapping ranges at one member. The clients that watch under faults are only a few.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::Group;
+use crate::apply::Flushable;
+use crate::host::Rules;
+use crate::kv::{KeyRange, Revision, View};
+use crate::machine::watch::{Body, Create, Watchers};
+use crate::machine::{Event, Sizes};
+use crate::raft::NodeId;
+use crate::sim::servers::engine::{IN_MEMORY, meta};
+use crate::sim::servers::events::{Events, live_keys};
+use crate::sim::servers::{Call, Property};
+use crate::state_machine;
+
+const WATCHERS: u64 = 48;
+
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
+    /// In a healthy cluster, each watcher must get the events of one transaction, and then a periodic progress report.
+    pub(super) fn probe_crowd(&mut self, at: NodeId) {
+        let Sizes { watchers_max, watched_key_bytes_max, .. } = self.cluster.settings().sizes;
+        let admits_all = watchers_max.min(watched_key_bytes_max) > 16 * WATCHERS as usize;
+        let Some(before) = self.cluster.view(at).filter(|_| admits_all).cloned() else { return };
+        let (mut watchers, mut messages) = (Watchers::<M::Machine>::default(), Vec::new());
+        let mut ranges = BTreeMap::new();
+        watchers.open(0, usize::MAX >> 1);
+        for id in 0..WATCHERS {
+            let [first, end] = [format!("{}", id % 3 / 2), format!("{}{id}", self.random.between(1, 5))];
+            let mut create = Create::new(KeyRange::Between(first.as_str().into(), end.as_str().into()));
+            (create.id, create.progress_notify) = (Some(id.cast_signed()), true);
+            ranges.insert(create.id, create.selector.keys.clone());
+            watchers.create(0, create, (&before, Revision::FIRST), &mut messages).expect(IN_MEMORY);
+        }
+        while watchers.advance(&before, &mut messages).expect(IN_MEMORY) {}
+        self.call(at, Call::Txn);
+        self.drain();
+        let revision = before.position().revision.next();
+        let is_next =
+            |view: &&_| View::position(*view).revision == revision && meta(*view).first_event <= revision;
+        let Some(after) = self.cluster.view(at).filter(is_next) else { return };
+        while watchers.advance(after, &mut messages).expect(IN_MEMORY) {}
+        (0..2).for_each(|_| watchers.notify_progress(&mut messages));
+
+        let mut events = Events::default();
+        events.record(revision, None, (live_keys(&before), live_keys(after)));
+        let change = |event: &Event| (event.key.clone(), event.record.clone());
+        for (id, keys) in ranges {
+            let expected: Vec<_> =
+                events.between(revision, revision).filter(|it| keys.contains(&it.key)).map(change).collect();
+            let (mut found, mut has_progress) = (Vec::new(), false);
+            for message in messages.iter().filter(|message| message.watch == id) {
+                match &message.body {
+                    Body::Events { events, .. } => found.extend(events.iter().map(|event| change(event))),
+                    body => has_progress = *body == Body::Progress && message.revision == revision,
+                }
+            }
+            self.require(Property::WatchHistory, found == expected && has_progress, || {
+                format!("one of many watchers, of {keys:?}, gets {found:?} for {expected:?}; progress: {has_progress}")
+            });
+        }
+    }
+}
