@@ -36,6 +36,18 @@ fn object(arguments: &[&str]) -> Value {
 }
 
 #[test]
+fn a_replay_of_servers_refuses_turns_beyond_its_rounds() {
+    let replay =
+        |turns| sim(&["servers", "--seeds", "1", "--features", "none", "--rounds", "1", "--turns", turns]);
+    let (status, out, err) = replay("3,990-999");
+    assert!(status == Some(0) && out.ends_with("no property was violated\n"), "{out}{err}");
+    for turns in ["1000", "3,990-1000"] {
+        let (status, _, err) = replay(turns);
+        assert!(status == Some(2) && err.contains("goes beyond --rounds 1"), "{err}");
+    }
+}
+
+#[test]
 fn a_summary_says_what_was_done() {
     let (status, out, err) = sim(&["--seed", "0x10", "--seeds", "3", "--steps", "100", "--coverage"]);
     assert_eq!(status, Some(0), "{err}");

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use crate::cli::{FAILED, fail_with_report, print};
+use crate::cli::{FAILED, USAGE, fail, fail_with_report, print};
 use crate::sim::servers::{Feature, Features, PRESET_ROUNDS, Plan, Turns};
 use crate::tools::campaign::servers::{self, Length, Totals};
 use crate::tools::campaign::{Campaign, interrupt};
@@ -45,7 +45,9 @@ pub(super) struct Arguments {
     /// upgrades. Separate them with commas.
     #[arg(long, value_name = "LIST")]
     features: Option<Features>,
-    /// Run only these turns of the fault phases, as in 3,10-12; the report of a failure lists them
+    /// Run only these turns of the fault phases, as in 3,10-12, or none; needs --rounds
+    ///
+    /// The first round has the turns 0-999, the second 1000-1999, and so on. The report of a failure lists its turns.
     #[arg(long, value_name = "LIST", requires = "rounds")]
     turns: Option<Turns>,
     #[command(flatten)]
@@ -72,6 +74,13 @@ struct TotalsJson<'a> {
 }
 
 pub(super) fn run(Arguments { seeds, steps, rounds, features, turns, shared }: &Arguments) -> ExitCode {
+    // A replay that silently left out turns would pass, and look like a fixed bug.
+    if let (Some(turns), Some(rounds)) = (turns, rounds)
+        && turns.within(*rounds) != *turns
+    {
+        let problem = "each round has 1000 turns, counted from 0";
+        return fail(USAGE, &format_args!("--turns {turns} goes beyond --rounds {rounds}: {problem}"));
+    }
     let plan = |seed| {
         let drawn = Plan::of_seed(seed);
         Plan { features: features.clone().unwrap_or(drawn.features), turns: turns.clone(), ..drawn }
@@ -113,8 +122,9 @@ fn simulate(
         })
     } else {
         let coverage = if trace || is_preset { String::new() } else { totals.coverage() };
+        let verdict = if totals.failure.is_none() { "no property was violated\n" } else { "" };
         format!(
-            "{}{totals}\n{}{coverage}",
+            "{}{totals}\n{}{coverage}{verdict}",
             if interrupted { "interrupted: " } else { "" },
             totals.situations()
         )

@@ -96,7 +96,8 @@ pub(crate) fn run_plan(
     let failure =
         violation.or(outcome.err().map(|panic| (NO_PANIC, panic.to_string()))).map(|(name, detail)| {
             let Plan { seed, features, turns, .. } = plan;
-            let turns = turns.as_ref().map(|turns| format!(" --turns {turns}")).unwrap_or_default();
+            let turns =
+                turns.as_ref().map(|turns| format!(" --turns {}", turns.within(rounds))).unwrap_or_default();
             let replay = format!(
                 "dkv sim servers --seed {seed} --features {features} --rounds {rounds}{turns} --trace"
             );

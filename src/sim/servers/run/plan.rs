@@ -129,6 +129,14 @@ impl FromStr for Features {
 pub struct Turns(Vec<(u64, u64)>);
 
 impl Turns {
+    /// Those of the first `rounds` rounds.
+    #[must_use]
+    pub fn within(&self, rounds: u64) -> Turns {
+        let end = rounds.saturating_mul(TURNS_PER_ROUND);
+        let spans = self.0.iter().filter(|(first, _)| *first < end);
+        Turns(spans.map(|(first, last)| (*first, (*last).min(end - 1))).collect())
+    }
+
     fn contains(&self, turn: u64) -> bool {
         self.0.iter().any(|(first, last)| (*first..=*last).contains(&turn))
     }
