@@ -111,8 +111,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let is_removable = |id: &NodeId| {
             !self.config.is_sharded || steward.released.contains(id) || !H::removal_waits_for_replicas()
         };
+        // A replacement that needs a dead voter's acknowledgement commits only if that voter is alive after all.
+        let living_voters = configuration.voters.difference(&steward.dead).count();
+        let spare_for =
+            |dead| self.spare_for(dead).filter(|_| 2 * living_voters > configuration.voters.len());
         let repairs = steward.dead.iter().copied().filter(is_removable).filter_map(|dead| {
-            let spare = if configuration.is_voter(dead) { Some(self.spare_for(dead)?) } else { None };
+            let spare = if configuration.is_voter(dead) { Some(spare_for(dead)?) } else { None };
             Some(Repair { dead, spare })
         });
         repairs.min_by_key(|repair| repair.spare.is_some())
