@@ -145,7 +145,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
 
     /// Upgrades every member, and starts those that were only added. The next recovery must then raise the level.
     pub(super) fn upgrade_all(&mut self) {
-        let members: Vec<NodeId> = self.cluster.members().chain(self.added.clone()).collect();
+        // An addition with an unknown outcome shows only in the configuration.
+        let configured = self.configuration().unwrap_or_default();
+        let members: Vec<NodeId> =
+            self.cluster.members().chain(self.added.clone()).chain(configured.members()).collect();
         members.into_iter().for_each(|id| self.upgrade(id));
     }
 
@@ -180,9 +183,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
 
     /// Requires all leases to end within `limit`.
     fn await_expiry(&mut self, limit: Duration, property: Property) {
-        let mut waited = Duration::ZERO;
+        // The leader pauses after each `Expire` entry, so each further entry takes a stride.
+        let per_entry = self.cluster.settings().thresholds.expired_per_entry;
+        let further_entries = self.cluster.leases().count().saturating_sub(1) / per_entry;
+        let (slack, mut waited) = (EXPIRY_SLACK + STRIDE * further_entries as u32, Duration::ZERO);
         while let Some((LeaseId(id), ttl)) = { self.cluster.leases().next() } {
-            if waited > limit + EXPIRY_SLACK || self.journal.has_failed() {
+            if waited > limit + slack || self.journal.has_failed() {
                 let detail =
                     format!("lease {id} of {ttl:?} had at most {limit:?} left, but outlasts {waited:?}");
                 return self.fail(property, detail);

@@ -265,6 +265,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             self.upgrade_all();
         }
         self.recover();
+        // A member whose addition ended during the recovery has not started, and holds the level back.
+        if self.has(Feature::Links) && !self.has_history() {
+            self.upgrade_all();
+            self.recover();
+        }
         if self.has(Feature::LeaseReads) {
             self.probe_regions();
         }

@@ -139,9 +139,16 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let members: Vec<NodeId> = self.cluster.configured().collect();
         if let Some(id) = self.pick(&members) {
             let (calls, expected) = ([self.write(), self.write(), Call::Read], self.succeeded + 3);
+            let last = self.cluster.host(id).expect("it runs").replica().node().log().last().index;
             self.call_in_one_turn(id, calls);
             self.drain();
-            if self.succeeded < expected {
+            // With tiny limits the leader may drop one of these entries before it has sent it. The member then needs a
+            // snapshot, which holds no outcomes.
+            let leader =
+                self.cluster.leader().filter(|leader| *leader != id).and_then(|it| self.cluster.host(it));
+            let is_overtaken =
+                leader.is_some_and(|host| host.replica().node().log().snapshot().last.index > last);
+            if self.succeeded < expected && !is_overtaken {
                 self.fail_progress(format!(
                     "one of three requests of a turn does not succeed at {id} in a healthy cluster"
                 ));
