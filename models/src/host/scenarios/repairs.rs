@@ -102,7 +102,7 @@ pub(super) const EVICT_NEW_LEADER: Scenario = Scenario {
 
 pub(super) const REPLACE: Scenario = Scenario {
     name: "host-replace",
-    pinned: (22_951, 77_703),
+    pinned: (23_350, 78_779),
     reason: "one of three voters is dead, and gossip says anything about the other follower and the spare",
     prelude: &[Hint(A, C, true)],
     sequences: &[&[WAIT_A]],
@@ -113,7 +113,7 @@ pub(super) const REPLACE: Scenario = Scenario {
 
 pub(super) const FALSE_HINTS: Scenario = Scenario {
     name: "host-replace-hints",
-    pinned: (2_255, 5_134),
+    pinned: (2_485, 5_458),
     reason: "gossip changes its mind three times during a replacement",
     sequences: &[&[WAIT_A, TICK_A]],
     hints: 3,
