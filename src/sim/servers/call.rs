@@ -64,7 +64,7 @@ pub enum Call {
     DeadAfter(u64),
     /// Set `leader-region` to the region with this number.
     LeaderRegion(Option<u64>),
-    /// Set `read-lease` to this many milliseconds. Time must then advance by [`Action::Pass`].
+    /// Set `read-lease` to this many milliseconds. Time must then advance by [`Pass`](super::Action::Pass).
     ReadLease(u32),
 }
 
