@@ -24,7 +24,7 @@ pub(super) struct Setup {
     pub(super) members: u64,
     /// Whether the changes are those of replicas, or those of slots.
     pub(super) changes_replicas: bool,
-    /// How many changes follow the founding. One without an effect does not count.
+    /// How many changes follow the first map. One without an effect does not count.
     pub(super) length: u8,
     pub(super) witnesses: &'static [&'static str],
 }

@@ -178,7 +178,7 @@ const MOVED_CONFIRM: Setup = Setup {
     ..LONG_CONFIRM
 };
 
-/// Two transactions have no conflict, and a group has room for one lock.
+/// Two transactions have no conflict, and a group holds at most one lock.
 const FULL_LOCKS: Setup =
     Setup { requests: &["put a, get x", "put b, get x"], sizes: |sizes| sizes.locks_max = 1, ..LONG_CONFIRM };
 

@@ -149,7 +149,7 @@ pub(crate) fn run(place: &Path, arguments: &[&str]) -> Result<bool> {
         let done = AtomicUsize::new(0);
         trial::in_parallel(&pending, jobs, |(number, id, module, description)| {
             let start = Instant::now();
-            let result = trial::judge(&program, &checkers, *number, module)?;
+            let result = trial::test(&program, &checkers, *number, module)?;
             let (done, seconds) = (done.fetch_add(1, Ordering::Relaxed) + 1, start.elapsed().as_secs());
             eprintln!("[{done}/{}] {} after {seconds} s: {description}", pending.len(), verdict(&result).0);
             Ok((&log).write_all(format!("{id} {digest} {result}\n").as_bytes())?)

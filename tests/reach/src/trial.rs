@@ -106,7 +106,7 @@ pub(crate) fn baseline(program: &Path, folder: &Path, jobs: usize) -> Result<Vec
 }
 
 /// Runs the checkers against a mutant until one detects it. Returns the verdict and its detail.
-pub(crate) fn judge(program: &Path, checkers: &[Checker], number: usize, module: &str) -> Result<String> {
+pub(crate) fn test(program: &Path, checkers: &[Checker], number: usize, module: &str) -> Result<String> {
     // The checkers are deterministic, so the others would repeat their run without a mutant.
     let mut affected: Vec<_> = checkers.iter().filter(|it| it.has_printed("differs", number)).collect();
     if affected.is_empty() {

@@ -113,7 +113,7 @@ impl<R: Rules> Shards<R> {
         self.workload.history()
     }
 
-    /// Founds the cluster before its first round, and draws the rates of a fault phase.
+    /// Creates the cluster before its first round, and draws the rates of a fault phase.
     pub(super) fn begin_round<E: Flushable, H: host::Rules, M: state_machine::Rules<Shard = R>>(
         &mut self,
         groups: &mut Groups<E, H, M>,
