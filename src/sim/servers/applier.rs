@@ -11,7 +11,7 @@ use super::engine::{Content, Engine, Flush, IN_MEMORY, content, meta};
 use super::properties::{Property, Violation};
 use super::stores::{Flusher, Stores};
 use super::{Audit, Release, Situation};
-use crate::apply::{Executor, Flushable};
+use crate::apply::{BACKLOG_FLUSHES, Executor, Flushable};
 use crate::checkpoint::is_checkpoint;
 use crate::cluster::disk::Disk;
 use crate::codec::kv::ApplyError;
@@ -59,6 +59,10 @@ pub(super) struct Applier<'a, E, M, A> {
     pub(super) published: &'a mut Option<Engine<E>>,
     pub(super) snapshots: &'a mut VecDeque<SnapshotJob>,
     pub(super) reports: &'a mut Vec<Input>,
+    /// The size of the changes at which a flush must begin.
+    pub(super) flush_bytes: u64,
+    /// Whether the previous entry of this run has left so many changes that the next one needs a flush first.
+    pub(super) needs_flush: bool,
     pub(super) audit: &'a mut A,
     pub(super) rules: PhantomData<M>,
 }
@@ -122,9 +126,13 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
         &mut self,
         entry: &Entry<Bytes>,
         response: Option<&Response>,
-        _: &Engine<E>,
+        engine: &Engine<E>,
         configuration: &Configuration,
     ) -> Result<(), End> {
+        Property::WorkIsBounded
+            .require(!self.needs_flush, || format!("{} applies {} without a flush", self.id, entry.id))?;
+        let flushes = if engine.is_flushing() { BACKLOG_FLUSHES } else { 1 };
+        self.needs_flush = engine.backlog_bytes().is_some_and(|bytes| bytes >= flushes * self.flush_bytes);
         if self.release != Release::Latest && needs_level_2(entry) {
             self.meet_level_2()?;
         }
@@ -133,6 +141,7 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
 
     fn flush(&mut self, flush: Flush) -> Result<(), End> {
         self.flusher.as_mut().expect("only a member on disk flushes").queue.push_back(flush);
+        self.needs_flush = false;
         Ok(())
     }
 

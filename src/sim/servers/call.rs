@@ -18,6 +18,8 @@ pub(super) fn region_name(number: u64) -> Region {
 pub enum Call {
     /// Put a value that no other write has.
     Write,
+    /// Give one fixed key a value of this many bytes.
+    Resize(u64),
     /// Put one key, and put or delete others, in one revision.
     Txn,
     /// Grant a lease for this many seconds.
@@ -40,12 +42,21 @@ pub enum Call {
     AddLearner,
     /// Add a learner with the same peer URL as every other such call.
     AddTwin,
+    /// Add a member.
+    Add {
+        /// Its peer URL.
+        url: &'static str,
+        /// Whether it stays a learner.
+        is_learner: bool,
+    },
     /// Promote a learner.
     Promote(NodeId),
     /// Remove a member.
     Remove(NodeId),
     /// Change a member's peer URL.
     Update(NodeId),
+    /// Give a member this peer URL.
+    SetUrl(NodeId, &'static str),
     /// Transfer leadership.
     Transfer(NodeId),
     /// Take a snapshot and purge the log.
@@ -89,6 +100,9 @@ impl Call {
         let configure = |setting| command(Command::Configure(setting));
         match self {
             Call::Write => command(kv::Command::new(kv::Op::Put(put(ticket % 4))).into()),
+            Call::Resize(bytes) => {
+                command(kv::Command::new(kv::Op::Put(Put::new("8", vec![0; bytes as usize]))).into())
+            }
             Call::Txn => {
                 let second = match ticket % 3 {
                     0 => Op::Delete(Delete::new(KeyRange::Between("2".into(), "5".into()))),
@@ -113,9 +127,11 @@ impl Call {
             Call::Read => request(Request::Read),
             Call::AddVoter => request(Request::AddMember { peer_urls: peer_urls(), is_learner: false }),
             Call::AddLearner => request(Request::AddMember { peer_urls: peer_urls(), is_learner: true }),
-            Call::AddTwin => {
-                request(Request::AddMember { peer_urls: vec!["http://twin".into()], is_learner: true })
+            Call::AddTwin => Call::Add { url: "http://twin", is_learner: true }.need(ticket),
+            Call::Add { url, is_learner } => {
+                request(Request::AddMember { peer_urls: vec![url.into()], is_learner })
             }
+            Call::SetUrl(id, url) => request(Request::UpdateMember(id, vec![url.into()])),
             Call::Promote(id) => request(Request::PromoteMember(id)),
             Call::Remove(id) => request(Request::RemoveMember(id)),
             Call::Update(id) => request(Request::UpdateMember(id, peer_urls())),

@@ -10,6 +10,7 @@ use super::commands::{level_2_command, read_command};
 use super::engine::{IN_MEMORY, awaits_sweep, content, meta};
 use super::events::{Events, live_keys};
 use super::leases::Leases;
+use super::limits::{check_page, check_purge};
 use super::properties::{Checked, Property};
 use super::responses::{check_quota, check_response};
 use super::{Audit, Situation};
@@ -17,7 +18,7 @@ use crate::codec::crc32c;
 use crate::host::metadata::advertised_level;
 use crate::host::{Outcome, Reply, Request, Ticket};
 use crate::kv::{Members, Revision, View};
-use crate::machine::{Command, Lease, Level, ReferenceEngine, Sizes, TableEngine};
+use crate::machine::{Command, Lease, Level, ReferenceEngine, Sizes, TableEngine, Tables};
 use crate::raft::{Bytes, Configuration, Entry, Index, NodeId, Payload, Term};
 use crate::replica::Failure;
 use crate::shard::{self, Slots};
@@ -134,7 +135,12 @@ impl<M: Rules> Checker<M> {
             .then(|| live_keys(self.reference.engine()));
         let bytes = if let Payload::Command(bytes) = &entry.payload { Some(bytes) } else { None };
         let decided = bytes.map(|bytes| self.accounts.expect(self.reference.engine(), bytes));
+        let of_shard = shard_command(entry);
+        let unpurged = (of_shard == Some(shard::Command::Purge)).then(|| self.reference.engine().clone());
         let expected = self.reference.apply(entry).expect("simulated commands are valid");
+        unpurged
+            .iter()
+            .try_for_each(|before| check_purge([before, self.reference.engine()], &before.sizes()))?;
         let is_denied = expected.as_ref().is_some_and(|response| decision_of(response).is_err());
         if let (Some(decided), Some(applied)) = (decided, bytes.zip(expected.as_ref())) {
             let view = self.reference.engine();
@@ -146,7 +152,7 @@ impl<M: Rules> Checker<M> {
             .extend(matches!(entry.payload, Payload::Configuration(_)).then_some(Situation::MembersChanged));
         expected.iter().try_for_each(check_response)?;
         if let Some(Response::Shard(_, reply)) = &expected {
-            self.follow_move(entry, reply)?;
+            self.follow_move(entry, of_shard, reply)?;
         }
         self.log.push((entry.clone(), expected));
         let (command, view) = (level_2_command(entry), self.reference.engine());
@@ -172,11 +178,16 @@ impl<M: Rules> Checker<M> {
     }
 
     /// A move that waits for locks must keep new ones out, or steady traffic would starve it.
-    fn follow_move(&mut self, entry: &Entry<Bytes>, reply: &shard::Reply) -> Checked {
-        let command = read_command(entry, |command| {
-            if let state_machine::Command::Shard(it) = command { Some(it) } else { None }
-        });
+    fn follow_move(
+        &mut self,
+        entry: &Entry<Bytes>,
+        command: Option<shard::Command>,
+        reply: &shard::Reply,
+    ) -> Checked {
         match (command, reply) {
+            (Some(shard::Command::Import { page, .. }), _) => {
+                check_page(&page, &self.reference.engine().sizes())?
+            }
             (Some(shard::Command::Freeze { slots, .. }), shard::Reply::Conflict) => {
                 self.draining = Some(slots)
             }
@@ -322,6 +333,13 @@ impl<M: Rules> Audit for Checker<M> {
     fn see(&mut self, situation: Situation) {
         self.seen.push(situation);
     }
+}
+
+fn shard_command(entry: &Entry<Bytes>) -> Option<shard::Command> {
+    read_command(
+        entry,
+        |command| if let state_machine::Command::Shard(it) = command { Some(it) } else { None },
+    )
 }
 
 /// A move of slots adds and removes keys without events.

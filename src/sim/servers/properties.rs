@@ -87,6 +87,13 @@ pub enum Property {
     Serializable,
     /// Linked clusters lose no winning write, revive no value, and converge.
     LinksAgree,
+    /// A host reports the end of a stall or of a failing snapshot only after it has reported its start. It
+    /// reports each change of the dead members once, and before it removes one.
+    AlertsMatch,
+    /// Members compact history and take snapshots when their settings or an operator ask for that, and not earlier.
+    SpaceReclaimed,
+    /// Messages, pages, steps of work and unflushed changes stay within their size limits.
+    WorkIsBounded,
     /// Once faults stop, the cluster converges, and requests succeed at every member. The level rises if all members are
     /// upgraded, leases expire, watches catch up, compacted history is swept, and a lost member is replaced.
     Progress,
@@ -135,6 +142,9 @@ impl Property {
             Property::ApiProtocol => "api_protocol",
             Property::Serializable => "serializable",
             Property::LinksAgree => "links_agree",
+            Property::AlertsMatch => "alerts_match",
+            Property::SpaceReclaimed => "space_reclaimed",
+            Property::WorkIsBounded => "work_is_bounded",
             Property::Progress => "progress",
         }
     }

@@ -13,6 +13,7 @@ use core::time::Duration;
 use super::applier::{Applier, End, SnapshotJob};
 use super::copier::{self, Copier, CopyMessage, Piece};
 use super::engine::{Engine, IN_MEMORY, content};
+use super::obligations::{Alert, Cause};
 use super::properties::{Property, Violation};
 use super::repairs::Observer;
 use super::snapshots::SnapshotFaults;
@@ -110,6 +111,7 @@ pub(super) struct Process<E, H, M: state_machine::Rules> {
     pub(super) apply: ApplyLoop<Engine<E>, M>,
     /// The view of a member on disk, whose engine runs ahead while a batch waits for a flush.
     pub(super) published: Option<Engine<E>>,
+    pub(super) flush_bytes: u64,
     pub(super) awaits_flush: bool,
     pub(super) flusher: Option<Flusher>,
     pub(super) copier: Copier,
@@ -123,6 +125,7 @@ pub(super) struct Process<E, H, M: state_machine::Rules> {
     /// The workers that have had work and done none since the clock last advanced.
     pub(super) waiting: BTreeSet<Worker>,
     pub(super) snapshot_faults: SnapshotFaults,
+    pub(super) alerts: BTreeSet<Alert>,
     /// The peers' incarnations that have a connection to this process, by run.
     pub(super) connections: BTreeSet<(NodeId, u64)>,
     /// For the checks: when each peer was last heard, and the highest position that it has shown this process.
@@ -134,7 +137,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Process<E, H, M> {
     /// Steps the host, and returns its effects.
     pub(super) fn step(&mut self, input: Input) -> Result<Vec<Effect>, Violation> {
         let mut output = Output { journal: self.replay.as_ref().map(|_| Vec::new()), ..Output::default() };
+        let cause = Cause::of(&input);
         self.host.step_into(self.clock, input, &mut output);
+        self.check_obligations(&cause, &output.effects)?;
         self.check_recording(output)
     }
 
@@ -347,6 +352,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             published: &mut process.published,
             snapshots: &mut process.snapshots,
             reports: &mut worked.inputs,
+            flush_bytes: process.flush_bytes,
+            needs_flush: false,
             audit,
             rules: PhantomData::<M>,
         });

@@ -1,6 +1,6 @@
 //! The settings of a cluster of simulated servers.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::host::{Retention, Thresholds, Timeouts};
@@ -71,6 +71,8 @@ pub struct Settings {
     pub sizes: Sizes,
     /// The thresholds of every host and apply loop.
     pub(super) thresholds: Thresholds,
+    /// The members that advertise another peer URL than at their first start.
+    pub(super) peer_urls: BTreeMap<NodeId, &'static str>,
 }
 
 impl Settings {
@@ -98,6 +100,7 @@ impl Settings {
             is_recorded: false,
             sizes: Sizes::PRODUCTION,
             thresholds: Thresholds::default(),
+            peer_urls: BTreeMap::new(),
         }
     }
 

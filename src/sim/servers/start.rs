@@ -47,8 +47,8 @@ pub(super) struct Start<'a, E> {
 /// A process that no peer has admitted yet, the effects of its start, and its host's first input.
 pub(super) type Started<E, H, M> = (Process<E, H, M>, Vec<Effect>, Option<Input>);
 
-fn metadata(id: NodeId) -> Metadata {
-    let url = format!("http://member-{}", id.0);
+fn metadata(id: NodeId, url: Option<&str>) -> Metadata {
+    let url = url.map_or_else(|| format!("http://member-{}", id.0), Into::into);
     Metadata { name: format!("m{}", id.0), peer_urls: vec![url.clone()], told: url, ..Metadata::default() }
 }
 
@@ -93,6 +93,7 @@ impl<E: Flushable> Start<'_, E> {
             clock: Duration::ZERO,
             published: flusher.as_ref().map(|_| store.engine().clone()),
             apply: ApplyLoop::with_size_step(store, roster, flush_bytes, thresholds.size_step_bytes),
+            flush_bytes,
             awaits_flush: false,
             flusher,
             copier: Copier::default(),
@@ -105,6 +106,7 @@ impl<E: Flushable> Start<'_, E> {
             is_disk_full: false,
             waiting: BTreeSet::new(),
             snapshot_faults: SnapshotFaults::default(),
+            alerts: BTreeSet::new(),
             connections: BTreeSet::new(),
             seen: BTreeMap::new(),
             observer: Observer::default(),
@@ -132,7 +134,7 @@ impl<E: Flushable> Start<'_, E> {
         let Start { id, settings, release, .. } = *self;
         let initial_members = settings.initial_members().filter(|_| id.0 <= settings.members);
         Config {
-            initial_members: initial_members.map(|id| (id, metadata(id))).collect(),
+            initial_members: initial_members.map(|id| (id, metadata(id, None))).collect(),
             ids_per_generation: settings.ids_per_generation,
             forwards_max: settings.forwards_max,
             max_level: release.max_level(),
@@ -142,7 +144,12 @@ impl<E: Flushable> Start<'_, E> {
             is_sharded: settings.is_sharded,
             region: settings.region(id).filter(|_| release != Release::Old).map(region_name),
             thresholds: settings.thresholds,
-            ..Config::new(settings.timeouts, generation, self.random, metadata(id))
+            ..Config::new(
+                settings.timeouts,
+                generation,
+                self.random,
+                metadata(id, settings.peer_urls.get(&id).copied()),
+            )
         }
     }
 

@@ -77,6 +77,14 @@ impl Stores {
                 )
             },
         )?;
+        if let Some((.., Store { content, was_live: true, .. })) = &first {
+            // A member that has lost its log must refuse to start, instead of discarding the store as an unused copy.
+            let (applied, empty) = (content.head.position.applied, Durable::<Bytes>::empty());
+            let is_noticed = applied == EntryId::ZERO
+                || fitness::<Shipped, _>(applied, true, &empty) == Fitness::LogIsShort;
+            Property::StoreSurvives
+                .require(is_noticed, || format!("a start would miss the loss of the log up to {applied}"))?;
+        }
         Ok(first.map(|(.., store)| store))
     }
 }

@@ -22,6 +22,7 @@ use super::accounts::root;
 use super::checker::Checker;
 use super::copier::CopyMessage;
 use super::engine::{Engine, awaits_sweep, content, meta};
+use super::obligations::Alert;
 use super::properties::{Checked, Property, Violation};
 use super::server::{Process, Server, Worker};
 use super::{Action, Release, Settings, Situation, WatchClient};
@@ -29,12 +30,13 @@ use crate::apply::Flushable;
 use crate::checkpoint::is_checkpoint;
 use crate::cluster::links::Link;
 use crate::host::admission::LogPosition;
+use crate::host::metadata::Roster;
 use crate::host::turn::drain_effects;
-use crate::host::{CopyWork, Effect, Host, Input, Outcome, Packet, Request, Rules, Ticket};
+use crate::host::{CopyWork, Effect, Host, Input, Outcome, Packet, Request, Rules, SnapshotFault, Ticket};
 use crate::kv::{LeaseId, View};
 use crate::machine::watch::StreamId;
 use crate::machine::{Level, ReferenceEngine};
-use crate::raft::{Bytes, Entry, Index, MemberChange, NodeId, Raft, RequestId};
+use crate::raft::{Bytes, Entry, EntryId, Index, MemberChange, NodeId, Raft, RequestId};
 use crate::sim::permissions::Permissions;
 use crate::state_machine;
 
@@ -114,6 +116,25 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
 
     pub(super) fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// A member reads the settings when it starts.
+    pub(super) fn settings_mut(&mut self) -> &mut Settings {
+        Arc::make_mut(&mut self.settings)
+    }
+
+    /// The members, as a running member has applied them.
+    pub(super) fn roster(&self, id: NodeId) -> Option<&Roster> {
+        self.process(id).map(|process| process.apply.roster())
+    }
+
+    pub(super) fn has_alert(&self, id: NodeId, alert: Alert) -> bool {
+        self.process(id).is_some_and(|process| process.alerts.contains(&alert))
+    }
+
+    /// The oldest snapshot file of a member.
+    pub(super) fn oldest_snapshot(&self, id: NodeId) -> Option<EntryId> {
+        self.servers.get(&id)?.directory.disk.oldest_snapshot()
     }
 
     /// How often a running member has started.
@@ -441,11 +462,18 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 Effect::ReadServed { by_lease } => {
                     self.checker.seen.extend(by_lease.then_some(Situation::LeaseRead))
                 }
+                Effect::SnapshotFailed(SnapshotFault::Receive, _) => {
+                    self.checker.seen.push(Situation::TransferFailed)
+                }
                 Effect::Dead(members) => {
                     for dead in &members {
                         process.observer.check_dead(process.clock, *dead)?;
                     }
                     self.checker.seen.extend(members.first().map(|_| Situation::MemberDeclaredDead));
+                    let is_new = process.observer.dead != members;
+                    Property::AlertsMatch
+                        .require(is_new, || format!("{id} repeats that {members:?} are dead"))?;
+                    process.observer.dead = members;
                 }
                 Effect::Repaired(repair) => {
                     self.checker
@@ -493,6 +521,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 && (Index(1)..applied).contains(&snapshot.last.index)
             {
                 return Some(format!("{id} keeps a snapshot of the kind that its engine does not write"));
+            }
+            if let Some(alert) = self.process(id)?.alerts.first() {
+                return Some(format!("{id} has not reported the end of {alert:?}"));
             }
             (!host.is_idle()).then(|| format!("a request or procedure is still in progress at {id}"))
         })

@@ -65,6 +65,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let process = self.process(leader).expect("it runs");
         let (now, observer) = (process.clock, &process.observer);
         let committed = observer.check_dead(now, dead)?;
+        Property::AlertsMatch.require(observer.dead.contains(&dead), || {
+            format!("{leader} removes {dead}, and has not reported it as dead")
+        })?;
         Property::ReplicasMovedFirst
             .require(!self.settings.is_sharded || observer.released.contains(&dead), || {
                 format!("{leader} removes {dead}, which still holds replicas")

@@ -15,6 +15,7 @@ use crate::shard::{self, Query, Reply};
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::checker::Checker;
 use crate::sim::servers::engine::{IN_MEMORY, meta};
+use crate::sim::servers::limits::check_message;
 use crate::sim::servers::properties::{Checked, Property, Violation};
 use crate::sim::servers::server::Process;
 use crate::sim::servers::{Situation, WatchClient};
@@ -217,6 +218,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 let view = self.servers[&source].process.as_ref().expect("it runs").view();
                 self.checker.accounts.check_message(view, (&watch.caller, &watch.keys), &message.body)?;
             }
+            check_message(&message, &self.settings.sizes, self.settings.is_data_group)?;
             watch.unread.push(message);
         }
         Ok(())

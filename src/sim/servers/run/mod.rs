@@ -8,8 +8,10 @@
 //! | `plan` | the features of a seed, and the settings of its groups |
 //! | `group` | the clients, the operator and the faults of one Raft group |
 //! | `shards`, `links` | what happens between the groups of a sharded cluster, or between three linked clusters |
+//! | `drills` | single faults and tasks with exact expectations, on a copy of a recovered cluster |
 //! | `shrink` | leaves out features and turns of a failing run |
 
+mod drills;
 mod group;
 mod groups;
 mod links;
@@ -115,6 +117,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
         let tested = random.below(self.groups.all.len() as u64) as usize;
         for (at, group) in self.groups.all.values_mut().enumerate() {
             group.end_round(at == tested);
+        }
+        if self.shards.is_none() && self.links.is_none() {
+            drills::run(&self.groups.all[&0].cluster, &journal, plan.stream(Stream::Drill, round));
         }
         journal.report().rounds += 1;
         !journal.has_failed()

@@ -24,6 +24,12 @@ pub(super) const REGIONS_MAX: u64 = 3;
 /// The longest fault phase, in turns.
 pub(super) const TURNS_PER_ROUND: u64 = 1000;
 
+/// More steps than this while the clocks stand still are a livelock.
+pub(super) const DRAIN_STEPS_MAX: u64 = 100_000;
+
+/// The longest recovery phase, in heartbeat intervals.
+pub(super) const RECOVERY_HEARTBEATS_MAX: u64 = 1200;
+
 macro_rules! features {
     ($($feature:ident $name:literal $permille:literal $summary:literal)*) => {
         /// Something that a run may have, beside writes, reads and faults.
@@ -229,6 +235,7 @@ pub(super) enum Stream {
     Turn,
     Recovery,
     Layer,
+    Drill,
 }
 
 /// Derives a seed from another one and a number.

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::{Answer, Group, Home};
 use crate::apply::Flushable;
 use crate::host::{Rules, Ticket};
-use crate::kv::{KeyValue, LeaseId, Put, Range, Revision, View};
+use crate::kv::{KeyRange, KeyValue, LeaseId, Put, Range, Revision, View};
 use crate::machine::lock::{self, Candidate, Next, Observation, Observer};
 use crate::machine::watch::{Body, Create, Watchers};
 use crate::machine::{Command, Event as KeyEvent, Lease, Level, Outcome, Tables, read_at};
@@ -66,6 +66,11 @@ enum Phase {
     /// It has waited. The flag says whether its key existed when its predecessor had gone.
     Reading(Candidate, Ticket, bool),
     Holding(Candidate),
+}
+
+/// The keys of the lock. The checks must not take this range from the code that they check.
+fn queue() -> KeyRange {
+    KeyRange::Between("lock/".into(), "lock0".into())
 }
 
 /// What a watcher finds in a view: nothing yet, its first event, or `Some(None)` if it is compacted.
@@ -258,13 +263,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     ) -> Option<Phase> {
         let reads = candidate.reads_candidates(view).expect(IN_MEMORY);
         let next = candidate.step(view).expect(IN_MEMORY);
-        let (candidates, created) = (candidate.candidates.clone(), candidate.created);
         let is_first = self
             .cluster
             .reference()
-            .range(&candidates)
+            .range(&queue())
             .flatten()
-            .all(|kv| kv.record.create_revision >= created);
+            .all(|kv| kv.record.create_revision >= candidate.created);
         let is_right = match next {
             Next::Acquired(_) => is_first && is_alive,
             Next::Expired => self.key_of(&candidate).is_none() && candidate.give_up().is_none(),
@@ -299,7 +303,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             (self.cluster.reference(), leader.as_ref().map_or(reported, |(_, kv)| kv.record.mod_revision));
         if let Some((revision, kv)) = leader {
             let is_compacted = Some(revision) < meta(reference).compacted;
-            let keys = || read_at(reference, &Range::new(candidates), revision).expect(IN_MEMORY).kvs;
+            let keys = || read_at(reference, &Range::new(queue()), revision).expect(IN_MEMORY).kvs;
             let is_oldest = is_compacted
                 || keys().into_iter().min_by_key(|kv| kv.record.create_revision) == Some(kv.clone());
             self.require(Property::MutualExclusion, is_oldest && last != reported, || {

@@ -10,15 +10,9 @@ use crate::host::CLOCK_DRIFT_PERCENT;
 use crate::host::Rules;
 use crate::raft::NodeId;
 use crate::raft::progress::Flow;
-use crate::sim::servers::run::plan::{Feature, TIMEOUTS};
+use crate::sim::servers::run::plan::{DRAIN_STEPS_MAX, Feature, RECOVERY_HEARTBEATS_MAX, TIMEOUTS};
 use crate::sim::servers::{Action, Call, Worker};
 use crate::state_machine;
-
-/// More steps than this while the clocks stand still are a livelock.
-const DRAIN_STEPS_MAX: u64 = 100_000;
-
-/// The longest recovery phase, in heartbeat intervals.
-const RECOVERY_HEARTBEATS_MAX: u64 = 1200;
 
 /// For how many heartbeat intervals a cluster must be quiescent. After two election timeouts no stale timer is left.
 const QUIET_HEARTBEATS: u64 = 9;

@@ -3,13 +3,14 @@
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
+use core::fmt::Debug;
 use core::time::Duration;
 
 use super::{Links, REGIONS};
 use crate::apply::Flushable;
 use crate::auth::Caller;
 use crate::codec::to_bytes;
-use crate::geo::puller::{Conditions, Next, Puller};
+use crate::geo::puller::{Backoff, Conditions, Hold, Next, Puller};
 use crate::geo::{self, Batch, CLOCK_AHEAD_MAX, Command, Pull, Refusal, State};
 use crate::host::{Rules, Ticket};
 use crate::machine::Tables;
@@ -40,6 +41,12 @@ pub(super) struct Pulling {
     in_flight: VecDeque<(Batch, u64)>,
     /// The merges of the open round.
     tickets: VecDeque<Ticket>,
+    /// For the checks: the progress that the open round may still report, and why it must then be held.
+    progress: VecDeque<Option<u64>>,
+    hold: Option<Hold>,
+    /// For the checks: the failures since the last complete round, and whether a round is open.
+    failures: usize,
+    has_round: bool,
 }
 
 /// A stream, a call or a proposal has failed.
@@ -79,6 +86,10 @@ impl Links {
                         stream: None,
                         in_flight,
                         tickets,
+                        progress: VecDeque::new(),
+                        hold: None,
+                        failures: 0,
+                        has_round: false,
                     });
                 }
             }
@@ -97,13 +108,26 @@ impl Links {
                 match self.step_puller(groups, &mut pulling) {
                     Ok(true) => {}
                     Ok(false) => continue,
-                    Err(Failed) => {
-                        (pulling.source, pulling.stream) = (None, None);
-                        pulling.wake_ms = self.now_ms + pulling.puller.fail().pause.as_millis() as u64;
-                    }
+                    Err(Failed) => self.back_off(&mut pulling),
                 }
             }
             self.pullers.push(pulling);
+        }
+    }
+
+    /// The pause doubles each time that all URLs have failed, from 50 to 500 ms.
+    fn back_off(&self, pulling: &mut Pulling) {
+        (pulling.source, pulling.stream, pulling.has_round) = (None, None, false);
+        pulling.failures += 1;
+        let (cycles, found) = (pulling.failures / URLS, pulling.puller.fail());
+        let pause_ms = 500.min(50 << cycles.min(4));
+        self.expect(found, Backoff { pause: Duration::from_millis(pause_ms), is_broken: cycles > 0 });
+        pulling.wake_ms = self.now_ms + pause_ms;
+    }
+
+    fn expect<T: PartialEq + Debug>(&self, found: T, expected: T) {
+        if found != expected {
+            self.journal.fail(Property::LinksAgree, format!("a puller reports {found:?}, not {expected:?}"));
         }
     }
 
@@ -116,7 +140,15 @@ impl Links {
         loop {
             let view = groups.all[&pulling.to].view_at(pulling.home).ok_or(Failed)?;
             let next = pulling.puller.step(|| State::of(view).expect(IN_MEMORY));
-            match self.unless_refused(next)? {
+            let next = self.unless_refused(next)?;
+            if !matches!(next, Next::AwaitReply | Next::Progress(_))
+                && core::mem::take(&mut pulling.has_round)
+            {
+                let hold = if let Next::Hold(hold, _) = next { Some(hold) } else { None };
+                self.expect((None, hold), (pulling.progress.front(), pulling.hold));
+                pulling.failures = 0;
+            }
+            match next {
                 Next::Connect => {
                     let source = &groups.all[&pulling.from];
                     let members: Vec<_> = source.cluster.members().collect();
@@ -134,10 +166,13 @@ impl Links {
                     let Some(answer) = groups.start(pulling.to).take_answer(ticket) else { return Ok(true) };
                     pulling.tickets.pop_front();
                     let Answer::Applied(_, response) = answer else { return Err(Failed) };
-                    let taken = pulling.puller.take_reply(Command::reply(response).ok_or(Failed)?);
-                    self.unless_refused(taken)?;
+                    let reply = Command::reply(response).ok_or(Failed)?;
+                    if !matches!(reply, geo::Reply::Merged(_)) {
+                        pulling.progress.clear();
+                    }
+                    self.unless_refused(pulling.puller.take_reply(reply))?;
                 }
-                Next::Progress(_) => {}
+                Next::Progress(complete_at) => self.expect(Some(complete_at), pulling.progress.pop_front()),
                 Next::Hold(_, pause) => {
                     self.journal.count(Situation::BatchHeld, 1);
                     (pulling.stream, pulling.wake_ms) = (None, self.now_ms + pause.as_millis() as u64);
@@ -202,13 +237,21 @@ impl Links {
         let is_full = self.has_faults && self.random.chance(10);
         let quota_bytes = if is_full { used_bytes / 5 * 4 } else { used_bytes.max(1) };
         let conditions = Conditions { now_micros: target.now_micros, used_bytes, quota_bytes };
+        let hold = |batch: &Batch| {
+            let ahead = Duration::from_micros(batch.clock.saturating_sub(conditions.now_micros));
+            let has_value = batch.changes.iter().any(|change| change.version.value.is_some());
+            (ahead > CLOCK_AHEAD_MAX)
+                .then_some(Hold::Ahead(ahead))
+                .or((is_full && has_value).then_some(Hold::Quota))
+        };
+        let taken = round.iter().take_while(|(batch, _)| hold(batch).is_none());
+        pulling.progress = taken.map(|(batch, clock)| batch.is_complete.then_some(*clock)).collect();
+        (pulling.hold, pulling.has_round) = (round.iter().find_map(|(batch, _)| hold(batch)), true);
         let commands = pulling.puller.take_round(round, &State::of(view).expect(IN_MEMORY), conditions);
         pulling.tickets.clear();
         for command in self.unless_refused(commands)? {
             let Command::Merge(batch) = &command else { unreachable!("a puller proposes only merges") };
-            let is_ahead =
-                Duration::from_micros(batch.clock.saturating_sub(target.now_micros)) > CLOCK_AHEAD_MAX;
-            if is_ahead || is_full && batch.changes.iter().any(|change| change.version.value.is_some()) {
+            if hold(batch).is_some() {
                 self.journal.fail(
                     Property::LinksAgree,
                     format!("a puller does not hold back {batch:?} under {conditions:?}"),

@@ -1,0 +1,272 @@
+//! Drills: one fault or one operator's task, on a copy of a recovered cluster.
+//!
+//! Under random faults almost any request may fail and any timer may be late, so those checks cannot require a
+//! particular answer. A drill knows all that happens, and can. It starts from the members, engines, limits and data that
+//! its seed has produced, and the cluster's other properties still apply. The run goes on without the copy.
+
+/// Ends the drill with this message, unless the condition holds.
+macro_rules! require {
+    ($holds:expr, $($message:tt)+) => {
+        let holds: bool = $holds;
+        if !holds {
+            return Err(alloc::format!($($message)+));
+        }
+    };
+}
+
+mod disks;
+mod leaders;
+mod leases;
+mod members;
+mod space;
+mod watches;
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+use core::time::Duration;
+
+use super::plan::{DRAIN_STEPS_MAX, RECOVERY_HEARTBEATS_MAX, TIMEOUTS};
+use super::report::Journal;
+use crate::apply::Flushable;
+use crate::host::{Outcome, Reply, Rules, Ticket};
+use crate::machine::Level;
+use crate::raft::{Bytes, Node, NodeId, Raft};
+use crate::random::Random;
+use crate::sim::servers::{Action, Call, Cluster, Interval, Property, Settings, Situation, Worker};
+use crate::state_machine;
+
+/// The run's own tickets are lower.
+const FIRST_TICKET: Ticket = 1 << 40;
+
+/// Durations in heartbeat intervals.
+const SECOND: u64 = beats_in(Duration::from_secs(1));
+const ELECTION: u64 = beats_in(TIMEOUTS.election);
+const REQUEST_TIMEOUT: u64 = beats_in(TIMEOUTS.patience);
+
+const fn beats_in(duration: Duration) -> u64 {
+    (duration.as_millis() / TIMEOUTS.heartbeat.as_millis()) as u64
+}
+
+/// The error says which expectation has failed.
+type Result<T = ()> = core::result::Result<T, String>;
+
+/// What a drill counts as, the property that it checks, whether the cluster suits it, and its steps.
+type Kind<D> = (Situation, Property, bool, fn(&mut D) -> Result);
+
+struct Drill<E, H, M: state_machine::Rules> {
+    cluster: Cluster<E, H, M>,
+    journal: Journal,
+    random: Random,
+    /// The voters at the start. All of them run.
+    voters: Vec<NodeId>,
+    stalled: Vec<(NodeId, Worker)>,
+    /// The number of heartbeat intervals since the start.
+    now: u64,
+    last_ticket: Ticket,
+    outcomes: BTreeMap<Ticket, Outcome>,
+}
+
+/// Runs one of the drills that suit a quiescent cluster.
+pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(
+    cluster: &Cluster<E, H, M>,
+    journal: &Journal,
+    seed: u64,
+) {
+    use Property::{Progress, RepliesMatchStore, SpaceReclaimed};
+    let Some(leader) = cluster.leader().and_then(|id| cluster.host(id)) else { return };
+    let (leader, mut random) = (leader.replica().node(), Random::new(seed));
+    let voters: Vec<NodeId> = leader.configuration().voters.iter().copied().collect();
+    if journal.has_failed() || voters.iter().any(|id| cluster.host(*id).is_none()) {
+        return;
+    }
+    let (has_history, has_three) = (cluster.level_at(leader.id()) >= Some(Level::HISTORY), voters.len() >= 3);
+    let kinds: [Kind<Drill<E, H, M>>; _] = [
+        (Situation::MembersDrill, RepliesMatchStore, true, Drill::change_members),
+        (Situation::MembersDrill, RepliesMatchStore, true, Drill::change_url),
+        (Situation::MembersDrill, Progress, has_three && !has_history, Drill::add_during_raise),
+        (Situation::DiskDrill, Progress, true, Drill::fill_disks),
+        (Situation::DiskDrill, Progress, has_three, Drill::stall_follower),
+        (Situation::DiskDrill, Property::RetriesBackOff, has_three, Drill::fail_transfer),
+        (Situation::LeaderDrill, Progress, has_three, Drill::lose_leader),
+        (Situation::LeaderDrill, Progress, has_three, Drill::move_leader),
+        (Situation::LeaderDrill, Progress, has_three && has_history, Drill::read_under_lease),
+        (Situation::LeaseDrill, Property::LeaseKeepsItsAge, has_history, Drill::time_leases),
+        (Situation::SpaceDrill, SpaceReclaimed, true, Drill::defragment),
+        (Situation::SpaceDrill, SpaceReclaimed, has_history, Drill::shrink_store),
+        (Situation::SpaceDrill, SpaceReclaimed, has_history, Drill::limit_history),
+        (Situation::SpaceDrill, SpaceReclaimed, has_three, Drill::keep_log_for_follower),
+        (Situation::WatchDrill, Property::WorkIsBounded, has_history, Drill::catch_up_streams),
+    ];
+    let suited: Vec<_> = kinds.into_iter().filter(|(_, _, suits, _)| *suits).collect();
+    let (situation, property, _, steps) = *random.pick(&suited);
+    journal.trace(format_args!("-- one of the {}, on a copy of the cluster", situation.name()));
+    journal.count(situation, 1);
+    let mut drill = Drill {
+        cluster: cluster.clone(),
+        journal: journal.clone(),
+        random,
+        voters,
+        stalled: Vec::new(),
+        now: 0,
+        last_ticket: FIRST_TICKET,
+        outcomes: BTreeMap::new(),
+    };
+    // This outlasts the timers that the run has left behind, such as the wait for a read lease after a restart.
+    drill.wait(REQUEST_TIMEOUT);
+    let result = drill.settle().and_then(|()| steps(&mut drill));
+    if let Some(violation) =
+        drill.cluster.violation().cloned().or(result.err().map(|it| property.violated(it)))
+    {
+        journal.fail(violation.property, format!("in a drill: {}", violation.detail));
+    }
+}
+
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
+    fn perform(&mut self, action: Action) {
+        self.journal.trace(format_args!("{action}"));
+        if !self.cluster.perform(action) {
+            self.journal.retract();
+        }
+        for (ticket, outcome) in self.cluster.take_replies() {
+            self.journal.trace(format_args!("  request {ticket} ends with {outcome:?}"));
+            self.outcomes.insert(ticket, outcome);
+        }
+    }
+
+    /// Delivers all messages and does all work.
+    fn drain(&mut self) {
+        for _ in 0..DRAIN_STEPS_MAX {
+            let Some(action) = self.cluster.next_unless(|worker| self.stalled.contains(worker)) else {
+                return;
+            };
+            self.perform(action);
+        }
+        self.cluster.fail_progress("livelock: message delivery does not terminate".into());
+    }
+
+    /// Lets this many heartbeat intervals pass. No clock drifts.
+    fn wait(&mut self, beats: u64) {
+        self.drain();
+        for _ in 0..beats {
+            self.now += 1;
+            self.perform(Action::Pass(Interval::new(TIMEOUTS.heartbeat, 0, 0)));
+            for id in self.cluster.members().collect::<Vec<_>>() {
+                self.perform(Action::Elapse(id, Duration::ZERO));
+                self.drain();
+            }
+        }
+    }
+
+    /// Waits for a condition, and returns whether it held within this many heartbeat intervals.
+    fn holds_within(&mut self, beats: u64, holds: impl Fn(&Self) -> bool) -> bool {
+        let end = self.now + beats;
+        self.drain();
+        while !holds(self) && self.now < end {
+            self.wait(1);
+        }
+        holds(self)
+    }
+
+    /// Waits until the cluster is quiescent.
+    fn settle(&mut self) -> Result {
+        self.holds_within(RECOVERY_HEARTBEATS_MAX, |drill| drill.cluster.unrest().is_none());
+        self.cluster.unrest().map_or(Ok(()), Err)
+    }
+
+    /// Sends a request, and delivers nothing yet.
+    fn send(&mut self, at: NodeId, call: Call) -> Ticket {
+        self.last_ticket += 1;
+        self.perform(Action::Call(at, self.last_ticket, call));
+        self.last_ticket
+    }
+
+    fn outcome_within(&mut self, beats: u64, ticket: Ticket) -> Result<Outcome> {
+        self.holds_within(beats, |drill| drill.outcomes.contains_key(&ticket));
+        let outcome = self.outcomes.get(&ticket).cloned();
+        outcome.ok_or_else(|| format!("request {ticket} has no outcome after {beats} heartbeat intervals"))
+    }
+
+    fn expect_success(&mut self, beats: u64, ticket: Ticket) -> Result<Reply> {
+        match self.outcome_within(beats, ticket)? {
+            failed @ (Ok(Reply::Rejected(_)) | Err(_)) => {
+                Err(format!("request {ticket} ends with {failed:?}"))
+            }
+            Ok(reply) => Ok(reply),
+        }
+    }
+
+    /// Makes a request that must succeed while the clocks stand still.
+    fn call(&mut self, at: NodeId, call: Call) -> Result<Reply> {
+        let ticket = self.send(at, call);
+        self.expect_success(0, ticket).map_err(|error| format!("{call:?} at {at}: {error}"))
+    }
+
+    /// Makes a request that must have this outcome within this many heartbeat intervals.
+    fn expect(&mut self, at: NodeId, call: Call, beats: u64, expected: Outcome) -> Result {
+        let ticket = self.send(at, call);
+        let outcome = self.outcome_within(beats, ticket);
+        require!(outcome == Ok(expected.clone()), "{call:?} at {at} ends with {outcome:?}, not {expected:?}");
+        Ok(())
+    }
+
+    /// Checks how often a situation has occurred since the situations were last taken.
+    fn expect_count(&mut self, situation: Situation, expected: RangeInclusive<u64>) -> Result {
+        let count =
+            self.cluster.take_situations().into_iter().filter(|seen| *seen == situation).count() as u64;
+        require!(expected.contains(&count), "there are {count} {}, not {expected:?}", situation.name());
+        Ok(())
+    }
+
+    fn node(&self, id: NodeId) -> Result<&Node<Bytes, Raft>> {
+        self.cluster.host(id).map(|host| host.replica().node()).ok_or_else(|| format!("{id} has stopped"))
+    }
+
+    fn leader(&self) -> Result<NodeId> {
+        self.cluster.leader().ok_or_else(|| "there is no leader".into())
+    }
+
+    fn any_voter(&mut self) -> NodeId {
+        *self.random.pick(&self.voters)
+    }
+
+    /// The leader and another voter, which must exist.
+    fn leader_and_follower(&mut self) -> Result<(NodeId, NodeId)> {
+        let leader = self.leader()?;
+        let followers: Vec<NodeId> = self.voters.iter().copied().filter(|id| *id != leader).collect();
+        Ok((leader, *self.random.pick(&followers)))
+    }
+
+    /// Cuts or restores all links of a member.
+    fn isolate(&mut self, id: NodeId, is_cut: bool) {
+        for peer in self.cluster.members().filter(|peer| *peer != id).collect::<Vec<_>>() {
+            self.perform(Action::Cut((id, peer), is_cut));
+            self.perform(Action::Cut((peer, id), is_cut));
+        }
+    }
+
+    fn start(&mut self, id: NodeId) {
+        let random = self.random.next_u64();
+        self.perform(Action::Start(id, random));
+    }
+
+    /// Restarts all members with changed settings, and waits until they are quiescent.
+    fn restart(&mut self, change: impl FnOnce(&mut Settings)) -> Result {
+        let members: Vec<NodeId> = self.cluster.configured().collect();
+        members.iter().for_each(|id| self.perform(Action::Crash(*id, usize::MAX)));
+        change(self.cluster.settings_mut());
+        members.into_iter().for_each(|id| self.start(id));
+        self.settle()
+    }
+
+    /// Revokes all leases, so that none expires during the drill.
+    fn revoke_leases(&mut self) -> Result {
+        while let Some((lease, _)) = { self.cluster.leases().next() } {
+            self.call(self.leader()?, Call::Revoke(lease.0.cast_unsigned()))?;
+            require!(self.cluster.leases().all(|(id, _)| id != lease), "{lease:?} outlasts its revocation");
+        }
+        Ok(())
+    }
+}

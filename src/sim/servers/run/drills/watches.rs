@@ -1,0 +1,55 @@
+//! The drill of streams that catch up together. They must take turns, and each turn must be as large as the limits allow.
+
+use alloc::vec::Vec;
+
+use super::{Drill, Result};
+use crate::apply::Flushable;
+use crate::host::{Retention, Rules};
+use crate::kv::{KeyRange, Revision, View};
+use crate::machine::watch::{Body, Create, Watchers};
+use crate::sim::servers::Call;
+use crate::sim::servers::engine::IN_MEMORY;
+use crate::state_machine;
+
+const STREAMS: u64 = 3;
+const WRITES: usize = 6;
+
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
+    pub(super) fn catch_up_streams(&mut self) -> Result {
+        self.revoke_leases()?;
+        self.restart(|settings| settings.retention = Retention::default())?;
+        let (at, start) = (self.any_voter(), self.cluster.reference().position().revision.next());
+        (0..WRITES).try_for_each(|_| self.call(at, Call::Write).map(drop))?;
+        let (view, sizes) = (self.cluster.view(at).expect("it has answered"), self.cluster.settings().sizes);
+        let (mut watchers, mut messages) = (Watchers::<M::Machine>::default(), Vec::new());
+        for stream in 0..STREAMS {
+            let mut create = Create::new(KeyRange::all());
+            (create.start, create.selector.prev_kv) = (Some(start), true);
+            watchers.open(stream, usize::MAX >> 1);
+            watchers.create(stream, create, (view, Revision::FIRST), &mut messages).expect(IN_MEMORY);
+        }
+        let (mut turns, mut left) = ((0..STREAMS).cycle(), [WRITES; STREAMS as usize]);
+        while let behind @ 1.. = left.iter().filter(|left| **left > 0).count() {
+            require!(
+                watchers.count_behind() == behind,
+                "{} watchers count as behind, not {behind}",
+                watchers.count_behind()
+            );
+            messages.clear();
+            let has_more = watchers.advance(view, &mut messages).expect(IN_MEMORY);
+            require!(messages.len() == behind.min(sizes.streams_per_advance), "one step sends {messages:?}");
+            for (message, turn) in messages.iter().zip(&mut turns) {
+                let count = if let Body::Events { events, .. } = &message.body { events.len() } else { 0 };
+                let most = left[turn as usize].min(sizes.changes_per_pass);
+                let is_full = count == most || (1..most).contains(&count) && message.cost >= sizes.pass_bytes;
+                require!(message.stream == turn && is_full, "the turn of stream {turn} brings {message:?}");
+                left[turn as usize] -= count;
+            }
+            require!(
+                has_more == left.iter().any(|left| *left > 0),
+                "{left:?} events are left; more work: {has_more}"
+            );
+        }
+        Ok(())
+    }
+}
