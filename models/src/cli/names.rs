@@ -38,6 +38,11 @@ pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
     }
     let actors = auxiliary::ALL.iter().filter(|layer| layer.has_actors());
     let scenarios = shard::SCENARIOS.iter().map(|scenario| scenario.name);
+    let (scenarios, others): (Vec<_>, Vec<_>) =
+        scenarios.partition(|name| shard::Scenario::named(name).is_some());
+    if others.contains(&wanted) {
+        return Err("the Explorer cannot show this scenario; `cargo model shard` checks it".to_owned());
+    }
     configuration(wanted, &actors.map(|layer| layer.name).chain(scenarios).collect::<Vec<_>>())
 }
 

@@ -83,6 +83,7 @@ fn one_property_is_chosen_by_name() {
         ("check --config quick --property no_panic", "applies only to the actor model"),
         ("check --config servers-copy --bug conflict-kept", "servers-copy runs whole servers"),
         ("explore servers-copy --bug conflict-kept", "servers-copy runs whole servers"),
+        ("explore map-slots", "cannot show this scenario"),
         ("explore quick --property no_panic", "applies only to the actor model"),
     ] {
         let (status, output) = run(arguments);
