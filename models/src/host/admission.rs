@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use dkv::host::admission::{self, Answer, Claim, Identity, Incarnation, LogPosition, Permit, Record};
+use dkv::host::admission::{
+    self, Answer, Claim, Identity, Incarnation, LogPosition, PEERS_MAX, Permit, Record,
+};
 use dkv::raft::{Configuration, Index, NodeId, Term};
 use dkv::sim::servers::Property::{OwnDirectoryAdmitted, StaleDirectoryRefused, StrangerHarmless};
 use stateright::{Model, Property};
@@ -203,6 +205,46 @@ impl State {
         }
     }
 
+    /// A withdrawn start is repeated as it was, so that no number of attempts makes a stale directory look newer.
+    fn repeats_withdrawn_start(&self) -> bool {
+        let mut member = self.member.clone();
+        member.withdraw();
+        let (record, known) = (member.record().clone(), incarnation(OURS, C, 2));
+        record.start.generation + 1 == self.incarnation.generation
+            && record.refusal(known, at(5), self.position).is_some()
+            && Admission::begin(record, BTreeMap::new(), 7).1 == self.incarnation
+    }
+
+    /// A peer knows whether it has counted an acknowledgement of this start.
+    fn knows_acknowledgements(&self) -> bool {
+        self.peers.iter().all(|Peer { admission, link, .. }| {
+            let is_recorded = admission.record().others.get(&C) == Some(&self.incarnation);
+            admission.has_advanced(&self.claim()) == (is_recorded && *link == Link::Closed)
+        })
+    }
+
+    /// `C` admits as many peers as its record can hold, and another one once it has forgotten one.
+    fn fills_its_record(&self) -> bool {
+        let (mut member, free) = (self.member.clone(), PEERS_MAX - self.claim().met.len());
+        let admits = |member: &mut Admission, id| member.admit(id, incarnation(OURS, id, 1), at(0)).is_ok();
+        let admitted = (100..).map(NodeId).take(PEERS_MAX + 1).filter(|id| admits(&mut member, *id)).count();
+        member.forget(|id| id == NodeId(100));
+        admitted == free && admits(&mut member, NodeId(98)) && !admits(&mut member, NodeId(99))
+    }
+
+    /// Unproven refusals stop `C` only if they are the latest answers of both peers.
+    fn stops_without_quorum(&self) -> bool {
+        let voters = Configuration::of_voters([A, B, C]);
+        [false, true].into_iter().all(|accepts_later| {
+            let mut member = self.member.clone();
+            member.hear(A, false, &voters);
+            if accepts_later {
+                member.hear_acceptance(A);
+            }
+            member.hear(B, false, &voters) != accepts_later
+        })
+    }
+
     fn ignores_stranger(&self) -> bool {
         let [stranger, _] = &self.peers;
         let is_recorded = self.claim().met.get(&A) == Some(&stranger.incarnation.directory);
@@ -264,12 +306,18 @@ impl Model for AdmissionModel {
             Situation::StaleDirectory => vec![
                 Property::always(OwnDirectoryAdmitted.name(), |_, state: &State| state.leaves_no_trace()),
                 Property::always(StaleDirectoryRefused.name(), |_, state: &State| state.is_refused()),
+                Property::always("withdrawn_start_repeats", |_, state: &State| {
+                    state.repeats_withdrawn_start()
+                }),
+                Property::always("acknowledgements_known", |_, state: &State| state.knows_acknowledgements()),
+                Property::always("peers_are_limited", |_, state: &State| state.fills_its_record()),
                 Property::sometimes("refused_late", |_, state: &State| {
                     state.was_recorded && state.is_stopped
                 }),
             ],
             Situation::Stranger => vec![
                 Property::always(StrangerHarmless.name(), |_, state: &State| state.ignores_stranger()),
+                Property::always("stops_without_quorum", |_, state: &State| state.stops_without_quorum()),
                 Property::sometimes("admitted_by_its_peer", |_, state: &State| state.was_recorded),
             ],
         }

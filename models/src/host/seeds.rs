@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use dkv::codec::{from_bytes, to_bytes};
-use dkv::host::seeds::{self, Answer, Candidate, Next, Terms, cluster_id};
+use dkv::host::seeds::{self, Answer, Candidate, Conflict, Next, Terms, cluster_id};
 use dkv::sim::servers::Property::{OneCluster, Progress};
 use stateright::{Model, Property};
 
@@ -171,6 +171,26 @@ impl State {
     }
 }
 
+/// Whether the first of two seeds reports each way in which the flags or the directory of the second can conflict with its own.
+fn reports_conflicts() -> bool {
+    let candidate = |number, name: &str| Candidate::new(number, name.into(), String::new());
+    let terms = |seeds: &str, shards| Terms::new(seeds.split(',').map(String::from).collect(), shards);
+    let cases = [
+        (candidate(2, "b"), terms("B.:01,http://a:1/", 0), None),
+        (candidate(2, "b"), terms("a:1,b:1", 2), Some(Conflict::OtherTerms)),
+        (candidate(2, "b"), terms("a:1,b:2", 0), Some(Conflict::OtherTerms)),
+        (candidate(2, "b"), terms("a:1,b:1,c:1", 0), Some(Conflict::OtherTerms)),
+        (candidate(1, "b"), terms("a:1,b:1", 0), Some(Conflict::SameProcess)),
+        (candidate(2, "a"), terms("a:1,b:1", 0), Some(Conflict::SameName)),
+    ];
+    cases.into_iter().all(|(other, other_terms, conflict)| {
+        let mut first = Bootstrap::new(candidate(1, "a"), terms("a:1,b:1", 0), None);
+        let expected = conflict.map_or(Next::Record(vec![candidate(1, "a"), other.clone()]), Next::Stuck);
+        first.hear(0, first.answer()) == Next::Wait
+            && first.hear(1, Answer::Waiting(other, other_terms, None)) == expected
+    })
+}
+
 pub(super) struct SeedsModel {
     pub(super) bounds: Bounds,
     pub(super) bug: Option<HostBug>,
@@ -186,6 +206,7 @@ impl Model for SeedsModel {
         let seeds = (1..=self.bounds.seeds as u64).map(seed).collect();
         let mut state = State { seeds, listener: None, wipes: 0, clusters: BTreeSet::new(), violation: None };
         (0..self.bounds.seeds).for_each(|seed| state.open_directory(seed));
+        state.violation = (!reports_conflicts()).then_some("a seed misjudges the flags of another");
         vec![state]
     }
 

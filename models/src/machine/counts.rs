@@ -110,6 +110,12 @@ impl Explored for CountsModel {
             return Some(format!("{counts:?} is read back as {stored:?}"));
         }
         let built = Counts::of(keys.iter());
+        // A count walks one bucket and adds up the others, so buckets must be neither too large nor too many.
+        let is_balanced =
+            |(at, (_, size))| size <= BUCKET_KEYS_MAX && (at == 0 || size >= BUCKET_KEYS_MAX / 4);
+        if ![counts, &built].iter().all(|counts| counts.buckets().enumerate().all(is_balanced)) {
+            return Some(format!("{counts:?} or {built:?} has a bucket of a wrong size"));
+        }
         bounds.iter().cloned().map(KeyRange::From).chain(closed).find_map(|range| {
             let found = [counts, &built].map(|counts| counts.count(&range, |from| keys_from(keys, from)));
             let expected = keys.iter().filter(|key| range.contains(key)).count() as u64;

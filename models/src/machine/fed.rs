@@ -224,6 +224,15 @@ impl FedModel {
             beyond <= self.stores[0].sizes().turns_max,
             "{beyond} messages exceed the credit"
         );
+        // While the stream has credit, the end of one turn starts the next.
+        let (fetching, running) = (state.fetches.len(), state.watchers.count());
+        let mut polled = state.watchers.clone();
+        polled.add_credit(0, 0);
+        require!(
+            everything_is_delivered,
+            polled.next_fetch().is_none(),
+            "{fetching} of {running} watchers fetch, and a turn is free"
+        );
         Ok(())
     }
 

@@ -89,7 +89,12 @@ impl State {
                 copy = Some((before, text));
             }
             Action::Sweep => {
-                if second.sweep(reference.compacted.unwrap_or(Revision(0)), 1).expect(IN_MEMORY) {
+                let before = events(second);
+                let is_complete =
+                    second.sweep(reference.compacted.unwrap_or(Revision(0)), 1).expect(IN_MEMORY);
+                let swept = before - events(second);
+                require!(sweep_frees_history, swept <= 1, "a step of one change sweeps {swept}");
+                if is_complete {
                     let (found, needed) = (second.engine().usage(), restored(first)?.engine().usage());
                     require!(
                         sweep_frees_history,
@@ -117,7 +122,7 @@ impl State {
     }
 
     fn events(&self, member: usize) -> usize {
-        self.members[member].engine().rows(Table::Events, "".into()).count()
+        events(&self.members[member])
     }
 
     /// How many changes of the latest revision are deletes.
@@ -129,6 +134,10 @@ impl State {
             .filter(|(revision, _, record, _)| *revision == latest && record.is_none())
             .count()
     }
+}
+
+fn events(member: &Member) -> usize {
+    member.engine().rows(Table::Events, "".into()).count()
 }
 
 fn restored(from: &Member) -> Result<Member, Violation> {

@@ -313,6 +313,15 @@ const FED_LAG: fed::Setup = fed::Setup {
     ..FED_CREDIT
 };
 
+/// A replica that lags answers a turn without events. No message follows, and the next watcher must still get its turn.
+const FED_TURNS: fed::Setup = fed::Setup {
+    log: &["put a"],
+    watches: &[("a quiet", None), ("* quiet", None), ("a no-prev quiet", None)],
+    has_lag: true,
+    budget: fed::Budget { idle_pages: 1, ..NO_FAULTS },
+    ..FED_CREDIT
+};
+
 /// Panics unless the logs have every kind of command, operation and setting.
 pub(super) fn assert_complete() {
     let logs = SCENARIOS
@@ -360,6 +369,7 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("fed-cancels", (18_808, 42_360), Bounds::Fed(FED_CANCELS)),
     quick("fed-denials", (3_043, 6_158), Bounds::Fed(FED_DENIALS)),
     quick("fed-lag", (1_178, 4_065), Bounds::Fed(FED_LAG)),
+    quick("fed-turns", (992, 1_885), Bounds::Fed(FED_TURNS)),
     deep("history-deep", (11_278, 36_038), Bounds::History(Logs { length: 5, ..HISTORY })),
     deep("leases-deep", (3_862, 13_314), Bounds::History(Logs { length: 4, ..LEASES })),
     deep("counts-deep", (4_980, 44_820), Bounds::Counts(9)),

@@ -125,11 +125,15 @@ impl RequestsModel {
         &self,
         cluster: &mut Cluster,
         mut coordinator: Coordinator<Injected>,
+        mut inspect: impl FnMut(&mut shard::Call),
     ) -> Result<machine::TxnOutcome, TxnError> {
         let mut replies = Vec::new();
         loop {
             let step = coordinator.step(cluster.map(), std::mem::take(&mut replies));
-            let mut send = |call: shard::Call| Reply::clone(&cluster.call(&call.into(), &self.steps));
+            let mut send = |mut call: shard::Call| {
+                inspect(&mut call);
+                Reply::clone(&cluster.call(&call.into(), &self.steps))
+            };
             step.background.into_iter().for_each(|call| drop(send(call)));
             match step.next {
                 Next::Round(calls) => replies.extend(calls.into_iter().map(send)),
@@ -144,7 +148,8 @@ impl RequestsModel {
     fn execute(&self, state: &mut State, text: &str, txn: &Txn) -> Result<bool, Anomaly> {
         let is_switching = state.is_switching();
         let before = state.cluster.content();
-        let found = self.run(&mut state.cluster, Coordinator::new(txn.clone(), 1)).map(without_revisions);
+        let found =
+            self.run(&mut state.cluster, Coordinator::new(txn.clone(), 1), |_| {}).map(without_revisions);
         ensure!(
             fair_run_ends_clean,
             state.cluster.open_transactions().next().is_none(),
@@ -183,7 +188,7 @@ impl RequestsModel {
         let slots = slot_of_range(&range).map_or(map.groups[&id].slots.clone(), Slots::one);
         let coordinator =
             Coordinator::new(parse(&format!("get {keys} at {}", revision.0), 0), 1).pinned(Some(id));
-        let found = self.run(&mut state.cluster.clone(), coordinator);
+        let found = self.run(&mut state.cluster.clone(), coordinator, |_| {});
         let is_compacted = Some(revision) < Meta::of(group.engine()).expect(IN_MEMORY).compacted;
         let is_kept = !is_compacted && state.has_served(id, &slots, revision);
         let is_right = match &found {
@@ -288,10 +293,37 @@ impl RequestsModel {
         Ok(())
     }
 
+    /// A group that has no room for its part refuses it in either pass of a read, and before it takes a lock.
+    fn check_part_size(&self, state: &State, id: GroupId, text: &str, txn: &Txn) -> Result<(), Anomaly> {
+        let (group, mut cluster, mut refusals) = (state.cluster.group(id), state.cluster.clone(), 0);
+        let found = self.run(&mut cluster, Coordinator::new(txn.clone(), 1), |(to, request)| {
+            let part = match request {
+                _ if *to != id => return,
+                Request::Read(Query::Probe(part)) if !part.compares.is_empty() => part,
+                Request::Read(Query::Confirm { part, .. })
+                | Request::Propose(Command::Prepare { part, .. }) => part,
+                _ => return,
+            };
+            part.scope.bytes_max = 0;
+            let mut txn = txn.clone();
+            (txn.compares, txn.then, txn.otherwise) =
+                (part.compares.clone(), part.ops.clone(), part.ops.clone());
+            let whole =
+                shard::answer::<Injected>(group.engine(), &Query::Run { scope: part.scope.clone(), txn });
+            refusals += usize::from(whole == Ok(Reply::TooLarge));
+        });
+        let is_right =
+            refusals == usize::from(found == Err(TxnError::TooLarge)) || found == Err(TxnError::Moving);
+        let is_unlocked = cluster.open_transactions().next().is_none();
+        ensure!(sizes_are_limited, is_right && is_unlocked, "`{text}` gets {found:?} without room in {id:?}");
+        Ok(())
+    }
+
     fn audit(&self, state: &State) -> Result<(), Anomaly> {
         for (text, txn) in &self.probes {
             self.execute(&mut state.clone(), text, txn)?;
             DATA_GROUPS.into_iter().try_for_each(|id| self.check_size(state, id, text, txn))?;
+            DATA_GROUPS.into_iter().try_for_each(|id| self.check_part_size(state, id, text, txn))?;
         }
         for (id, group) in state.cluster.data_groups() {
             for revision in (1..=group.revision().0 + 1).map(Revision) {

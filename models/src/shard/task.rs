@@ -86,7 +86,14 @@ impl Task {
             let replies = replies.collect();
             let has_ended = match &mut self.work {
                 Work::Recovery(it) => send(it.step(map, replies), &mut self.round, &mut stepped).is_some(),
-                Work::Mover(it) => send(it.step(map, replies), &mut self.round, &mut stepped).is_some(),
+                Work::Mover(it) => {
+                    let is_complete = send(it.step(map, replies), &mut self.round, &mut stepped);
+                    assert!(
+                        is_complete != Some(false) && !it.give_up(),
+                        "a move is complete unless its mover gives up"
+                    );
+                    is_complete.is_some()
+                }
                 Work::Coordinator(it) => {
                     let step = it.step(map, replies);
                     let given_up = matches!(step.next, Next::Pause(_)).then(|| it.give_up());

@@ -79,6 +79,7 @@ impl Index {
         if groups.is_empty() {
             self.groups.remove(anchor);
         }
+        debug_assert!(self.len > 0 || *self == Index::default(), "the last watcher leaves nothing behind");
     }
 
     /// The groups that may watch `key`.

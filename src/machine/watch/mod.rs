@@ -162,6 +162,10 @@ impl<R: Rules> Watchers<R> {
         }
         self.streams.remove(&stream);
         self.progress.remove(&stream);
+        debug_assert!(
+            self.count > 0 || self.key_bytes == 0 && self.runnable.is_empty() && self.due.is_empty(),
+            "the last watcher leaves nothing behind"
+        );
     }
 
     /// Returns the [cost](Message::cost) of messages that have been sent.

@@ -88,6 +88,12 @@ impl<V: Tables> Transition<'_, V> {
                 require(gone.is_none(), "acknowledgements_are_true", || {
                     format!("{gone:?} goes without a link")
                 })?;
+                let touched = before.versions.symmetric_difference(&after.versions).count();
+                let is_bounded = !matches!(command, geo::Command::Tidy(_))
+                    || touched <= self.view.sizes().keys_per_step * before.state.spaces.len();
+                require(is_bounded, "work_is_bounded", || {
+                    format!("one step of tidying changes {touched} stamps")
+                })?;
                 let has_work = after.state.is_tidy_due::<geo::Shipped>();
                 let is_hidden =
                     matches!(command, geo::Command::Tidy(_)) && has_work && self.reply != Some(&Reply::More);
@@ -151,6 +157,11 @@ impl<V: Tables> Transition<'_, V> {
         require(bytes < self.view.sizes().replaced_bytes_per_merge, "work_is_bounded", || {
             format!("a merge goes on after it has replaced {bytes} bytes")
         })?;
+        require(
+            new.len() <= batch.changes.len() + self.view.sizes().keys_per_step,
+            "work_is_bounded",
+            || format!("a merge of {} keys changes {}", batch.changes.len(), new.len()),
+        )?;
         let [old, new] = [before, after].map(|it| link(it, batch).merged);
         require(new - old == changed.len() as u64, "counters_match", || {
             format!("{changed:?} count as {}", new - old)
