@@ -223,6 +223,17 @@ impl State {
         })
     }
 
+    /// Without a third member in common, only the directory of `C` proves that it belongs to the cluster of `A`. A
+    /// stranger may have recorded the directory of `A` too.
+    fn proves_by_directory(&self) -> bool {
+        let (a, is_copy) = (&self.peers[0], self.incarnation.directory == OURS + C.0);
+        [None, Some((A, a.incarnation.directory))].into_iter().all(|met| {
+            let mut claim = self.claim();
+            claim.met = met.into_iter().collect();
+            matches!(a.admission.clone().answer(&claim, false), Answer::Refused { is_proven, .. } if is_proven == is_copy)
+        })
+    }
+
     /// `C` admits as many peers as its record can hold, and another one once it has forgotten one.
     fn fills_its_record(&self) -> bool {
         let (mut member, free) = (self.member.clone(), PEERS_MAX - self.claim().met.len());
@@ -310,6 +321,7 @@ impl Model for AdmissionModel {
                     state.repeats_withdrawn_start()
                 }),
                 Property::always("acknowledgements_known", |_, state: &State| state.knows_acknowledgements()),
+                Property::always("refusals_are_proven", |_, state: &State| state.proves_by_directory()),
                 Property::always("peers_are_limited", |_, state: &State| state.fills_its_record()),
                 Property::sometimes("refused_late", |_, state: &State| {
                     state.was_recorded && state.is_stopped

@@ -188,7 +188,7 @@ impl Model for HostModel {
             RetriesBackOff TransferCompletes QuorumReachable StaleDirectoryRefused OwnDirectoryAdmitted StrangerHarmless
             OldMemberSpared LevelAdvertised LeaseLastsItsTtl PauseSparesLeases ExpiryByLeader DeathConfirmed
             VotersKept SpareCaughtUp OneReplacementAtATime ReplicasMovedFirst PlacementKept LeaderMoveTarget
-            LeaderMovesApart Progress
+            LeaderMovesApart AlertsMatch Progress
         };
         let witness = |model: &HostModel, state: &State| (model.scenario.witness.1)(state);
         properties.push(Property::sometimes(self.scenario.witness.0, witness));

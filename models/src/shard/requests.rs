@@ -293,7 +293,7 @@ impl RequestsModel {
         Ok(())
     }
 
-    /// A group that has no room for its part refuses it in either pass of a read, and before it takes a lock.
+    /// A group refuses a part that exceeds its scope in either pass of a read, and before it takes a lock.
     fn check_part_size(&self, state: &State, id: GroupId, text: &str, txn: &Txn) -> Result<(), Anomaly> {
         let (group, mut cluster, mut refusals) = (state.cluster.group(id), state.cluster.clone(), 0);
         let found = self.run(&mut cluster, Coordinator::new(txn.clone(), 1), |(to, request)| {
@@ -315,7 +315,11 @@ impl RequestsModel {
         let is_right =
             refusals == usize::from(found == Err(TxnError::TooLarge)) || found == Err(TxnError::Moving);
         let is_unlocked = cluster.open_transactions().next().is_none();
-        ensure!(sizes_are_limited, is_right && is_unlocked, "`{text}` gets {found:?} without room in {id:?}");
+        ensure!(
+            sizes_are_limited,
+            is_right && is_unlocked,
+            "`{text}` gets {found:?} within 0 bytes in {id:?}"
+        );
         Ok(())
     }
 

@@ -72,9 +72,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             require!(self.outcomes.get(&read).is_some_and(|it| it.is_ok()), "a lease read needs a message");
         }
         self.expect_count(Situation::LeaseRead, 2 * beats..=2 * beats)?;
-        if self.random.chance(500) {
+        if self.random.chance(350) {
             self.call(leader, Call::Transfer(successor))?;
             return self.call(successor, Call::Write).map(drop);
+        } else if self.random.chance(500) {
+            // An operator who distrusts the clocks need not wait for the running lease to end.
+            self.call(leader, Call::ReadLease(0))?;
+            self.call(leader, Call::Read)?;
+            return self.expect_count(Situation::LeaseRead, 0..=0);
         }
         // The leader renews twice in each duration, for ten durations after the last read.
         let before = self.node(leader)?.commit_index();

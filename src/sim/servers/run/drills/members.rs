@@ -94,7 +94,23 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.expect(at, Call::Remove(leaving), REQUEST_TIMEOUT, Ok(Reply::Done))?;
         require!(self.cluster.roster(at).is_some_and(|it| it.has_lost(leaving)), "{leaving} is not removed");
         // A leader has transferred its leadership before its removal, so no election is needed.
-        self.call(at, Call::Read).map(drop)
+        self.call(at, Call::Read)?;
+        self.add_with_slow_store(at)
+    }
+
+    /// The reply to a change waits until this member lists its result, even if the leader has answered long before.
+    fn add_with_slow_store(&mut self, at: NodeId) -> Result {
+        self.stalled.push((at, Worker::Apply));
+        let ticket = self.send(at, Call::AddLearner);
+        while !self.holds_within(0, |drill| drill.outcomes.contains_key(&ticket))
+            && let Some(work) = self.cluster.next_in_order()
+        {
+            self.perform(work);
+        }
+        match self.expect_success(0, ticket)? {
+            Reply::Added(id) => self.listed(at, id).map(drop),
+            reply => Err(format!("an addition ends with {reply:?}")),
+        }
     }
 
     /// The last upgrade and a new member reach a leader that has run out of request ids. Both are then attempted in one
